@@ -53,6 +53,7 @@ nav:
           - Form a cluster: guides/form-a-cluster.md
           - systemd, Docker, Kubernetes: operations/README.md
           - Add, remove and move nodes: guides/change-a-cluster.md
+          - Scale a cluster: scaling.md
           - Upgrade: guides/upgrade.md
           - Back up and restore: guides/back-up.md
           - Certificates and access: guides/certificates.md
