@@ -208,7 +208,11 @@ class DurableCell(Cell):
         answer = None if self.life is None else self.life.answer(call.id)
         if answer is None:
             await self._saved()  # then the records know the answers of all calls before this one
-            answer = self._records.answer(self.reference, call.id)
+            try:
+                answer = await self._records.answer(self.reference, call.id)
+            except OrbitError as error:
+                call.refused = error  # the method has not failed: it has not run
+                raise
         return answer
 
     def pass_on(self, call: ActorCall) -> None:
@@ -304,9 +308,9 @@ class DurableCell(Cell):
             self.actor_type.method(call.method)  # raises if there is none
         self._living().record(call)
 
-    def recorded(self) -> Sequence[RecordedCall]:
+    async def recorded(self) -> Sequence[RecordedCall]:
         """See Recorder."""
-        return self._records.recorded(self.reference)
+        return await self._records.recorded(self.reference)
 
     def cancel(self, name: str) -> None:
         """See Recorder."""

@@ -133,7 +133,7 @@ class Recorder(Protocol):
         """Record a call if the running method succeeds. Raises OrbitError."""
         ...
 
-    def recorded(self) -> Sequence[RecordedCall]:
+    async def recorded(self) -> Sequence[RecordedCall]:
         """Return the actor's recorded calls."""
         ...
 
@@ -220,9 +220,9 @@ class ActorContext(ActorAccess):
         """Cancel the actor's recorded call of this name, if there is one and the running method succeeds."""
         self._recorder().cancel(name)
 
-    def recorded(self) -> Sequence[RecordedCall]:
+    async def recorded(self) -> Sequence[RecordedCall]:
         """Return the actor's recorded calls, without those of the running method."""
-        return self._recorder().recorded()
+        return await self._recorder().recorded()
 
     def _recorder(self) -> Recorder:
         if self.recorder is None:

@@ -7,7 +7,7 @@ does no harm, and a commit that is sent twice counts once.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -137,18 +137,26 @@ class TransactionEnd:
 
 
 class Records(Protocol):
-    """The records of all durable actors of the cluster."""
+    """The records of all durable actors of the cluster: on this node, or behind a connection.
+
+    Every coroutine may raise OrbitError. Reads see at least what this node has claimed and committed.
+    """
 
     @property
     def index(self) -> int:
-        """The index of the last log entry that this node has applied."""
+        """The `begun` for a transaction whose id is new: smaller than the index of any later abort. It may lag."""
+        ...
+
+    @property
+    def reports_commits(self) -> bool:
+        """Whether `on_transaction` tells every node of commits. If not, coordinators tell the actors' nodes."""
         ...
 
     def now(self) -> int:
         """Return the Unix time in milliseconds, from which actors count when their recorded calls are due."""
         ...
 
-    def on_transaction(self, listener: Callable[[TransactionEnd], None], wanted: Container[str]) -> None:
+    def on_transaction(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
         """Tell the listener how transactions end, in the event loop, in the order in which this node applies the ends.
 
         wanted: the ids that count; it may change at any time.
@@ -160,7 +168,14 @@ class Records(Protocol):
         ...
 
     def is_alive(self, actor: AddressableReference, epoch: int) -> bool:
-        """Return whether the actor's life of this epoch is its latest one, as far as this node knows."""
+        """Return whether the actor's life of this epoch is its latest one, as far as this node knows.
+
+        Remote records say True while they do not know, and find out for the next time.
+        """
+        ...
+
+    async def begin(self, transaction: str) -> Outcome | int:
+        """Return the outcome if this id has committed, else the `begun` for a new attempt."""
         ...
 
     def commit(self, changes: ChangeSet) -> Awaitable[None]:
@@ -172,15 +187,15 @@ class Records(Protocol):
         """
         ...
 
-    def recall(self, transaction: str) -> Outcome | None:
+    async def recall(self, transaction: str) -> Outcome | None:
         """Return how a transaction ended, as far as this node knows; None: it does not know the id."""
         ...
 
-    def answer(self, actor: AddressableReference, call: str) -> str | None:
+    async def answer(self, actor: AddressableReference, call: str) -> str | None:
         """Return the result of a call that changed the actor, as far as this node knows; None: it knows of none."""
         ...
 
-    def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
+    async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
         """Return the calls that an actor has recorded, as far as this node knows."""
         ...
 

@@ -113,7 +113,7 @@ class Administration:
         if (view := self.view(reference)) is None:
             views, silent = await self._ask_others(lambda node: node.view(reference, timeout=_PATIENCE))
             home, view = next(((home, view) for home, view in views if view is not None), ("", None))
-        epoch, version, state = self._records.record(reference) or (0, 0, None)
+        epoch, version, state = await self._records.record(reference) or (0, 0, None)
         if (held := held_state(state)) is not None:
             state = held.before
         actor_type = self._node.actors.registry.get(reference.addressable_type)
@@ -126,15 +126,15 @@ class Administration:
             state="" if state is None else show_state(state, None if actor_type is None else actor_type.state),
             state_bytes=len(state or b""),
             in_doubt=next((view.id for view in self._outside() if view.is_in_doubt and reference in view.actors), ""),
-            calls=tuple(self._node.actors.transactions.records.recorded(reference)),
+            calls=tuple(await self._node.actors.transactions.records.recorded(reference)),
         )
 
     async def find(
         self, addressable_type: str, prefix: str, limit: int | None, *, parked: bool
     ) -> Sequence[AddressableReference]:
         if parked:
-            return self._records.parked(_limited(limit))
-        return self._records.find(addressable_type, prefix, _limited(limit))
+            return await self._records.parked(_limited(limit))
+        return await self._records.find(addressable_type, prefix, _limited(limit))
 
     async def change_call(self, reference: AddressableReference, name: str, *, cancel: bool) -> None:
         change = self._records.cancel if cancel else self._records.retry
@@ -146,7 +146,7 @@ class Administration:
         self, id: str, limit: int | None, *, in_doubt: bool, resolved: bool, here: bool
     ) -> TransactionListing:
         if resolved:
-            return TransactionListing(tuple(self._resolved())[: _limited(limit)])
+            return TransactionListing(await self._resolved(_limited(limit)))
         views, silent = {view.id: view for view in self._outside() if not here}, tuple[str, ...]()
         if not in_doubt:
             found = list(self._node.actors.transactions.views())
@@ -159,7 +159,7 @@ class Administration:
                 views[view.id] = views[view.id].joined(view) if view.id in views else view
         chosen = [view for view in views.values() if id in ("", view.id) and (view.is_in_doubt or not in_doubt)]
         if id and not chosen and not here:
-            chosen = self._ended(id)
+            chosen = await self._ended(id)
         chosen.sort(key=lambda view: view.since)
         return TransactionListing(tuple(chosen[: _limited(limit)]), silent)
 
@@ -191,15 +191,14 @@ class Administration:
         if self._node.config.raft:
             yield from self._node.two_phase.views()
 
-    def _resolved(self) -> Iterator[TransactionView]:
-        """Yield what operators have decided, the last decision first."""
-        if self._node.config.raft:
-            for id in reversed(list(self._node.two_phase.machine.resolved)):
-                yield from self._ended(id)
+    async def _resolved(self, limit: int) -> tuple[TransactionView, ...]:
+        """Return what operators have decided, the last decision first."""
+        ids = list(self._node.two_phase.machine.resolved) if self._node.config.raft else []
+        return tuple([view for id in reversed(ids[-limit:]) for view in await self._ended(id)])
 
-    def _ended(self, id: str) -> list[TransactionView]:
+    async def _ended(self, id: str) -> list[TransactionView]:
         """Return what is still known of a transaction that has ended, if anything."""
-        outcome = self._node.actors.transactions.records.recall(id)
+        outcome = await self._node.actors.transactions.records.recall(id)
         state = "" if outcome is None else "committed" if outcome.is_committed else "aborted"
         actors, resolution = tuple[AddressableReference, ...](), None
         if self._node.config.raft:

@@ -9,22 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Mapping
+from dataclasses import replace
 
 from orbit_lite.directory import AnnouncedDirectory, Placement
-from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId, NodeInfo
 from orbit_lite.node.announce import Announcer
-from orbit_lite.node.cluster import LocalNode, delivering
 from orbit_lite.node.parts import Part
+from orbit_lite.node.ports import LocalNode
 from orbit_lite.node.readiness import Facts
-from orbit_lite.raft import RaftConsensus
-from orbit_lite.records import Deliveries, Journal, LoneLog, RecordsAdministration, RecordsMachine
 from orbit_lite.services import Announcement
-from orbit_lite.transactions import TwoPhaseCommit
 
-__all__ = ["AnnouncedCluster"]
+__all__ = ["AnnouncedMembership"]
 
 _log = logging.getLogger(__name__)
 
@@ -37,8 +33,8 @@ _MOVE = 1.0
 _LEAVE = 0.5
 
 
-class AnnouncedCluster:
-    """See `Cluster`."""
+class AnnouncedMembership:
+    """See `Membership`."""
 
     def __init__(self, node: LocalNode) -> None:
         config = node.config
@@ -48,18 +44,8 @@ class AnnouncedCluster:
             placement=Placement(config.placement),
             seeds=config.seed_nodes,
         )
-        machine = self._records = RecordsMachine()
-        #: They live as long as this node, and only as long as it is alone.
-        self.records = Journal(LoneLog(machine, self._check_alone), machine, name="lone", clock=_clock_ms)
-        self.kept = RecordsAdministration(self.records, machine)
-        self.foundation = (
-            Part("records", drain=self.records.drain, close=self._close_records, samples=self.kept.samples),
-        )
-        deliveries = Deliveries(self.records, machine, leads=lambda: True)
-        self.presence = (
-            delivering(deliveries, node),
-            Part("announcements", start=self._join, drain=self._retreat, share=0.2, close=self._leave),
-        )
+        self.foundation = ()
+        self.presence = (Part("announcements", start=self._join, drain=self._retreat, share=0.2, close=self._leave),)
         self._node = node
         self._announcer = Announcer(
             node.announcement,
@@ -71,39 +57,15 @@ class AnnouncedCluster:
         )
         self._moves: set[asyncio.Task[int]] = set()
 
-    @property
-    def consensus(self) -> RaftConsensus:
-        """There is none: raises ConfigurationError."""
-        raise ConfigurationError("this node takes no part in consensus: it needs raft=True")
-
-    @property
-    def two_phase(self) -> TwoPhaseCommit:
-        """There is none: raises ConfigurationError."""
-        raise ConfigurationError("transactions with those outside need a log: start the node with data_dir")
-
-    def facts(self, *, is_starting: bool, is_stopping: bool) -> Facts:
-        """See `Cluster`."""
-        return Facts(is_starting=is_starting, is_stopping=is_stopping, refusal=self._announcer.refusal)
+    def facts(self, facts: Facts) -> Facts:
+        """See `Membership`."""
+        return replace(facts, refusal=self._announcer.refusal)
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
         """Replace the nodes that the configuration names, and announce this node to them."""
         self.directory.table.set_seeds(seeds)
         for endpoint in seeds.values():
             self._announcer.add(endpoint, is_seed=True)
-
-    def _check_alone(self) -> None:
-        """Raise ConfigurationError if the node knows others: each would have records of its own."""
-        if len(self.directory.members()) > 1:
-            raise ConfigurationError(
-                "actors with a durable `state` need consensus when there are several nodes: start the first one with "
-                "--new-cluster and the others with --join"
-            )
-        if not self._records.applied_index:
-            _log.warning("the state of actors is in memory, and is lost when the node ends: set data_dir to keep it")
-
-    async def _close_records(self) -> None:
-        await self.records.close()
-        self._records.close()
 
     # ------------------------------------------------------------ this node
 
@@ -166,7 +128,3 @@ class AnnouncedCluster:
             _log.error("%s failed", move.get_name(), exc_info=error)
         elif count := move.result():
             _log.info("%d actors ended here, because their place is on another node now", count)
-
-
-def _clock_ms() -> int:
-    return time.monotonic_ns() // 1_000_000

@@ -1,100 +1,82 @@
-"""The interfaces between a node and its kind of cluster.
+"""Cluster: a node's three independent choices.
 
-Each kind has a class: `AnnouncedCluster` without consensus, `NodeConsensus` with it. `OrbitNode` chooses one, and
-treats both alike. A cluster on etcd would be a third class, with a `Directory` of its own.
+- whether it runs Raft: `NodeConsensus`
+- its directory: a `Membership`
+- where the records of durable actors are: a `Storage`
+
+No other code asks what was chosen.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Protocol
-
-from orbit_lite.actors import ActorSystem
-from orbit_lite.errors import OrbitError
-from orbit_lite.model import Directory, NodeId, NodeInfo, Records
-from orbit_lite.node.certificates import Certificates
-from orbit_lite.node.config import NodeConfig
-from orbit_lite.node.parts import Part
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.model import Directory
+from orbit_lite.node.announced import AnnouncedMembership
+from orbit_lite.node.consensus import NodeConsensus
+from orbit_lite.node.ports import LocalNode, Membership, Storage
 from orbit_lite.node.readiness import Facts
-from orbit_lite.raft import RaftConsensus
-from orbit_lite.records import Deliveries, RecordsAdministration
-from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services import Announcement, OrbitTransactionService, PeerStreams
+from orbit_lite.node.replicated import ReplicatedMembership
+from orbit_lite.node.storage import MemoryStorage, RaftStorage
+from orbit_lite.node.two_phase import NodeTwoPhase
+from orbit_lite.raft import RaftConsensus, StateMachines
+from orbit_lite.records import HoldingJournal
 from orbit_lite.transactions import TwoPhaseCommit
 
-__all__ = ["Cluster", "LocalNode", "delivering"]
+__all__ = ["Cluster"]
 
 
-class LocalNode(Protocol):
-    """The node, as its cluster sees it. `actors` and `peers` exist once the node starts."""
-
-    node_id: NodeId
-    incarnation: int
-    config: NodeConfig
-    transactions: OrbitTransactionService
-    pool: ConnectionPool
-    actors: ActorSystem
-    peers: PeerStreams
-    certificates: Certificates
-
-    @property
-    def info(self) -> NodeInfo: ...
-
-    def announcement(self) -> Announcement: ...
-
-    def refuse_to_run(self, reason: OrbitError) -> None:
-        """End the node, because its configuration keeps it out of its cluster, and it could never serve anybody."""
-
-
-class Cluster(Protocol):
+class Cluster:
     """The cluster, as one node sees it.
 
-    foundation: parts that start before the node's actors, and end after them. presence: parts that tell the other nodes
-    about this one; they start when it serves, and announce a drain before any work ends.
+    foundation: parts that start before the node's actors, and end after them. presence: parts that start when it
+    serves, and drain before any work ends.
     """
 
-    @property
-    def directory(self) -> Directory: ...
-
-    @property
-    def records(self) -> Records:
-        """What the cluster keeps of its durable actors."""
-
-    @property
-    def kept(self) -> RecordsAdministration:
-        """The records, as operators see them."""
-
-    @property
-    def foundation(self) -> Sequence[Part]: ...
-
-    @property
-    def presence(self) -> Sequence[Part]: ...
+    def __init__(self, node: LocalNode, machines: StateMachines) -> None:
+        """Raises ConfigurationError, StoreLocked, StoreCorrupt."""
+        raft = self.raft = NodeConsensus(node, machines) if node.config.raft else None
+        try:
+            self.membership = _membership(node, raft)
+            self.directory = self.membership.directory
+            self.storage = _storage(node, raft, self.directory)
+        except BaseException:
+            if raft is not None:
+                raft.store.close()
+            raise
+        self.records, self.kept = self.storage.records, self.storage.kept
+        self.foundation = [*self.membership.foundation, *self.storage.foundation]
+        self.presence = [*self.storage.presence, *self.membership.presence]
+        self._two_phase: NodeTwoPhase | None = None
+        if raft is not None:
+            self.foundation.insert(0, raft.part)
+            if isinstance(self.records, HoldingJournal):
+                self._two_phase = NodeTwoPhase(node, raft, self.directory, self.records)
+                self.foundation.append(self._two_phase.part)
 
     @property
     def consensus(self) -> RaftConsensus:
         """The replicated log. Raises ConfigurationError when there is none."""
+        if self.raft is None:
+            raise ConfigurationError("this node takes no part in consensus: it needs raft=True")
+        return self.raft.consensus
 
     @property
     def two_phase(self) -> TwoPhaseCommit:
         """Transactions with those outside the log. Raises ConfigurationError when there is none."""
+        if self._two_phase is None:
+            raise ConfigurationError("transactions with those outside need a log: start the node with data_dir")
+        return self._two_phase.driver
 
     def facts(self, *, is_starting: bool, is_stopping: bool) -> Facts:
         """Return what the node knows about itself, together with its state in the cluster."""
-
-    def tell(self) -> None:
-        """Tell the other nodes that this one hosts other types than before."""
-
-    async def take_in(self, announcement: Announcement, *, host: str) -> None:
-        """Take in a node that announces itself from this host. Raises OrbitError when it cannot be a member."""
-
-    def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
-        """Replace the nodes that the configuration names."""
+        consensus = None if self.raft is None else self.raft.standing()
+        facts = Facts(is_starting=is_starting, is_stopping=is_stopping, consensus=consensus)
+        return self.storage.facts(self.membership.facts(facts))
 
 
-def delivering(deliveries: Deliveries, node: LocalNode) -> Part:
-    """Return the part of a node that makes recorded calls."""
+def _membership(node: LocalNode, raft: NodeConsensus | None) -> Membership:
+    return AnnouncedMembership(node) if raft is None else ReplicatedMembership(node, raft)
 
-    async def end(_: float = 0.0) -> None:
-        await deliveries.close()
 
-    return Part("recorded calls", start=lambda: deliveries.start(node.actors), drain=end, close=end)
+def _storage(node: LocalNode, raft: NodeConsensus | None, directory: Directory) -> Storage:
+    return MemoryStorage(node, directory) if raft is None else RaftStorage(node, raft)

@@ -1,40 +1,38 @@
-"""A node's part in consensus: its log, its transport, the directory that the cluster replicates."""
+"""A node's part in consensus: its log, its transport, and the state machines that every log has."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any
 
-from orbit_lite.directory import Placement, ReplicatedDirectory
 from orbit_lite.directory.replicated.machine import DirectoryMachine
-from orbit_lite.errors import ClusterError, ConfigurationError, InternalError, OrbitError, quote
-from orbit_lite.model import AddressableReference, LiteKind, NodeId, TransactionId, TransactionOperation
+from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity as Certified
+from orbit_lite.model import LiteKind, NodeId
 from orbit_lite.node.backup import backup
 from orbit_lite.node.certification import CERTIFICATES
-from orbit_lite.node.cluster import LocalNode, delivering
 from orbit_lite.node.config import NodeConfig, raft_directory
-from orbit_lite.node.homes import HomeWatch
 from orbit_lite.node.identity import Identity, check_identity, keep_identity, kept_identity
 from orbit_lite.node.joining import Joining
 from orbit_lite.node.parts import Part
-from orbit_lite.node.readiness import ConsensusFacts, Facts
+from orbit_lite.node.ports import LocalNode
+from orbit_lite.node.readiness import ConsensusFacts
 from orbit_lite.node.values import derived_seed_id
 from orbit_lite.node.voters import Voters
 from orbit_lite.raft import FoundedApart, JoinRefused, RaftConsensus, StateMachines
-from orbit_lite.records import ACTORS, ActorResource, Deliveries, HoldingJournal, RecordsAdministration, RecordsMachine
+from orbit_lite.records import ACTORS, RecordsMachine
 from orbit_lite.security.entries import Revoke, encode
 from orbit_lite.security.registrar import INVITED
-from orbit_lite.services import Announcement, GrpcRaftTransport, GrpcTransactionMessageSender, raft_services
+from orbit_lite.services import GrpcRaftTransport, raft_services
 from orbit_lite.services.raft_admin import RaftAdminService
 from orbit_lite.services.raft_admission import Admission, AdmissionService
 from orbit_lite.storage import SqliteLogStore, restore_machines
-from orbit_lite.transactions import DECISIONS, CommitOwn, DecisionMachine, TwoPhaseCommit
+from orbit_lite.transactions import DECISIONS, DecisionMachine
 
 __all__ = ["NodeConsensus"]
 
@@ -42,15 +40,13 @@ _log = logging.getLogger("orbit_lite.node")
 
 #: Seconds that a stopping leader waits until another node leads.
 _HAND_OVER = 1.0
-#: Last part of a node's lease, in which it ends its actors and runs no call any more.
-_GRACE = 0.1
-#: Steps of the cluster's clock within a lease, and the longest of them in seconds.
-_TICKS = 8
-_LONGEST_TICK = 1.0
 
 
 class NodeConsensus:
-    """A node's place in a cluster with consensus; see `Cluster`."""
+    """Runs Raft on one node. `part` starts and stops it.
+
+    Each log has all machines, whether or not this node uses them: it must be able to apply what other members write.
+    """
 
     def __init__(self, node: LocalNode, machines: StateMachines) -> None:
         """Open the node's store. Its configuration comes from `identified`. Raises StoreLocked, StoreCorrupt."""
@@ -76,14 +72,14 @@ class NodeConsensus:
         for name in (LiteKind.DIRECTORY, ACTORS, DECISIONS, CERTIFICATES):
             if name in machines:
                 raise ConfigurationError(f"machines: '{name}' is the name of the node's own: choose another one")
-        self.machine = DirectoryMachine()
-        decisions = DecisionMachine()
-        self._records = RecordsMachine(self._folder / "actors", owner=self.store.store_id)
+        self.directory = DirectoryMachine()
+        self.decisions = DecisionMachine()
+        self.records = RecordsMachine(self._folder / "actors", owner=self.store.store_id)
         self._machines = {
             **machines,
-            LiteKind.DIRECTORY: self.machine,
-            ACTORS: self._records,
-            DECISIONS: decisions,
+            LiteKind.DIRECTORY: self.directory,
+            ACTORS: self.records,
+            DECISIONS: self.decisions,
             CERTIFICATES: self._node.certificates.record,
         }
         founders = _founders(node_id, config)
@@ -96,90 +92,20 @@ class NodeConsensus:
             cluster_id=config.cluster_id,
             join=bool(config.join),
         )
-        self.records = HoldingJournal(
-            self.consensus,
-            self._records,
-            name=f"{node_id}/{self._node.incarnation}",
-            clock=lambda: self.machine.now_ms,
-            max_bytes=config.consensus.max_entry_bytes,
-            is_in_doubt=decisions.is_in_doubt,
-        )
-        self.kept = RecordsAdministration(self.records, self._records)
         self.transport = GrpcRaftTransport(node_id, founders, pool=self._node.pool)
-        lease = config.lease_duration
-        self.directory = ReplicatedDirectory(
-            self.consensus,
-            self.machine,
-            lease_duration=lease,
-            tick_interval=min(_LONGEST_TICK, lease / _TICKS),
-            placement=Placement(config.placement),
-            seeds={**config.partners, **config.seed_nodes},
-            grace=lease * _GRACE,
-        )
-        self.two_phase = TwoPhaseCommit(
-            node_id,
-            self.consensus,
-            decisions,
-            GrpcTransactionMessageSender(node_id, self.directory, config.transport, pool=self._node.pool),
-            is_alive=self._is_alive,
-            actors=self._take_part,
-            check=self._check_transaction,
-            records=self.records,
-        )
-        self._node.transactions.set_default_handler(self.two_phase, remembers=True)
         contacts = (*config.join, *config.seed_nodes.values())
         self._joining = Joining(self.consensus, self.transport, contacts, settled=self._joined)
         self._admission = Admission(self.consensus, self.transport)
         self._voters = Voters(self.consensus, may_vote=self._may_vote)
-        self._homes: HomeWatch | None = None
         self.consensus.on_failed(self._failed)
-        self._list_parts()
-
-    def _list_parts(self) -> None:
-        """List the parts that start before the node's actors, and those that start after them."""
-        self.foundation = (
-            Part(
-                "consensus",
-                services=self._services(),
-                start=self._start,
-                drain=self._drain,
-                close=self._close,
-                samples=self.consensus.samples,
-            ),
-            Part("records", drain=self.records.drain, close=self.records.close, samples=self.kept.samples),
-            Part(
-                "two-phase commit",
-                start=self.two_phase.start,
-                close=self.two_phase.close,
-                samples=self.two_phase.samples,
-            ),
+        self.part = Part(
+            "consensus",
+            services=self._services(),
+            start=self._start,
+            drain=self._hand_over,
+            close=self._close,
+            samples=self.consensus.samples,
         )
-        deliveries = Deliveries(self.records, self._records, leads=self.consensus.is_leader)
-        self.presence = (
-            delivering(deliveries, self._node),
-            Part("announcements", drain=self._retreat),
-        )
-
-    async def _commit_outside(self, operations: Sequence[TransactionOperation], own: CommitOwn) -> None:
-        await self.two_phase.commit(operations, own=own)
-
-    def _is_alive(self, node_id: NodeId) -> bool:
-        return any(view.node.id == node_id and view.is_active for view in self.directory.members())
-
-    def _take_part(self, actor: AddressableReference) -> ActorResource | None:
-        """Return what takes part for an actor in transactions from outside; None: nobody hosts its type."""
-        if not self.directory.hosts_of(actor.addressable_type):
-            return None
-        return ActorResource(actor, self._node.actors, self.records)
-
-    async def _check_transaction(self, transaction: TransactionId) -> None:
-        """Raise OrbitError for a transaction that would hold an actor for good: its coordinator does not know it."""
-        coordinator = transaction.coordinator
-        await self.directory.resolve_node(coordinator)
-        if coordinator in self.machine.nodes:
-            await self.consensus.read()
-            if transaction.id not in self.two_phase.machine.begun:
-                raise ClusterError(f"{coordinator} has begun no transaction {quote(transaction.id)}")
 
     def _failed(self, failure: OrbitError) -> None:
         if isinstance(failure, JoinRefused | FoundedApart):
@@ -215,91 +141,48 @@ class NodeConsensus:
         except OrbitError as error:  # the leader has removed itself
             _log.warning("%s is removed, but its certificate still counts: `orbit-lite cert revoke`: %s", name, error)
 
-    def facts(self, *, is_starting: bool, is_stopping: bool) -> Facts:
-        """See `Cluster`."""
-        return Facts(is_starting=is_starting, is_stopping=is_stopping, consensus=self._standing())
-
-    def _standing(self) -> ConsensusFacts:
-        consensus, directory = self.consensus, self.directory
+    def standing(self) -> ConsensusFacts:
+        """Return the node's state in the consensus."""
+        consensus = self.consensus
         if not consensus.is_running and consensus.failure is None:
             return ConsensusFacts(has_leader=False)  # it has not started, or has stopped
         members = consensus.get_cluster_nodes()
         return ConsensusFacts(
             failure=str(consensus.failure or ""),
-            superseded=str(directory.failure or ""),
             is_member=consensus.node_id in members,
             was_member=bool(members),
             waits=consensus.waits,
             lacks=consensus.lacks,
             has_leader=consensus.get_leader() is not None,
-            has_lease=directory.has_lease,
         )
 
-    def tell(self) -> None:
-        """Register this node's present types."""
-        self.directory.announce(self._node.info)
-
-    def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
-        """Replace the seeds, whose addresses count for nodes that do not register."""
-        self.directory.set_seeds({**self._config.partners, **seeds})
-
-    async def take_in(self, announcement: Announcement, *, host: str) -> None:
-        """Refuse a node that hosts actors but is not registered: its actors could run in the cluster, too.
-
-        A node without actors is not a member, but may call those of the cluster.
-        """
-        node = announcement.node
-        if node.capabilities.addressable_types and node.id not in self.machine.nodes:
-            raise ClusterError(
-                f"the members of this cluster agree by consensus, and {node.id} takes no part in it: "
-                f"start that node with --join {self._node.info.url.removeprefix('http://')}"
-            )
-
     async def _start(self) -> None:
-        """Start consensus, and register the node.
+        """Start consensus.
 
         Raises StoreCorrupt; ClusterMismatch for another node's store; ConfigurationError for a node that has no cluster
         and has no order to found or join one.
         """
         await asyncio.to_thread(restore_machines, self.store.directory, self._machines)
-        self._node.actors.transactions.commit_outside = self._commit_outside
         await self.consensus.start(self.transport)
         self._voters.start()
         kept = kept_identity(self._folder)
-        info = self._node.info
-        self._joining.start(info.url, was_member=kept is not None and kept.is_member)
-        await self.directory.start(info, incarnation=self._node.incarnation)
-        self._homes = HomeWatch(self.directory, self._node.actors, self._node.peers)
-        self._homes.start()
+        self._joining.start(self._node.info.url, was_member=kept is not None and kept.is_member)
 
     async def _close(self) -> None:
-        """Deregister the node, hand the leadership over if it leads, and stop consensus.
+        """Hand the leadership over if this node leads, and stop consensus.
 
         Take each step even if others fail: above all, close the store.
         """
         async with AsyncExitStack() as steps:  # the last one first
             steps.callback(self.store.close)
-            steps.push_async_callback(asyncio.to_thread, self._records.close)
+            steps.push_async_callback(asyncio.to_thread, self.records.close)
             steps.push_async_callback(self.transport.close)
             steps.push_async_callback(self.consensus.stop)
             steps.push_async_callback(self._hand_over)
-            steps.push_async_callback(self.directory.stop)
             steps.push_async_callback(self._joining.close)
             steps.push_async_callback(self._voters.close)
-            if self._homes is not None:
-                steps.push_async_callback(self._homes.close)
 
-    async def _retreat(self, _: float) -> None:
-        """Tell the cluster to place no more actors here. Those here keep their homes until their calls are done."""
-        self.tell()
-
-    async def _drain(self, _: float) -> None:
-        """Give back the homes of this node's actors, and the leadership: the cluster would go on to trust a leader that
-        nobody can reach."""
-        await self.directory.leave()
-        await self._hand_over()
-
-    async def _hand_over(self) -> None:
+    async def _hand_over(self, _: float = 0.0) -> None:
         """Let another node lead, so that the cluster does not have to wait for an election timeout."""
         if not self.consensus.is_leader() or len(self.consensus.get_cluster_nodes()) == 1 or self._is_last:
             return

@@ -28,12 +28,10 @@ from orbit_lite.config import suggestion
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, TimeoutError, quote
 from orbit_lite.model import AddressableReference, Directory, Json, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.node.administration import Administration
-from orbit_lite.node.announced import AnnouncedCluster
 from orbit_lite.node.certificates import Certificates, with_cluster_file
 from orbit_lite.node.certification import Certification
 from orbit_lite.node.cluster import Cluster
 from orbit_lite.node.config import NodeConfig
-from orbit_lite.node.consensus import NodeConsensus
 from orbit_lite.node.examiner import Examiner
 from orbit_lite.node.health import NodeHealth
 from orbit_lite.node.identity import identified, with_raft
@@ -138,7 +136,7 @@ class OrbitNode(ActorAccess):
             metadata={CLUSTER_METADATA: config.cluster_id},
             tracing=None if ratio is None else CallTracing(0.0),
         )
-        self._cluster: Cluster = NodeConsensus(self, machines or {}) if config.raft else AnnouncedCluster(self)
+        self._cluster = Cluster(self, machines or {})
         #: Knows the members, the types that they host, and where actors live.
         self.directory: Directory = self._cluster.directory
         self._certification: Certification | None = None
@@ -235,7 +233,7 @@ class OrbitNode(ActorAccess):
         """
         self.registry.register(cls, **given)
         if self.state is NodeState.ACTIVE:
-            self._cluster.tell()
+            self._cluster.membership.tell()
         return cls
 
     def _way(self) -> ActorCaller:
@@ -296,7 +294,7 @@ class OrbitNode(ActorAccess):
 
     async def take_in(self, announcement: Announcement, *, host: str = "") -> None:
         """Take in a node that announces itself. Raises OrbitError when it cannot be a member."""
-        await self._cluster.take_in(announcement, host=host)
+        await self._cluster.membership.take_in(announcement, host=host)
 
     async def invite(self, role: str = "voter", *, seconds: float = 86_400.0, once: bool = False) -> str:
         """Return the text by which another machine joins the cluster: `OrbitNode(join=[text])`, or `--join` of `serve`.
@@ -521,7 +519,7 @@ class OrbitNode(ActorAccess):
         # `join` has no effect on a node that has a cluster, and `orbit-lite serve` may have added a token to it.
         changes = reloadable(old, dataclasses.replace(said, node_id=said.node_id or old.node_id, join=old.join))
         change_level(new.log_level)
-        self._cluster.set_seeds(new.seed_nodes)
+        self._cluster.membership.set_seeds(new.seed_nodes)
         self.config = dataclasses.replace(self.config, log_level=new.log_level, seed_nodes=new.seed_nodes)
         _log.info(
             "configuration reloaded: applied %s; needs a restart: %s",

@@ -18,20 +18,18 @@ __all__ = ["ConsensusFacts", "Facts", "Verdict", "judge"]
 class ConsensusFacts:
     """A node's state in its cluster's consensus.
 
-    failure: why it no longer takes part; superseded: why it no longer hosts actors; "" = it still does. is_member: the
+    failure: why it no longer takes part; "" = it still does. is_member: the
     cluster's configuration names it. was_member: it did before. waits: why it has not joined its cluster yet. lacks:
     why it does not have the cluster's state yet.
-    has_leader: some node leads, so a majority is there. has_lease: this node may run actors now.
+    has_leader: some node leads, so a majority is there.
     """
 
     failure: str = ""
-    superseded: str = ""
     is_member: bool = True
     was_member: bool = True
     waits: str = ""
     lacks: str = ""
     has_leader: bool = True
-    has_lease: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,13 +37,16 @@ class Facts:
     """The present facts about a node.
 
     refusal: why no member of the cluster takes it in; "" = one does, or there is none. consensus: None for a node
-    without consensus. is_late: the event loop has been late for some time.
+    without consensus. is_late: the event loop has been late for some time. superseded: why it no longer hosts actors;
+    "" = it still does. has_lease: its directory lets it run actors now.
     """
 
     is_starting: bool = False
     is_stopping: bool = False
     refusal: str = ""
     is_late: bool = False
+    superseded: str = ""
+    has_lease: bool = True
     consensus: ConsensusFacts | None = None
 
 
@@ -72,15 +73,13 @@ def judge(facts: Facts) -> Verdict:
         problems.append(f"no member takes the node in: {facts.refusal}")
     if facts.is_late:
         problems.append("the event loop is over a second late: a method blocks it, or the machine has too much to do")
-    consensus = facts.consensus
-    if consensus is None:
-        return Verdict(tuple(problems))
+    consensus = facts.consensus or ConsensusFacts()
     if consensus.failure:
         # Then no other fact about consensus counts, and only a restart brings the node back into it.
         problem = f"the node takes no part in consensus any more: {consensus.failure}. Remove the cause and restart it"
         return Verdict((*problems, problem), is_live=False)
-    if consensus.superseded:
-        problems.append(f"another process has this node's id: {consensus.superseded}")
+    if facts.superseded:
+        problems.append(f"another process has this node's id: {facts.superseded}")
     elif not consensus.is_member:
         problems.append(
             "the node was removed from its cluster"
@@ -92,6 +91,6 @@ def judge(facts: Facts) -> Verdict:
     elif not consensus.has_leader:
         problem = "no node leads the cluster: a majority of its members cannot be reached"
         problems.append(f"{problem} ({consensus.waits})" if consensus.waits else problem)
-    elif not consensus.has_lease:
+    elif not facts.has_lease:
         problems.append("the cluster has no word from this node: it may not run actors until its lease is renewed")
     return Verdict(tuple(problems))

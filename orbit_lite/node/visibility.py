@@ -202,7 +202,7 @@ class Visibility:
             problems=problems,
         )
 
-    def _state(self, now: float, members: Sequence[Member]) -> ClusterState:
+    async def _state(self, now: float, members: Sequence[Member]) -> ClusterState:
         node, has_log = self._node, self._node.config.raft
         state = ClusterState(
             cluster_id=node.config.cluster_id, now=now, members=members, events=self.recent.chronicle.events
@@ -216,7 +216,7 @@ class Visibility:
             leader=node.consensus.get_leader() if has_log else None,
             term=node.consensus.get_current_term() if has_log else 0,
             transactions=[view for view in node.two_phase.views() if view.is_in_doubt] if has_log else (),
-            recorded=[(str(actor), call) for actor, call in self._records.recorded(_MOST_RECORDED)],
+            recorded=[(str(actor), call) for actor, call in await self._records.recorded(_MOST_RECORDED)],
             recorded_count=recorded,
             parked_count=parked,
         )

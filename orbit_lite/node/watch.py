@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
 from orbit_lite.errors import ClusterError, NetworkError, OrbitError, TimeoutError
@@ -43,7 +43,7 @@ class Watched(Protocol):
 class ClusterWatch:
     """state: returns what the node knows itself, together with these members."""
 
-    def __init__(self, node: Watched, state: Callable[[float, Sequence[Member]], ClusterState]) -> None:
+    def __init__(self, node: Watched, state: Callable[[float, Sequence[Member]], Awaitable[ClusterState]]) -> None:
         self._node = node
         self._state = state
         self._members: dict[NodeId, Member] = {}
@@ -103,7 +103,7 @@ class ClusterWatch:
         self._members = {view.node.id: self._member(view) for view in views}
         await asyncio.gather(*map(self._ask, self._members.values()))
         members = list(self._members.values())
-        self._latest = json.dumps(overview(self._state(time.time(), members)), separators=(",", ":"))
+        self._latest = json.dumps(overview(await self._state(time.time(), members)), separators=(",", ":"))
         self._number += 1
         self._looked = time.monotonic()
 

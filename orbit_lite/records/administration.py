@@ -1,6 +1,6 @@
 """What operators ask about the records of durable actors, and what they decide about recorded calls.
 
-The answers are those of this node's copy, so they come even while the cluster has no majority.
+With Raft, the answers are those of this node's copy, so they come even while the cluster has no majority.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from orbit_lite.converters.records import actor_from_text, actor_to_text, call_f
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import AddressableReference, RecordedCall
 from orbit_lite.records.journal import Journal
-from orbit_lite.records.machine import RecordsMachine
+from orbit_lite.records.ports import Store
 from orbit_lite.records.state import Record
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
@@ -25,31 +25,31 @@ _KINDS = "ilns"
 class RecordsAdministration:
     """Answers for one node."""
 
-    def __init__(self, journal: Journal, machine: RecordsMachine) -> None:
+    def __init__(self, journal: Journal, store: Store) -> None:
         self._journal = journal
-        self._machine = machine
+        self._store = store
 
-    def find(self, addressable_type: str, prefix: str, limit: int) -> list[AddressableReference]:
+    async def find(self, addressable_type: str, prefix: str, limit: int) -> list[AddressableReference]:
         """Return the actors of a type that have a state, sorted. prefix: begins their keys."""
         found: list[str] = []
         for kind in _KINDS:
             start = f"{addressable_type}:{kind}:{prefix}"
-            found += self._machine.ask(lambda state, start=start: state.names(start, _after(start), limit))  # type: ignore[misc]
+            found += await self._store.read(lambda state, start=start: state.names(start, _after(start), limit))  # type: ignore[misc]
         return [actor_from_text(name) for name in found[:limit]]
 
-    def record(self, actor: AddressableReference) -> Record | None:
+    async def record(self, actor: AddressableReference) -> Record | None:
         """Return epoch, version and state of an actor; None: it has neither a state nor a life."""
-        return self._machine.ask(lambda state: state.record(actor_to_text(actor)))
+        return await self._store.read(lambda state: state.record(actor_to_text(actor)))
 
-    def parked(self, limit: int) -> list[AddressableReference]:
+    async def parked(self, limit: int) -> list[AddressableReference]:
         """Return actors with recorded calls that nobody makes any more."""
-        calls = self._machine.ask(lambda state: state.parked(limit))
+        calls = await self._store.read(lambda state: state.parked(limit))
         return [actor_from_text(name) for name in dict.fromkeys(name for name, _ in calls)]
 
-    def recorded(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
+    async def recorded(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
         """Return recorded calls with the actors that recorded them: first those that nobody makes any more, then those
         that are to be made next."""
-        calls = self._machine.ask(lambda state: [*state.parked(limit), *state.due(limit)])
+        calls = await self._store.read(lambda state: [*state.parked(limit), *state.due(limit)])
         return [
             (
                 actor_from_text(name),
@@ -60,17 +60,17 @@ class RecordsAdministration:
 
     def count_recorded(self) -> tuple[int, int]:
         """Return how many recorded calls there are, and how many of them nobody makes any more."""
-        head = self._machine.state.head
-        return head.calls, head.parked
+        counts = self._store.counts()
+        return counts.calls, counts.parked
 
     async def cancel(self, actor: AddressableReference, name: str) -> None:
         """Drop a recorded call, with all its repetitions. An attempt that has begun goes on. Raises OrbitError."""
-        for call in self._chosen(actor, name):
+        for call in await self._chosen(actor, name):
             await self._journal.update(lite.RecordedCallUpdate(number=call.number, is_cancelled=True))
 
     async def retry(self, actor: AddressableReference, name: str) -> None:
         """Let a recorded call be tried now, and again if it fails, as when it was new. Raises OrbitError."""
-        for call in self._chosen(actor, name):
+        for call in await self._chosen(actor, name):
             update = lite.RecordedCallUpdate(
                 number=call.number,
                 due_ms=call.due_ms,
@@ -81,8 +81,8 @@ class RecordsAdministration:
             )
             await self._journal.update(update)
 
-    def _chosen(self, actor: AddressableReference, name: str) -> list[lite.RecordedCall]:
-        calls = self._machine.calls_of(actor_to_text(actor))
+    async def _chosen(self, actor: AddressableReference, name: str) -> list[lite.RecordedCall]:
+        calls = await self._store.read(lambda state: state.calls_of(actor_to_text(actor)))
         chosen = [call for call in calls if call.name == name]
         if not chosen:
             names = ", ".join(quote(call.name) for call in calls[:10]) or "none"
@@ -91,13 +91,12 @@ class RecordsAdministration:
 
     def samples(self) -> Iterator[Sample]:
         """Yield what there is, and what this node has asked of the log."""
-        head = self._machine.state.head
-        now = self._journal.now()
-        late = [max(0, now - call.at_ms) for _, call in self._machine.due(1)]
-        yield Sample("orbit_actor_records", head.records)
-        yield Sample("orbit_actor_recorded_calls", head.calls)
-        yield Sample("orbit_actor_recorded_calls_parked", head.parked)
-        yield Sample("orbit_actor_recorded_calls_late_seconds", max(late, default=0) / 1000)
+        counts = self._store.counts()
+        late = 0 if counts.next_ms is None else max(0, self._journal.now() - counts.next_ms)
+        yield Sample("orbit_actor_records", counts.records)
+        yield Sample("orbit_actor_recorded_calls", counts.calls)
+        yield Sample("orbit_actor_recorded_calls_parked", counts.parked)
+        yield Sample("orbit_actor_recorded_calls_late_seconds", late / 1000)
         yield from self._journal.samples()
 
 

@@ -23,7 +23,7 @@ from orbit_lite.converters.records import actor_from_text
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
 from orbit_lite.records.journal import Journal
-from orbit_lite.records.machine import RecordsMachine
+from orbit_lite.records.ports import Store
 from orbit_lite.records.state import delivery_id
 from orbit_lite.telemetry.logs import report_failure
 from orbit_proto.orbit import lite
@@ -56,13 +56,13 @@ class Deliveries:
     def __init__(
         self,
         journal: Journal,
-        machine: RecordsMachine,
+        store: Store,
         *,
         leads: Callable[[], bool],
         longest_pause: float = _LONGEST_PAUSE,
     ) -> None:
         self._journal = journal
-        self._machine = machine
+        self._store = store
         self._leads = leads
         self._longest_pause = longest_pause
         self._now = journal.now
@@ -73,12 +73,12 @@ class Deliveries:
 
     def start(self, calls: InvocationHandler) -> None:
         """Begin. calls: makes a call wherever the actor lives."""
-        self._machine.on_recorded = self._news.set
+        self._store.on_recorded = self._news.set
         self._worker = _spawn(self._work(calls), "recorded calls")
 
     async def close(self) -> None:
         """Make no more calls, and cancel those under way: another node makes them again."""
-        self._machine.on_recorded = None
+        self._store.on_recorded = None
         tasks = [*self._under_way.values(), *([] if self._worker is None else [self._worker])]
         for task in tasks:
             task.cancel()
@@ -91,7 +91,7 @@ class Deliveries:
                 continue
             self._news.clear()
             try:
-                pause = self._begin_due(calls)
+                pause = await self._begin_due(calls)
             except OrbitError as error:  # the file cannot be read, perhaps for a while
                 _log.error("recorded calls wait: %s", error)
                 pause = self._longest_pause
@@ -100,13 +100,13 @@ class Deliveries:
                     await self._news.wait()
                     await asyncio.sleep(_GATHER)
 
-    def _begin_due(self, calls: InvocationHandler) -> float:
+    async def _begin_due(self, calls: InvocationHandler) -> float:
         """Begin the calls that are due. Return the seconds until the next one."""
         now, moment = self._now(), asyncio.get_running_loop().time()
         while self._quick and moment - next(iter(self._quick.values())) >= _SLOW:
             del self._quick[next(iter(self._quick))]
         free = min(_AT_ONCE - len(self._quick), _MOST - len(self._under_way))
-        for actor, call in self._machine.due(free, self._under_way) if free > 0 else ():
+        for actor, call in await self._store.take_due(now, max(0, free), self._under_way):
             if call.at_ms > now:
                 return min(self._longest_pause, (call.at_ms - now) / 1000)
             self._quick[call.number] = moment
@@ -141,12 +141,12 @@ class Deliveries:
             update.is_done = True
         except OrbitError as error:
             self._put_off(actor, call, update, error)
-        if not self._machine.is_delivered(call.number, call.due_ms):
-            try:
+        try:
+            if not await self._store.read(lambda state: state.is_delivered(call.number, call.due_ms)):
                 await self._journal.update(update)
-            except OrbitError as error:
-                _log.warning("the call %r that %s recorded is made again: %s", call.name, actor, error)
-                await asyncio.sleep(_TURN)
+        except OrbitError as error:
+            _log.warning("the call %r that %s recorded is made again: %s", call.name, actor, error)
+            await asyncio.sleep(_TURN)
 
     def _put_off(self, actor: str, call: lite.RecordedCall, update: lite.RecordedCallUpdate, error: OrbitError) -> None:
         update.attempts = call.attempts + 1

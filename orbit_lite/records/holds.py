@@ -41,7 +41,7 @@ class HoldingJournal(Journal):
                 # The call that holds the actor came after its transaction had ended, which therefore has aborted.
                 await self._replace(actor, life, held.before)
             pause = _LOOK
-            while self._is_in_doubt(held.transaction) and self.recall(held.transaction) is None:
+            while self._is_in_doubt(held.transaction) and await self.recall(held.transaction) is None:
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, _LONGEST_LOOK)
 

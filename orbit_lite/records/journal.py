@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections import deque
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeVar
 
@@ -20,7 +20,8 @@ from orbit_lite.converters.records import actor_to_text, call_from_proto, change
 from orbit_lite.errors import ChangeRefused, DrainingError, Executed, OrbitError, ParseError, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Life, Outcome, RecordedCall, TransactionEnd
 from orbit_lite.raft.driver import unix_ms
-from orbit_lite.records.machine import ACTORS, RecordsMachine
+from orbit_lite.records.machine import ACTORS
+from orbit_lite.records.ports import Store
 from orbit_lite.records.state import delivery_of
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.logs import report_failure
@@ -151,7 +152,7 @@ class Journal:
     def __init__(
         self,
         log: Log,
-        machine: RecordsMachine,
+        store: Store,
         *,
         name: str,
         clock: Callable[[], int],
@@ -159,7 +160,8 @@ class Journal:
         max_bytes: int = 1 << 20,
     ) -> None:
         self._log = log
-        self._machine = machine
+        self._store = store
+        self.reports_commits = store.reports_commits
         self._name = name
         self._clock = clock
         self._now = now
@@ -176,32 +178,40 @@ class Journal:
 
     @property
     def index(self) -> int:
-        return self._machine.applied_index
+        return self._store.applied_index
 
     def now(self) -> int:
         return self._now()
 
-    def on_transaction(self, listener: Callable[[TransactionEnd], None], wanted: Container[str]) -> None:
-        self._machine.listen(listener, wanted)
+    def on_transaction(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
+        self._store.listen(listener, wanted)
 
-    def recall(self, transaction: str) -> Outcome | None:
-        result = self._machine.result(transaction)
+    async def begin(self, transaction: str) -> Outcome | int:
+        result = await self._store.read(lambda state: state.result(transaction))
+        if result is None:
+            return self.index
+        return max(self.index, result[1]) if result[2] is None else Outcome(is_committed=True, result=result[2])
+
+    async def recall(self, transaction: str) -> Outcome | None:
+        result = await self._store.read(lambda state: state.result(transaction))
         if result is None:
             return None
         return Outcome(is_committed=False) if result[2] is None else Outcome(is_committed=True, result=result[2])
 
-    def answer(self, actor: AddressableReference, call: str) -> str | None:
-        result = self._machine.result(call, actor_to_text(actor))
+    async def answer(self, actor: AddressableReference, call: str) -> str | None:
+        result = await self._store.read(lambda state: state.result(call, actor_to_text(actor)))
         if result is not None:
             return result[2]
         delivery = delivery_of(call)
+        if delivery is None:
+            return None
         # The recorded call was answered, however long ago. Nobody waits for its result.
-        return "null" if delivery is not None and self._machine.is_delivered(*delivery) else None
+        return "null" if await self._store.read(lambda state: state.is_delivered(*delivery)) else None
 
-    def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
+    async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
         return [
             RecordedCall(call_from_proto(call), call.at_ms or None, call.attempts, call.problem)
-            for call in self._machine.calls_of(actor_to_text(actor))
+            for call in await self._store.read(lambda state: state.calls_of(actor_to_text(actor)))
         ]
 
     def samples(self) -> Iterator[Sample]:
@@ -211,7 +221,7 @@ class Journal:
         yield Sample("orbit_actor_claims_total", self._claimed)
 
     def is_alive(self, actor: AddressableReference, epoch: int) -> bool:
-        return self._machine.life(actor_to_text(actor), epoch) is not None
+        return self._store.is_alive(actor_to_text(actor), epoch)
 
     # ------------------------------------------------------------ what the cluster decides
 
@@ -219,7 +229,7 @@ class Journal:
         name = actor_to_text(actor)
         epoch = await self._ask(lite.RecordsEntry(claims=[name]))
         self._claimed += 1
-        if (life := self._machine.life(name, epoch)) is None:
+        if (life := await self._store.read(lambda state: state.life(name, epoch))) is None:
             raise _refusal("another node has claimed the actor since")
         return life
 

@@ -17,6 +17,7 @@ from orbit_lite.errors import InternalError
 from orbit_lite.model import Life, TransactionEnd
 from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.records.opening import DRAFT, distrust, open_tables
+from orbit_lite.records.ports import Counts
 from orbit_lite.records.state import RecordsState, Result, StoredCall
 from orbit_lite.records.tables import Damaged, SqliteTables, dump_head, index_of
 from orbit_lite.storage.database import is_damage
@@ -37,10 +38,12 @@ _PIECE: Final = 1 << 20
 
 
 class RecordsMachine:
-    """A LargeStateMachine: applies entries in the event loop, and writes their effects in a thread.
+    """A LargeStateMachine and a Store: applies entries in the event loop, and writes their effects in a thread.
 
     folder: has the file, which belongs to `owner`; None: everything is in memory, and the machine has no thread.
     """
+
+    reports_commits = True
 
     def __init__(self, folder: Path | None = None, *, owner: str = "") -> None:
         """Raises StoreFailed; ConfigurationError for a file of a newer format."""
@@ -96,6 +99,23 @@ class RecordsMachine:
         except (Damaged, sqlite3.Error) as error:
             self._fail(error)
 
+    async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
+        """See Store."""
+        return self.ask(question)
+
+    async def take_due(self, now_ms: int, limit: int, under_way: Container[int]) -> list[StoredCall]:
+        """See Store."""
+        return self.due(limit, under_way) if limit else []
+
+    def is_alive(self, actor: str, epoch: int) -> bool:
+        """See Store."""
+        return self.life(actor, epoch) is not None
+
+    def counts(self) -> Counts:
+        """See Store."""
+        head = self.state.head
+        return Counts(head.records, head.calls, head.parked, next((call.at_ms for _, call in self.due(1)), None))
+
     def life(self, actor: str, epoch: int) -> Life | None:
         """See `RecordsState.life`. Raises as `apply` does."""
         return self.ask(lambda state: state.life(actor, epoch))
@@ -103,10 +123,6 @@ class RecordsMachine:
     def result(self, call: str, actor: str = "") -> Result | None:
         """Return the kept result of an actor's call, or of a transaction. Raises as `apply` does."""
         return self.ask(lambda state: state.result(call, actor))
-
-    def is_delivered(self, number: int, due_ms: int) -> bool:
-        """See `RecordsState.is_delivered`. Raises as `apply` does."""
-        return self.ask(lambda state: state.is_delivered(number, due_ms))
 
     def due(self, limit: int, skip: Container[int] = ()) -> list[StoredCall]:
         """See `RecordsState.due`. Raises as `apply` does."""

@@ -42,7 +42,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         # Actors and their transactions.
         ("orbit.lite.Actors", _CALLERS, "Invoke Stream"),
         ("orbit.lite.Transactions", _CALLERS, "Attend Begin Invoke Commit RollBack Settle"),
-        ("orbit.lite.TransactionPeer", _MEMBERS, "TakePart Ask Release Follow"),
+        ("orbit.lite.TransactionPeer", _MEMBERS, "TakePart Ask Release Finish Follow"),
         ("orbit.shared.ConnectionService", _CALLERS, "OpenStream"),
         ("orbit.shared.ConnectionService", _CALLERS | _OPERATORS, "GetConnectionInfo"),
         (

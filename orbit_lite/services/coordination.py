@@ -49,7 +49,7 @@ class CoordinatedRun(Protocol):
 class Coordinators(Protocol):
     """The attempts that this node coordinates: its Transactions."""
 
-    def begin(
+    async def begin(
         self, transaction: str | None, since: int | None = None, *, name: str = ""
     ) -> CoordinatedRun | Outcome: ...
 
@@ -148,23 +148,22 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         state = fields(begin_request)
         if (client := self._clients.get(uint64(state, "client"))) is None:
             raise ClusterError("the node has lost the client meanwhile", retryable=True)
+        run = await self._begin(client, text(state, "id", MAX_ID), state, is_named=True)
+        return OutcomeConverter.to_proto(run) if isinstance(run, Outcome) else lite.TransactionOutcome()
+
+    async def _begin(self, client: _Client, name: str, state: Fields, *, is_named: bool) -> CoordinatedRun | Outcome:
         self._refuse_if_draining()
-        client.check(number := uint64(state, "number"))
-        run = self._transactions.begin(text(state, "id", MAX_ID), uint64(state, "since") or None)
+        number, since = uint64(state, "number"), uint64(state, "since")
+        run = await self._transactions.begin(name if is_named else None, since or None, name=name)
         if isinstance(run, Outcome):
-            return OutcomeConverter.to_proto(run)
+            return run
+        try:
+            self._client(state).check(number)  # only now: the client may have left while the records were asked
+        except OrbitError:
+            await run.abandon()
+            raise
         client.runs[number] = run
         client.keep(number, None)
-        return lite.TransactionOutcome()
-
-    def _begin_with_call(self, client: _Client, name: str, state: Fields) -> CoordinatedRun:
-        self._refuse_if_draining()
-        client.check(uint64(state, "number"))
-        transaction = name if flag(state, "is_named") else None
-        run = self._transactions.begin(transaction, uint64(state, "since") or None, name=name)
-        if isinstance(run, Outcome):
-            raise TransactionAborted(f"transaction {quote(name)} has committed before", retryable=True)
-        client.runs[uint64(state, "number")] = run
         return run
 
     async def invoke(self, transacted_call: lite.TransactedCall) -> lite.TransactedResult:
@@ -190,7 +189,9 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         call, _ = read_call(octets(state, "call"))
         if self._allow is not None:
             self._allow(call.reference.addressable_type, call.method)
-        run = self._begin_with_call(client, name, state) if name else client.find(number)
+        run = await self._begin(client, name, state, is_named=flag(state, "is_named")) if name else client.find(number)
+        if isinstance(run, Outcome):
+            raise TransactionAborted(f"transaction {quote(name)} has committed before", retryable=True)
         client.keep(number, timeout)
         request = InvocationRequest(call.reference, call.method, call.arguments, transaction=run.attempt)
         try:

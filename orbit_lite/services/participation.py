@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from orbit_lite.actors.transactions.circles import Circles
@@ -13,9 +14,11 @@ from orbit_lite.converters.participation import (
     TransactedResultConverter,
     TransactionContextConverter,
 )
-from orbit_lite.converters.presence import build, fields, flag, optional, required, text
+from orbit_lite.converters.presence import build, each, fields, flag, optional, required, text
+from orbit_lite.converters.records import actor_to_text, change_from_proto, change_to_proto
 from orbit_lite.errors import InternalError, OrbitError
 from orbit_lite.model import (
+    Change,
     Held,
     InvocationHandler,
     InvocationRequest,
@@ -42,6 +45,8 @@ class TransactionsHere(Protocol):
     def answer(self, attempt: TransactionContext, *, wound: bool) -> State | None: ...
 
     def release(self, attempt: TransactionContext) -> bool: ...
+
+    def finish(self, attempt: TransactionContext, changes: Sequence[Change]) -> None: ...
 
 
 class TransactionPeerService(lite.TransactionPeerBase):
@@ -78,6 +83,13 @@ class TransactionPeerService(lite.TransactionPeerBase):
         """End the locks of an attempt on the actors of this node."""
         attempt = TransactionContextConverter.from_proto(transaction_context)
         return lite.ReleaseResponse(self._transactions.release(attempt))
+
+    async def finish(self, finish_request: lite.FinishRequest) -> lite.FinishResponse:
+        """Give the actors of this node what an attempt has committed."""
+        state = fields(finish_request)
+        attempt = required(state, "transaction", TransactionContextConverter.from_proto)
+        self._transactions.finish(attempt, each(state, "changes", change_from_proto))
+        return lite.FinishResponse()
 
     async def follow(self, follow_request: lite.FollowRequest) -> lite.FollowResponse:
         """Go on with a search for a circle of waiting calls."""
@@ -165,6 +177,12 @@ class TransactionPeers:
         stub = lite.TransactionPeerStub(await self._channel(home))
         reply = await stub.release(TransactionContextConverter.to_proto(attempt), timeout=_PATIENCE)
         return flag(fields(reply), "was_held")
+
+    async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        """See OtherCoordinators."""
+        protos = [change_to_proto(change, actor_to_text(change.actor)) for change in changes]
+        request = build(lite.FinishRequest, transaction=TransactionContextConverter.to_proto(attempt), changes=protos)
+        await lite.TransactionPeerStub(await self._channel(home)).finish(request, timeout=_PATIENCE)
 
 
 #: Seconds that a node may take to answer a question about a transaction.

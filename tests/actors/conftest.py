@@ -112,13 +112,13 @@ class MemoryRecords:
     def now(self) -> int:
         return 0
 
-    def recorded(self, actor: AddressableReference) -> tuple[()]:
+    async def recorded(self, actor: AddressableReference) -> tuple[()]:
         return ()
 
     def on_transaction(self, listener: object, wanted: object) -> None:
         """Do nothing: there are no transactions here."""
 
-    def answer(self, actor: AddressableReference, call: str) -> str | None:
+    async def answer(self, actor: AddressableReference, call: str) -> str | None:
         return self.rows[actor].answers.get(call)
 
 

@@ -77,7 +77,7 @@ async def test_a_missing_lease_is_a_warning_only_after_there_was_one(caplog: pyt
     facts = Facts(is_starting=True)
     health = NodeHealth(HealthState(), lambda: facts)
     health.start([])
-    without = Facts(consensus=ConsensusFacts(has_lease=False))
+    without = Facts(consensus=ConsensusFacts(), has_lease=False)
     for facts in (without, Facts(consensus=ConsensusFacts()), without):  # noqa: B007  (health asks)
         health.refresh()
     assert [record.levelno for record in caplog.records] == [logging.INFO, logging.INFO, logging.WARNING]

@@ -20,10 +20,10 @@ def test_a_node_that_can_do_its_work_is_ready_and_live() -> None:
         (Facts(refusal="this is cluster a"), "no member takes the node in: this is cluster a"),
         (Facts(is_late=True, consensus=ConsensusFacts()), "the event loop is over a second late"),
         (Facts(consensus=ConsensusFacts(has_leader=False)), "no node leads the cluster"),
-        (Facts(consensus=ConsensusFacts(has_lease=False)), "no word from this node"),
+        (Facts(has_lease=False), "no word from this node"),
         (Facts(consensus=ConsensusFacts(is_member=False)), "was removed from its cluster"),
         (
-            Facts(consensus=ConsensusFacts(lacks="it gets the state of 'ledger' from n2", has_lease=False)),
+            Facts(consensus=ConsensusFacts(lacks="it gets the state of 'ledger' from n2"), has_lease=False),
             "not have the cluster's state yet: it gets the state of 'ledger' from n2",
         ),
         (
@@ -31,7 +31,7 @@ def test_a_node_that_can_do_its_work_is_ready_and_live() -> None:
             "not joined .* n1 does not answer",
         ),
         (Facts(consensus=ConsensusFacts(is_member=False, was_member=False)), "not joined .* not have the log"),
-        (Facts(consensus=ConsensusFacts(superseded="n1 was started again")), "another process has this node's id"),
+        (Facts(superseded="n1 was started again"), "another process has this node's id"),
     ],
 )
 def test_a_restart_is_not_asked_for_where_it_changes_nothing(facts: Facts, problem: str) -> None:
@@ -42,7 +42,7 @@ def test_a_restart_is_not_asked_for_where_it_changes_nothing(facts: Facts, probl
 
 
 def test_a_node_whose_store_has_failed_needs_a_restart() -> None:
-    verdict = judge(Facts(consensus=ConsensusFacts(failure="the disk is full", has_leader=False, has_lease=False)))
+    verdict = judge(Facts(consensus=ConsensusFacts(failure="the disk is full", has_leader=False), has_lease=False))
     assert not verdict.is_live
     assert len(verdict.problems) == 1, "what follows from the failure is no problem of its own"
     assert "the disk is full" in verdict.problems[0]

@@ -35,7 +35,7 @@ class Watching:
         return NodeActivity(now=now, seconds=(ActiveSecond(int(now)),) if now > after else ())
 
 
-def state(now: float, members: Sequence[Member]) -> ClusterState:
+async def state(now: float, members: Sequence[Member]) -> ClusterState:
     return ClusterState(cluster_id="default", now=now, members=members)
 
 

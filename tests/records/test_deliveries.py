@@ -100,7 +100,7 @@ async def test_a_call_that_fails_is_made_again_and_parked_at_last(world: World) 
     for _ in range(ATTEMPTS + 3):
         attempts += len(await world.at(world.now + DAY))
     assert attempts == ATTEMPTS
-    [parked] = world.journal.recorded(ALICE)
+    [parked] = await world.journal.recorded(ALICE)
     assert (parked.call.name, parked.at, parked.attempts, parked.problem) == ("remind", None, ATTEMPTS, "no")
 
 
@@ -116,12 +116,12 @@ async def test_an_operator_finds_parked_calls_and_begins_all_attempts_anew(world
     await world.commit(later("remind", world.now))
     for _ in range(ATTEMPTS):
         await world.at(world.now + DAY)
-    assert operator.parked(10) == [ALICE]
+    assert await operator.parked(10) == [ALICE]
     assert samples(operator)["orbit_actor_recorded_calls_parked"] == 1
     with pytest.raises(ClusterError, match="'remnd'; it has remind"):
         await operator.retry(ALICE, "remnd")
     await operator.retry(ALICE, "remind")
-    assert operator.parked(10) == []
+    assert await operator.parked(10) == []
     made = [await world.soon(), await world.at(world.now + DAY), await world.at(world.now + DAY)]
     assert made == [["remind"]] * 3
     assert world.left() == []
@@ -156,10 +156,10 @@ async def test_actors_are_found_by_the_beginning_of_their_keys(world: World) -> 
         life = await world.journal.claim(actor)
         await world.journal.commit(ChangeSet([Change(actor, life.epoch, 0, 1, b"{}")]))
     await world.journal.claim(AddressableReference.of("Account", "alma"))  # has a life and no state
-    assert operator.find("Account", "al", 10) == actors[:3]
+    assert await operator.find("Account", "al", 10) == actors[:3]
     world.machine.flush()
-    assert operator.find("Account", "al", 2) == actors[:2]
-    assert operator.find("Account", "", 10) == [actors[4], *actors[:4]]
+    assert await operator.find("Account", "al", 2) == actors[:2]
+    assert await operator.find("Account", "", 10) == [actors[4], *actors[:4]]
 
 
 def samples(operator: RecordsAdministration) -> Mapping[str, object]:
@@ -187,21 +187,23 @@ async def test_the_answer_of_a_durable_receiver_removes_the_call_in_the_same_ent
     await world.commit(later("remind", world.now))
     [(_, call)] = world.machine.due(10)
     delivery = f"@{call.number}/{call.due_ms}/0"
-    assert world.journal.answer(BOB, delivery) is None
+    assert await world.journal.answer(BOB, delivery) is None
     await world.commit(answers={delivery: "!failed"})
-    assert world.journal.answer(BOB, delivery) is None
+    assert await world.journal.answer(BOB, delivery) is None
     await world.commit(answers={delivery: "7"})
     assert world.left() == []
-    assert world.journal.answer(BOB, delivery) == "null"  # a late attempt does not run
-    assert world.journal.answer(BOB, f"{delivery}.1f-1") is None  # nor is a call that it made taken for it
+    assert await world.journal.answer(BOB, delivery) == "null"  # a late attempt does not run
+    assert await world.journal.answer(BOB, f"{delivery}.1f-1") is None  # nor is a call that it made taken for it
 
 
 async def test_a_node_that_lags_does_not_take_a_call_for_answered(world: World) -> None:
     await world.deliveries.close()
-    assert world.journal.answer(BOB, f"@1/{world.now}/0") is None  # it does not know yet that the call was recorded
+    assert (
+        await world.journal.answer(BOB, f"@1/{world.now}/0") is None
+    )  # it does not know yet that the call was recorded
     await world.commit(later("tick", world.now, every="60s"))
-    assert world.journal.answer(BOB, f"@1/{world.now + 60_000}/0") is None  # nor that it was moved
-    assert world.journal.answer(BOB, f"@1/{world.now - 60_000}/0") == "null"
+    assert await world.journal.answer(BOB, f"@1/{world.now + 60_000}/0") is None  # nor that it was moved
+    assert await world.journal.answer(BOB, f"@1/{world.now - 60_000}/0") == "null"
 
 
 async def test_calls_that_were_made_do_not_hide_those_behind_them(world: World) -> None:

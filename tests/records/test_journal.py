@@ -51,7 +51,7 @@ async def test_changes_of_one_actor_that_wait_together_become_one_entry(journal:
     ]
     await asyncio.gather(*commits)
     assert journal.index == before + 1
-    assert [journal.answer(ALICE, f"c-{read}") for read in range(6)] == ["0", "1", "2", "3", "4", None]
+    assert [await journal.answer(ALICE, f"c-{read}") for read in range(6)] == ["0", "1", "2", "3", "4", None]
 
 
 async def test_a_change_of_an_earlier_life_is_refused(journal: Journal) -> None:
@@ -67,7 +67,7 @@ async def test_a_transaction_changes_all_its_actors_or_none(journal: Journal) ->
     both = ChangeSet([change(ALICE, alice.epoch, 0, b"a"), change(BOB, bob.epoch, 1, b"b")], "t1", "5", journal.index)
     with pytest.raises(ChangeRefused, match="version 0, not 1"):
         await journal.commit(both)
-    assert journal.recall("t1") is None
+    assert await journal.recall("t1") is None
     assert (await journal.claim(ALICE)).state is None
 
 
@@ -78,7 +78,7 @@ async def test_a_transaction_that_was_settled_never_commits(journal: Journal) ->
     with pytest.raises(ChangeRefused, match="aborted"):
         await journal.commit(attempt)
     await journal.commit(ChangeSet(attempt.changes, "t1", "5", journal.index))  # another attempt may
-    assert await journal.settle("t1") == journal.recall("t1") == Outcome(is_committed=True, result="5")
+    assert await journal.settle("t1") == await journal.recall("t1") == Outcome(is_committed=True, result="5")
 
 
 class FlakyLog(LoneLog):
@@ -128,7 +128,7 @@ async def test_later_changes_fail_with_one_that_nobody_knows_of(
     second = journal.commit(ChangeSet([change(ALICE, epoch, 1, b"two")], "t2"))
     both = await asyncio.gather(first, second, return_exceptions=True)
     assert [type(error) for error in both] == [StateUnknown, StateUnknown]  # they shared an entry
-    assert journal.recall("t2") == Outcome(is_committed=True)
+    assert await journal.recall("t2") == Outcome(is_committed=True)
 
 
 async def test_a_change_that_is_too_large_is_refused_alone(journal: Journal) -> None:

@@ -12,7 +12,7 @@ import enum
 from collections import Counter
 
 from orbit_lite.errors import InternalError, TransactionAborted, quote
-from orbit_lite.model import AddressableReference, ChangeSet, Held, NodeId, TransactionContext
+from orbit_lite.model import AddressableReference, Change, ChangeSet, Held, NodeId, TransactionContext
 
 __all__ = ["Coordinator", "Signal", "State"]
 
@@ -79,6 +79,10 @@ class Coordinator:
         """Whether the attempt has changed any actor, as far as its calls have returned."""
         changes = [held.change for held in self._held.values() if held.change is not None]
         return any(change.version != change.read for change in changes)
+
+    def changes_at(self, home: NodeId) -> list[Change]:
+        """Return what the attempt does to the actors of one node."""
+        return [held.change for held in self._held.values() if held.home == home and held.change is not None]
 
     # ------------------------------------------------------------ calls
 

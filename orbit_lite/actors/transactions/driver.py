@@ -8,6 +8,7 @@ import secrets
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
@@ -103,7 +104,7 @@ class Transactions:
         """Run the function as a transaction; see `ActorCaller.run_transaction`."""
 
         async def begin(since: int | None) -> Run | Outcome:
-            return self.begin(transaction, since)
+            return await self.begin(transaction, since)
 
         settle = None if transaction is None else partial(self.outcome, transaction)
         return await run_transaction(begin, function, args, settle=settle, timeout=timeout)
@@ -125,7 +126,7 @@ class Transactions:
         """
 
         async def begin(_: int | None) -> Run | Outcome:
-            run = self.begin(transaction, call.since)
+            run = await self.begin(transaction, call.since)
             if isinstance(run, LocalRun):
                 call.since = run.since
                 run.enlist(actor)
@@ -138,28 +139,29 @@ class Transactions:
             call.refused = error
             raise
 
-    def begin(self, transaction: str | None, since: int | None = None, *, name: str = "") -> LocalRun | Outcome:
+    async def begin(self, transaction: str | None, since: int | None = None, *, name: str = "") -> LocalRun | Outcome:
         """Begin an attempt, or return the outcome if the id has committed.
 
         transaction: its id; None: the caller needs none. since: of the first attempt; None: this is the first. name: an
         id that nobody has used, for a transaction that needs none; empty: draw one.
         """
-        if transaction is not None and (known := self.recall(transaction)) is not None:
-            return known
+        begun = self.records.index if transaction is None else await self.records.begin(transaction)
+        if isinstance(begun, Outcome):
+            return begun
         name = transaction or name or secrets.token_hex(12)
         since = time.time_ns() // 1_000_000 if since is None else since
-        attempt = TransactionContext(since, name, self.records.index, self.node_id, next(self._numbers))
+        attempt = TransactionContext(since, name, begun, self.node_id, next(self._numbers))
         run = self._runs[attempt] = LocalRun(self, attempt, is_named=transaction is not None)
         return run
 
-    def recall(self, transaction: str) -> Outcome | None:
+    async def recall(self, transaction: str) -> Outcome | None:
         """Return the outcome of a transaction that has committed, as far as this node knows."""
-        known = self.records.recall(transaction)
+        known = await self.records.recall(transaction)
         return known if known is not None and known.is_committed else None
 
     async def outcome(self, transaction: str) -> Outcome:
         """Return how a transaction ended. One that has not committed by now is aborted, and never will."""
-        return self.recall(transaction) or await self.records.settle(transaction)
+        return await self.recall(transaction) or await self.records.settle(transaction)
 
     def find(self, attempt: TransactionContext) -> LocalRun:
         """Return an attempt that this node coordinates. Raises TransactionAborted if it is over."""
@@ -230,6 +232,21 @@ class Transactions:
 
     async def _undo(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
         await self.roll_back(homes, attempt)
+
+    def finish(self, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        """Give the actors of this node what the attempt has committed; see `Locks.commit`."""
+        self.locks.commit(attempt, changes)
+
+    def report(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        """Let a node `finish` an attempt, in the background if it is another one."""
+        if home == self.node_id:
+            self.finish(attempt, changes)
+        else:
+            self.spawn(self._report(home, attempt, changes), f"finish {attempt.id}")
+
+    async def _report(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        with suppress(OrbitError):  # the node asks for the attempt's end itself
+            await self.others.finish(home, attempt, changes)
 
     # ------------------------------------------------------------ looking
 
@@ -382,8 +399,9 @@ class LocalRun:
         try:
             await asyncio.shield(proposal)  # the caller may leave; the proposal goes on
         except ChangeRefused as error:
-            if (known := self._transactions.recall(name)) is not None:
-                return known
+            with suppress(OrbitError):  # the next attempt asks again
+                if self._is_named and (known := await self._transactions.recall(name)) is not None:
+                    return known
             raise TransactionAborted(error.message, retryable=error.retryable) from error
         except StateUnknown as error:
             problem = f"nobody knows whether transaction {quote(name)} has committed; ask for its outcome"
@@ -397,6 +415,9 @@ class LocalRun:
         self._transactions.forget(self.attempt, is_aborted=self.state is State.ABORTED)
         if self.state is State.ABORTED:
             self._transactions.undo(self._coordinator.homes, self.attempt)
+        elif error is None and not self._transactions.records.reports_commits:
+            for home in self._coordinator.homes:
+                self._transactions.report(home, self.attempt, self._coordinator.changes_at(home))
 
     async def _end_reading(self, result: str) -> Outcome:
         """End an attempt that has changed nothing. Its reads belong together if all locks lasted until now."""

@@ -11,13 +11,13 @@ import contextvars
 import itertools
 import logging
 import secrets
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any
 
 from orbit_lite.actors.transactions.coordinator import State
 from orbit_lite.actors.transactions.ports import Lockable
 from orbit_lite.errors import OrbitError, quote
-from orbit_lite.model import Records, TransactionContext, TransactionEnd, TransactionView
+from orbit_lite.model import Change, Records, TransactionContext, TransactionEnd, TransactionView
 
 __all__ = ["Locks"]
 
@@ -98,31 +98,33 @@ class Locks:
 
     def roll_back(self, attempt: TransactionContext) -> bool:
         """Undo what an attempt did here. Return False if it had lost a lock, so that its reads may be old."""
-        attempts = self._held.get(attempt.id, {})
-        holding = attempts.pop(attempt, None)
-        if not attempts:
-            self._held.pop(attempt.id, None)
-        if holding is None:
+        if (holding := self._remove(attempt)) is None:
             return False
         were_held = [cell.unlock(attempt, None) for cell in holding.cells]
         return all(were_held)
 
+    def commit(self, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        """Give the attempt's actors what it has committed, and unlock them. No effect if its locks have ended."""
+        if (holding := self._remove(attempt)) is None:
+            return
+        self._usual *= 1.05 if asyncio.get_running_loop().time() - holding.began > self._usual else 0.95
+        by_actor = {change.actor: change for change in changes}
+        for cell in holding.cells:
+            cell.unlock(attempt, by_actor.get(cell.reference))
+
+    def _remove(self, attempt: TransactionContext) -> _Holding | None:
+        attempts = self._held.get(attempt.id, {})
+        holding = attempts.pop(attempt, None)
+        if not attempts:
+            self._held.pop(attempt.id, None)
+        return holding
+
     def _ended(self, end: TransactionEnd) -> None:
-        attempts = self._held.get(end.transaction)
-        if attempts is None:
-            return
-        if end.changes is None:
-            for attempt in [attempt for attempt in attempts if attempt.begun < end.index]:
+        for attempt in list(self._held.get(end.transaction, ())):
+            if end.changes is not None:
+                self.commit(attempt, end.changes)  # only the attempt that held an actor's lock can have changed it
+            elif attempt.begun < end.index:
                 self.roll_back(attempt)
-            return
-        del self._held[end.transaction]
-        changes = {change.actor: change for change in end.changes}
-        now = asyncio.get_running_loop().time()
-        for attempt, holding in attempts.items():
-            self._usual *= 1.05 if now - holding.began > self._usual else 0.95
-            for cell in holding.cells:
-                # Only the attempt that held the actor's lock can have changed it.
-                cell.unlock(attempt, changes.get(cell.reference))
 
     # ------------------------------------------------------------ locks without an end
 
@@ -154,7 +156,7 @@ class Locks:
             if state not in (None, State.ABORTED):
                 return
             if state is None and (await self._records.settle(attempt.id)).is_committed:
-                # The node was far behind, and got the records from another one without the entry that says so.
+                # This node has missed the commit: the coordinator's message was lost, or the entry came in a snapshot.
                 for cell in holding.cells if self._held.get(attempt.id, {}).get(attempt) is holding else ():
                     cell.end_life()
             self.roll_back(attempt)  # no effect if the log has just ended it

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from orbit_lite.actors.mailbox import Mailbox
@@ -93,4 +94,8 @@ class OtherCoordinators(OtherTrails, Protocol):
 
     async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
         """End the attempt's locks on a node. Return whether it held them all the time. Raises OrbitError."""
+        ...
+
+    async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        """Tell a node what the attempt has committed for its actors; see `Records.reports_commits`."""
         ...

@@ -6,7 +6,7 @@ import asyncio
 import contextvars
 import copy
 import random
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 import pytest
@@ -17,6 +17,7 @@ from orbit_lite.directory import Placement
 from orbit_lite.errors import ChangeRefused, ConnectError, OrbitError
 from orbit_lite.model import (
     AddressableReference,
+    Change,
     ChangeSet,
     InvocationRequest,
     JsonText,
@@ -96,6 +97,8 @@ class Log:
 class NodeRecords:
     """The Records of one node."""
 
+    reports_commits = True
+
     def __init__(self, cluster: Cluster, me: NodeId) -> None:
         self._cluster = cluster
         self._log = cluster.log
@@ -117,7 +120,7 @@ class NodeRecords:
     def now(self) -> int:
         return 0
 
-    def recorded(self, actor: AddressableReference) -> tuple[()]:
+    async def recorded(self, actor: AddressableReference) -> tuple[()]:
         return ()
 
     def on_transaction(self, listener: Callable[[TransactionEnd], None], wanted: object) -> None:
@@ -131,10 +134,13 @@ class NodeRecords:
             self._append(lambda: self._log.commit(changes)), context=contextvars.Context()
         )
 
-    def answer(self, actor: AddressableReference, call: str) -> str | None:
+    async def answer(self, actor: AddressableReference, call: str) -> str | None:
         return None
 
-    def recall(self, transaction: str) -> Outcome | None:
+    async def begin(self, transaction: str) -> Outcome | int:
+        return await self.recall(transaction) or self.index
+
+    async def recall(self, transaction: str) -> Outcome | None:
         end = self._log.ends.get(transaction)
         return end if isinstance(end, Outcome) else None
 
@@ -234,6 +240,12 @@ class Network:
             return system.transactions.answer(attempt, wound=wound)
 
         return await self._carry(attempt.coordinator, answer)
+
+    async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        async def finish(system: ActorSystem) -> None:
+            system.transactions.finish(attempt, changes)
+
+        await self._carry(home, finish)
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
         return await self._carry(node_id, lambda system: system.circles.follow(call_id, trail))

@@ -1219,6 +1219,19 @@ class ReleaseResponse(orbit_lite.codec.Message):
 
 
 @dataclass(eq=False, repr=False)
+class FinishRequest(orbit_lite.codec.Message):
+    """changes: what the attempt has committed for the actors of this node."""
+
+    transaction: "TransactionContext" = betterproto.message_field(1)
+    changes: List["RecordChange"] = betterproto.message_field(2)
+
+
+@dataclass(eq=False, repr=False)
+class FinishResponse(orbit_lite.codec.Message):
+    pass
+
+
+@dataclass(eq=False, repr=False)
 class FollowRequest(orbit_lite.codec.Message):
     """
     call_id: a call that was sent to the node; or transaction: one that it coordinates. trail: the waits up to there.
@@ -2152,6 +2165,23 @@ class TransactionPeerStub(orbit_lite.codec.ServiceStub):
             "/orbit.lite.TransactionPeer/Release",
             transaction_context,
             ReleaseResponse,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+
+    async def finish(
+        self,
+        finish_request: "FinishRequest",
+        *,
+        timeout: Optional[float] = None,
+        deadline: Optional["Deadline"] = None,
+        metadata: Optional["MetadataLike"] = None
+    ) -> "FinishResponse":
+        return await self._unary_unary(
+            "/orbit.lite.TransactionPeer/Finish",
+            finish_request,
+            FinishResponse,
             timeout=timeout,
             deadline=deadline,
             metadata=metadata,
@@ -3098,6 +3128,9 @@ class TransactionPeerBase(ServiceBase):
     ) -> "ReleaseResponse":
         raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
 
+    async def finish(self, finish_request: "FinishRequest") -> "FinishResponse":
+        raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
+
     async def follow(self, follow_request: "FollowRequest") -> "FollowResponse":
         raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
 
@@ -3120,6 +3153,13 @@ class TransactionPeerBase(ServiceBase):
     ) -> None:
         request = await stream.recv_message()
         response = await self.release(request)
+        await stream.send_message(response)
+
+    async def __rpc_finish(
+        self, stream: "grpclib.server.Stream[FinishRequest, FinishResponse]"
+    ) -> None:
+        request = await stream.recv_message()
+        response = await self.finish(request)
         await stream.send_message(response)
 
     async def __rpc_follow(
@@ -3148,6 +3188,12 @@ class TransactionPeerBase(ServiceBase):
                 grpclib.const.Cardinality.UNARY_UNARY,
                 TransactionContext,
                 ReleaseResponse,
+            ),
+            "/orbit.lite.TransactionPeer/Finish": grpclib.const.Handler(
+                self.__rpc_finish,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                FinishRequest,
+                FinishResponse,
             ),
             "/orbit.lite.TransactionPeer/Follow": grpclib.const.Handler(
                 self.__rpc_follow,

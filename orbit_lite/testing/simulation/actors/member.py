@@ -1,6 +1,6 @@
 """One node of a simulated cluster: the parts that a real node has between its network and its log.
 
-`NodeConsensus` and `OrbitNode` connect the same parts in the same way.
+`Cluster` and `OrbitNode` connect the same parts in the same way.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from orbit_lite.errors import OrbitError, from_description
 from orbit_lite.model import (
     AddressableReference,
     Attempt,
+    Change,
     InvocationRequest,
     JsonText,
     LiteKind,
@@ -117,6 +118,14 @@ class Calls:
             return member.system.transactions.release(attempt)
 
         return await self._ask(home, release, _PATIENCE)
+
+    async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        """See OtherCoordinators."""
+
+        async def finish(member: Member) -> None:
+            member.system.transactions.finish(attempt, changes)
+
+        await self._ask(home, finish, _PATIENCE)
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
         """See OtherTrails."""
