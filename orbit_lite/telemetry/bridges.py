@@ -99,7 +99,7 @@ class PrometheusCollector:
         return metric
 
 
-class OpenTelemetryProducer(MetricProducer):  # type: ignore[misc]  # unknown where the SDK is missing
+class OpenTelemetryProducer(MetricProducer):  # type: ignore[misc, unused-ignore]  # unknown where the SDK is missing
     """Adds a node's metrics to those that a reader of OpenTelemetry's SDK exports.
 
     PeriodicExportingMetricReader(OTLPMetricExporter(), metric_producers=[OpenTelemetryProducer(node)])
