@@ -15,10 +15,10 @@ from typing import Any, Protocol
 from orbit_lite.converters.actors import read_call, read_short, write_result
 from orbit_lite.errors import ConversionError, DrainingError, OrbitError
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassingHandler
-from orbit_lite.rpc import Internal, Metadata, ServerCall, current_call, current_deadline, current_metadata
+from orbit_lite.rpc import Internal, Metadata, ServerCall, current_deadline, current_metadata
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.services.actor_peer import INVOKE, STREAM
-from orbit_lite.services.callers import AllowCall, caller_metadata, check_node
+from orbit_lite.services.callers import AllowCall, caller_metadata, check_invocation
 from orbit_proto.orbit import lite
 
 __all__ = ["ActorsService", "for_caller"]
@@ -129,10 +129,7 @@ class ActorsService(lite.ActorsBase):
         if self.is_draining:
             raise DrainingError(f"node {self.node_id} takes no new calls")
         request, attempts = read_call(data)
-        if request.call_id[:1] == "@" or request.method[:1] == "$":  # a recorded call, or a transaction from outside
-            check_node(current_call())
-        if self._allow is not None:
-            self._allow(request.reference.addressable_type, request.method)
+        check_invocation(request, self._allow)
         if len(request.call_id) > _LONGEST_ID:
             raise ConversionError("call_id", f"at most {_LONGEST_ID} characters are allowed")
         deadline = current_deadline()

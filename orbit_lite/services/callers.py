@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import TypeAlias
 
 from orbit_lite.errors import ClusterError, Status, quote
-from orbit_lite.model import Identity, NodeId, Role
+from orbit_lite.model import Identity, InvocationRequest, NodeId, Role
 from orbit_lite.rpc import CallContext, PermissionDenied, current_call
 from orbit_lite.rpc.tls import Caller
 
@@ -21,6 +21,7 @@ __all__ = [
     "CLUSTER_METADATA",
     "AllowCall",
     "caller_metadata",
+    "check_invocation",
     "check_name",
     "check_node",
     "refuse_remote",
@@ -39,6 +40,14 @@ def check_node(call: CallContext | None) -> None:
     """Raise ClusterError (PERMISSION_DENIED) unless a node makes the call."""
     if call is None or CLUSTER_METADATA not in call.metadata or not _is_node(call.peer.identity):
         raise ClusterError("only nodes of the cluster may ask for this", code=Status.PERMISSION_DENIED)
+
+
+def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> None:
+    """Raise OrbitError if the present caller may not make this call of an actor."""
+    if request.call_id[:1] == "@" or request.method[:1] == "$":  # a recorded call, or a transaction from outside
+        check_node(current_call())
+    if allow is not None:
+        allow(request.reference.addressable_type, request.method)
 
 
 def _is_node(identity: Caller | None) -> bool:

@@ -48,7 +48,7 @@ from orbit_lite.model import (
 )
 from orbit_lite.rpc import ResourceExhausted, current_call
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
-from orbit_lite.services.callers import AllowCall
+from orbit_lite.services.callers import AllowCall, check_invocation
 from orbit_lite.services.invocation_errors import write_error
 from orbit_lite.services.streaming import ReplyStream
 from orbit_proto.orbit.shared import (
@@ -151,8 +151,7 @@ class OrbitConnectionService(ConnectionServiceBase):
 
     async def run(self, message: Message, request: InvocationRequest) -> JsonText:
         """Return the result of one invocation. Raises whatever the handler does."""
-        if self._allow is not None:
-            self._allow(request.reference.addressable_type, request.method)
+        check_invocation(request, self._allow)
         if isinstance(message.target, RoutedUnicast) and (goal := message.target.path[-1]) != self.node_id:
             if self._relay is None:
                 raise ClusterError(f"the message is routed to {goal}, and this is {self.node_id}, which does not relay")

@@ -24,7 +24,7 @@ from orbit_lite.errors import (
 from orbit_lite.model import ANSWERS_KEPT, InvocationRequest, JsonText, Outcome, TransactionContext
 from orbit_lite.rpc import current_call, current_deadline
 from orbit_lite.services.actors import for_caller
-from orbit_lite.services.callers import AllowCall, check_node
+from orbit_lite.services.callers import AllowCall, check_invocation, check_node
 from orbit_lite.services.streaming import ClosingService
 from orbit_proto.orbit import lite
 
@@ -187,8 +187,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
     async def _call_for_client(self, state: Fields, timeout: float | None) -> JsonText:
         client, number, name = self._client(state), uint64(state, "number"), text(state, "id", MAX_ID)
         call, _ = read_call(octets(state, "call"))
-        if self._allow is not None:
-            self._allow(call.reference.addressable_type, call.method)
+        check_invocation(call, self._allow)
         run = await self._begin(client, name, state, is_named=flag(state, "is_named")) if name else client.find(number)
         if isinstance(run, Outcome):
             raise TransactionAborted(f"transaction {quote(name)} has committed before", retryable=True)

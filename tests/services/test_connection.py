@@ -262,6 +262,13 @@ async def test_other_exceptions_travel_as_their_class_name_and_a_reference(
     assert "secret" not in answer.description
 
 
+async def test_a_client_cannot_call_the_methods_that_are_for_nodes() -> None:
+    served = handler(lambda _: 1)
+    answer = await one_answer(OrbitConnectionService(NODE, served), invocation("$prepare"))
+    assert answer == InvocationError("Cluster error: only nodes of the cluster may ask for this")
+    assert served.asked == []
+
+
 async def test_a_result_that_is_no_text_is_a_serialization_error() -> None:
     """Another node may have written it: results are passed on unread."""
 
