@@ -222,6 +222,15 @@ async def test_a_part_that_raised_spoils_the_whole_transaction(bank: Bank) -> No
     assert await bank.balances() == [10, 0]
 
 
+async def test_a_kept_result_has_its_type_even_if_that_of_an_argument_is_unknown(bank: Bank) -> None:
+    class Local: ...
+
+    async def deposit(_: Local) -> Balance:
+        return Balance(await bank.client.actor(Account, "2 bob").add(1))
+
+    assert [await bank.client.transact(deposit, Local(), id="once") for _ in range(2)] == [Balance(1)] * 2
+
+
 async def test_clients_cannot_speak_as_nodes(bank: Bank) -> None:
     url = Homes.urls[NodeId("node-1")]
     async with Channel("127.0.0.1", int(url.rpartition(":")[2])) as channel:
@@ -233,6 +242,7 @@ async def test_clients_cannot_speak_as_nodes(bank: Bank) -> None:
             lite.TransactionsStub(channel).invoke(transacted),
             actors.invoke(lite.InvokeRequest(type="Account", key="1 alice", method="$prepare", arguments='["x", []]')),
             actors.invoke(lite.InvokeRequest(type="Account", key="1 alice", method="add", call_id="@1/5/0")),
+            bank.client.transact(bank.client.actor("Account", "1 alice").invoke, "$prepare", "x", []),
         ):
             with pytest.raises(ClusterError) as refused:
                 await attempt

@@ -10,8 +10,11 @@ import asyncio
 import builtins
 import contextvars
 import random
+import sys
 from collections.abc import Awaitable, Callable, Sequence
+from functools import lru_cache
 from math import inf
+from types import SimpleNamespace
 from typing import Any, Protocol, TypeVar, cast, get_type_hints
 
 from orbit_lite.actors.arguments import parse_result, render_json
@@ -203,9 +206,16 @@ async def _end(work: Awaitable[_Value]) -> _Value:
 def _result_form(function: Callable[..., object]) -> Form | None:
     """Return how the function's result travels as JSON, by its annotation; None: as it is."""
     try:
-        return form_of(get_type_hints(function, {"Json": Any}).get("return", Any))
-    except (NameError, TypeError):  # it names what exists only at its place, or it is no plain function
+        return _form_in(function.__module__, function.__annotations__.get("return", Any))
+    except (AttributeError, NameError, TypeError):  # it is no plain function, or it names what exists only at its place
         return None
+
+
+@lru_cache(256)
+def _form_in(module: str, annotation: Any) -> Form | None:
+    """Return the form of an annotation, which may be text that names things of this module."""
+    names = {"Json": Any, **getattr(sys.modules.get(module), "__dict__", {})}
+    return form_of(get_type_hints(SimpleNamespace(__annotations__={"return": annotation}), names)["return"])
 
 
 def _write(result: object, form: Form | None) -> str:
