@@ -45,6 +45,7 @@ __all__ = [
 ]
 
 _ARGUMENTS, _FORWARDS, _CALL_ID, _ATTEMPT, _VALUE = b"\x32", b"\x38", b"\x42", b"\x48", b"\x0a"  # field and wire type
+_TYPE, _KEY, _METHOD = b"\x0a", b"\x12", b"\x2a"
 _ARGUMENTS_TAG, _FORWARDS_TAG, _CALL_ID_TAG = _ARGUMENTS[0], _FORWARDS[0], _CALL_ID[0]
 _KEYS: dict[str, type[StringKey | Int64Key | Int32Key]] = {
     "key": StringKey,
@@ -179,6 +180,8 @@ def _home(node_id: NodeId, url: str) -> bytes:
 @lru_cache(_REMEMBERED)
 def _named(reference: AddressableReference, method: str) -> bytes:
     key = reference.key
+    if FAST and type(key) is StringKey and method:
+        return _field(_TYPE, reference.addressable_type) + _field(_KEY, key.key) + _field(_METHOD, method)
     named = {} if isinstance(key, NoKey) else {_FIELDS[key.kind]: key.value}
     return codec.encode(build(InvokeRequest, type=reference.addressable_type, method=method, **named))
 
@@ -188,7 +191,7 @@ def _field(tag: bytes, value: JsonText) -> bytes:
         try:
             value = value.encode()
         except UnicodeEncodeError as error:
-            raise SerializationError("JSON text with a lone surrogate") from error
+            raise SerializationError("text with a lone surrogate") from error
     size = len(value)
     return tag + (ONE_BYTE[size] if size < 128 else varint(size)) + value
 

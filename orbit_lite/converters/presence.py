@@ -180,7 +180,8 @@ def uint32(state: Fields, name: str) -> int:
 
 def uint64(state: Fields, name: str) -> int:
     """Return a uint64 field."""
-    return number(state, name, 0, (1 << 64) - 1)
+    value = state[name]
+    return value if type(value) is int and 0 <= value < 1 << 64 else number(state, name, 0, (1 << 64) - 1)
 
 
 def optional_uint32(state: Fields, name: str) -> int | None:

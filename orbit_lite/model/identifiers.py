@@ -272,9 +272,9 @@ class AddressableReference(_Hashed):
     def __hash__(self) -> int:
         try:
             return self._hash
-        except AttributeError:  # each call looks for its actor several times
-            object.__setattr__(self, "_hash", value := hash((self.addressable_type, self.key)))
-            return value
+        except AttributeError:  # it was copied or unpickled
+            self.__post_init__()
+            return self._hash
 
     def __post_init__(self) -> None:
         _check_text("addressable type", self.addressable_type)
@@ -282,6 +282,8 @@ class AddressableReference(_Hashed):
             raise ParseError("addressable reference: the type is empty")
         if not isinstance(self.key, Key):
             raise ParseError(f"addressable reference: key {self.key!r} is not a Key; write AddressableReference.of(…)")
+        # Each call looks for its actor several times.
+        object.__setattr__(self, "_hash", hash((self.addressable_type, self.key.value)))
 
     @classmethod
     def of(cls, addressable_type: str, key: Key | str | int | None = None) -> AddressableReference:

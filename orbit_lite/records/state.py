@@ -349,11 +349,12 @@ class RecordsState:
             recent.records[actor] = None if state is None else (change.epoch, change.version, state)
             self.head.records += (state is not None) - (change.read > 0)  # version 0: there was none
             recent.weight += _OVERHEAD + len(state or b"")
-        answers = change.answers
-        for call, result in zip(answers[::2], answers[1::2], strict=True):
-            if not (call.startswith(_DELIVERED) and self._is_delivery(call, result)):
-                self._remember(call, actor, result)
-        if not _RARE.isdisjoint(vars(change)):
+        present = vars(change)  # to read a list that is not there makes one
+        if answers := present.get("answers"):
+            for call, result in zip(answers[::2], answers[1::2], strict=True):
+                if not (call.startswith(_DELIVERED) and self._is_delivery(call, result)):
+                    self._remember(call, actor, result)
+        if not _RARE.isdisjoint(present):
             self._change_calls(actor, change)
 
     def _change_calls(self, actor: str, change: lite.RecordChange) -> None:

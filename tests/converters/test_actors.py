@@ -62,6 +62,12 @@ def test_a_call_is_the_message_that_any_client_writes(key: str | int | None, fie
     )
 
 
+@given(TEXTS.filter(bool), TEXTS, TEXTS)
+def test_a_call_has_the_bytes_that_the_codec_writes(name: str, key: str, method: str) -> None:
+    message = InvokeRequest(type=name, key=key, method=method, arguments="[]")
+    assert write_call(AddressableReference.of(name, key), method, "[]") == codec.encode(message)
+
+
 def test_a_call_without_arguments_has_none() -> None:
     request, _ = read_call(codec.encode(InvokeRequest(type="Account", method="balance")))
     assert request.arguments == b"[]"
