@@ -8,6 +8,7 @@
 - `orbit_lite.testing.log_store_contract`: checks of what every LogStore promises, to run against your own.
 - `orbit_lite.testing.simulation`: whole clusters in virtual time, and a linearizability checker.
 - `orbit_lite.testing.processes`: whole clusters of processes, to kill, suspend and resume.
+- `orbit_lite.testing.etcd`: a real etcd on this machine.
 """
 
 from __future__ import annotations

@@ -8,8 +8,6 @@ cluster, the other one only sends its heartbeats.
 from __future__ import annotations
 
 import asyncio
-import json
-import subprocess
 import sys
 import tempfile
 import time
@@ -18,20 +16,17 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from benchmarks.contender import HOST
 from benchmarks.processes import ROOT, Contender, Process, SideFailed, busy, cpu_of
 from benchmarks.run import OURS, Run, Step
+from orbit_lite.testing.etcd import LocalEtcd
 from orbit_lite.testing.processes import ClusterFailed, ProcessCluster
-from orbit_lite.testing.processes.cluster import reserve
 
 SCENARIO, ETCD = "raft", "etcd"
 IN_FLIGHT = (1, 64, 256)
 MEMBERS = 3
 VALUE = 256  # bytes, as in etcd's own benchmark
-START = 20.0  # seconds until a cluster must have a leader
-PAUSE = 0.05  # seconds
 FSYNCS = "etcd_disk_wal_fsync_duration_seconds_count"
 
 
@@ -88,53 +83,15 @@ class OrbitCluster(Cluster):
 
 class EtcdCluster(Cluster):
     def __init__(self, folder: Path, program: str) -> None:
-        held = [reserve() for _ in range(2 * MEMBERS)]  # until the members listen on them
-        ports = [each.getsockname()[1] for each in held]
-        self._clients: list[int] = ports[:MEMBERS]
-        peers = ports[MEMBERS:]
-        names = [f"e{number}" for number in range(MEMBERS)]
-        members = ",".join(f"{name}=http://{HOST}:{port}" for name, port in zip(names, peers, strict=True))
-        self._children = [
-            subprocess.Popen(
-                [
-                    program,
-                    f"--name={name}",
-                    f"--data-dir={folder / name}",
-                    f"--initial-cluster={members}",
-                    "--logger=zap",
-                    "--log-level=error",
-                    *options("client", client),
-                    *options("peer", peer),
-                ]
-            )
-            for name, client, peer in zip(names, self._clients, peers, strict=True)
-        ]
-        self.pids = [child.pid for child in self._children]
+        self._cluster = LocalEtcd(folder, MEMBERS, program=program, election_timeout=1.0)
         try:
-            self.leader()
-        except BaseException:
-            self.end()
-            raise
-        finally:
-            for each in held:
-                each.close()
+            asyncio.run(self._cluster.__aenter__())
+        except ClusterFailed as error:
+            raise SideFailed(str(error)) from error
+        self.pids = self._cluster.pids
 
     def leader(self) -> int:
-        patience = time.monotonic() + START
-        while time.monotonic() < patience:
-            for port in self._clients:
-                if (status := self._status(port)) is not None and status.get("leader") == status["header"]["member_id"]:
-                    return int(port)
-            time.sleep(PAUSE)
-        raise SideFailed(f"etcd: no leader after {START:g} s")
-
-    def _status(self, port: int) -> Any:
-        request = urllib.request.Request(f"http://{HOST}:{port}/v3/maintenance/status", b"{}")
-        try:
-            with urllib.request.urlopen(request, timeout=1) as reply:
-                return json.load(reply)
-        except OSError:
-            return None
+        return int(self._cluster.endpoints[asyncio.run(self._cluster.leader())].rpartition(":")[2])
 
     def fsyncs(self) -> float:
         with urllib.request.urlopen(f"http://{HOST}:{self.leader()}/metrics", timeout=5) as reply:
@@ -142,20 +99,7 @@ class EtcdCluster(Cluster):
         return next(float(line.split()[1]) for line in lines if line.startswith(FSYNCS))
 
     def end(self) -> None:
-        for child in self._children:
-            child.terminate()
-        for child in self._children:
-            try:
-                child.wait(10)
-            except subprocess.TimeoutExpired:
-                child.kill()
-                child.wait()
-
-
-def options(kind: str, port: int) -> list[str]:
-    url = f"http://{HOST}:{port}"
-    advertised = "--advertise-client-urls" if kind == "client" else "--initial-advertise-peer-urls"
-    return [f"--listen-{kind}-urls={url}", f"{advertised}={url}"]
+        asyncio.run(self._cluster.close())
 
 
 def raft(run: Run) -> Iterator[Step]:

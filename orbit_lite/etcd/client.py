@@ -1,0 +1,268 @@
+"""Etcd: the client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from dataclasses import replace
+from typing import Self, SupportsInt
+
+from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, quote
+from orbit_lite.etcd import methods
+from orbit_lite.etcd.config import EtcdConfig
+from orbit_lite.etcd.credentials import CertificateFiles
+from orbit_lite.etcd.errors import Compacted, translate
+from orbit_lite.etcd.failover import Failover
+from orbit_lite.etcd.lease import Lease, grant, hold
+from orbit_lite.etcd.lock import Lock, acquire
+from orbit_lite.etcd.mirror import Mirror, read_range
+from orbit_lite.etcd.txn import Condition, Get, Key, Operation, Put, TxnResult, request_of, result_of
+from orbit_lite.etcd.values import KeyValue, MemberStatus, Snapshot, key_range, key_value, to_bytes
+from orbit_lite.etcd.watch import Watch
+from orbit_lite.rpc.client.pool import PooledChannel
+from orbit_lite.rpc.context import deadline_scope
+from orbit_lite.rpc.deadline import Deadline
+from orbit_lite.rpc.tls import TlsLike
+from orbit_proto import etcdserverpb as pb
+
+__all__ = ["Etcd"]
+
+
+class Etcd:
+    """A client of one etcd cluster. Use it as `async with Etcd(url) as etcd`, or `close` it in the end.
+
+    url: `etcd://a:2379,b:2379`, or `etcds://` for TLS; None = ETCD_ENDPOINTS, else this machine.
+    user, password: replace those of the URL and the environment.
+    ssl: a context of your own; it turns TLS on for all endpoints.
+    timeout: seconds for a call with all its attempts, unless the call names its own.
+
+    The first call connects. Every call raises OrbitError, whose `executed` says whether a write may have taken effect.
+    The client never repeats such a write.
+    """
+
+    def __init__(
+        self,
+        url: str | EtcdConfig | None = None,
+        *,
+        user: str | None = None,
+        password: str | None = None,
+        ssl: TlsLike | None = None,
+        timeout: float = 10.0,
+    ) -> None:
+        config = url if isinstance(url, EtcdConfig) else EtcdConfig.parse(url)
+        config = replace(config, user=user or config.user, password=password or config.password)
+        if bool(config.user) != bool(config.password):
+            raise ConfigurationError("a login to etcd needs a user and a password. Set ETCD_USERNAME and ETCD_PASSWORD")
+        if not timeout >= 0.01:
+            raise ConfigurationError(f"timeout={timeout!r}: must be at least 0.01 seconds")
+        if ssl is not None:
+            config = replace(config, endpoints=tuple(replace(each, tls=True) for each in config.endpoints))
+        elif config.endpoints[0].tls and (config.cacert or config.cert):
+            ssl = CertificateFiles(config)
+        self.config = config
+        self._failover = Failover(config, ssl, timeout)
+
+    # ------------------------------------------------------------ reading
+
+    async def get(
+        self, key: str | bytes, *, revision: int = 0, stale: bool = False, timeout: float | None = None
+    ) -> KeyValue | None:
+        """Return a key with its value, or None if it does not exist. The read is linearizable.
+
+        revision: read the past; raises Compacted if etcd no longer has it.
+        stale: let the member answer from its own copy, which works without a quorum and may be out of date.
+        """
+        request = pb.RangeRequest(to_bytes(key), revision=revision, serializable=stale)
+        response = await self._failover.call(methods.RANGE, request, timeout, needs_leader=not stale)
+        return key_value(response.kvs[0]) if response.kvs else None
+
+    async def get_prefix(
+        self,
+        prefix: str | bytes,
+        *,
+        after: str | bytes | None = None,
+        limit: int = 0,
+        changed_since: int = 0,
+        keys_only: bool = False,
+        revision: int = 0,
+        stale: bool = False,
+        timeout: float | None = None,
+    ) -> Snapshot:
+        """Return the keys that begin with `prefix`, sorted, and all as they were at one revision.
+
+        after, limit: only keys greater than this one, and at most so many; 0 = all.
+        changed_since: only keys that were last changed at this revision or later.
+        keys_only: leave the values empty. revision, stale: see `get`.
+        timeout: for each of the requests that a large range takes.
+        """
+        if limit < 0:
+            raise ValueError(f"limit={limit}: must not be negative")
+        start, end = key_range(prefix, prefix=True)
+        if after is not None:
+            start = max(start, to_bytes(after) + b"\0")
+        request = pb.RangeRequest(
+            start, end, limit, revision, serializable=stale, keys_only=keys_only, min_mod_revision=changed_since
+        )
+        return await read_range(self._failover, request, timeout)
+
+    async def count(self, prefix: str | bytes, *, timeout: float | None = None) -> int:
+        """Return the number of keys that begin with `prefix`."""
+        request = pb.RangeRequest(*key_range(prefix, prefix=True), count_only=True)
+        return (await self._failover.call(methods.RANGE, request, timeout)).count
+
+    # ------------------------------------------------------------ writing
+
+    async def put(
+        self, key: str | bytes, value: str | bytes, *, lease: SupportsInt = 0, timeout: float | None = None
+    ) -> int:
+        """Set a key, and return the new revision.
+
+        lease: a `Lease` or its id, with which the key expires. Raises LeaseExpired if it has ended.
+        """
+        request = pb.PutRequest(to_bytes(key), to_bytes(value), int(lease))
+        return (await self._failover.call(methods.PUT, request, timeout)).header.revision
+
+    async def create(
+        self, key: str | bytes, value: str | bytes, *, lease: SupportsInt = 0, timeout: float | None = None
+    ) -> int | None:
+        """Set a key unless it exists. Return the new revision, or None if it exists."""
+        result = await self.txn(Key(key).version == 0, then=[Put(key, value, lease=lease)], timeout=timeout)
+        return result.revision if result else None
+
+    async def update(
+        self, key: str | bytes, change: Callable[[bytes | None], str | bytes], *, timeout: float | None = None
+    ) -> KeyValue:
+        """Replace a value by `change(value)` atomically, and return the key as it is then. The key keeps its lease.
+
+        change: gets None for a missing key. It runs again if another client writes the key meanwhile.
+        """
+        with deadline_scope(Deadline.after(self._failover.timeout if timeout is None else timeout)):
+            kv = await self.get(key, timeout=timeout)
+            while True:
+                value, revision, lease = (None, 0, 0) if kv is None else (kv.value, kv.mod_revision, kv.lease)
+                result = await self.txn(
+                    Key(key).mod_revision == revision,
+                    then=[Put(key, change(value), lease=lease), Get(key)],
+                    otherwise=[Get(key)],
+                    timeout=timeout,
+                )
+                latest: KeyValue = result.results[-1]
+                if result:
+                    return latest
+                kv = latest
+
+    async def delete(self, key: str | bytes, *, prefix: bool = False, timeout: float | None = None) -> int:
+        """Delete a key, or all keys that begin with it. Return how many were deleted."""
+        request = pb.DeleteRangeRequest(*key_range(key, prefix=prefix))
+        return (await self._failover.call(methods.DELETE, request, timeout)).deleted
+
+    async def txn(
+        self,
+        *conditions: Condition,
+        then: Sequence[Operation] = (),
+        otherwise: Sequence[Operation] = (),
+        timeout: float | None = None,
+    ) -> TxnResult:
+        """Run `then` if all conditions hold, else `otherwise`, in one atomic step.
+
+        By default etcd allows 128 conditions, and as many operations in each branch.
+        """
+        only_reads = all(isinstance(operation, Get) for operation in (*then, *otherwise))
+        method = methods.IDEMPOTENT_TXN if only_reads else methods.TXN
+        response = await self._failover.call(method, request_of(conditions, then, otherwise), timeout)
+        return result_of(response, then, otherwise)
+
+    # ------------------------------------------------------------ leases and locks
+
+    async def grant(self, ttl: float, *, timeout: float | None = None) -> Lease:
+        """Return a lease that expires after `ttl` seconds, rounded up, unless you renew it."""
+        return await grant(self._failover, ttl, timeout)
+
+    def lease(self, ttl: float = 10.0) -> AbstractAsyncContextManager[Lease]:
+        """Hold a lease for an `async with` block: grant it, keep it alive, and revoke it in the end.
+
+        If the lease is lost, the block is cancelled and raises LeaseExpired.
+        """
+        return hold(self._failover, ttl)
+
+    @asynccontextmanager
+    async def lock(self, name: str, *, ttl: float = 10.0) -> AsyncIterator[Lock]:
+        """Wait for a lock, and hold it for an `async with` block. Contenders get it in the order in which they came.
+
+        ttl: seconds after which the lock of a dead holder passes on. A block whose lease is lost ends as in `lease`.
+        A process that stalls notices that too late, so guard its writes by `Lock.is_held` or `Lock.revision`.
+        """
+        async with self.lease(ttl) as lease:
+            yield await acquire(self._failover, name, lease)
+
+    # ------------------------------------------------------------ watching
+
+    def watch(
+        self,
+        key: str | bytes,
+        *,
+        prefix: bool = False,
+        start_revision: int = 0,
+        previous: bool = False,
+        resume: bool = True,
+    ) -> Watch:
+        """Return a watch of a key, or of all keys that begin with it, for `async with`.
+
+        start_revision: the first revision to report; 0 = all changes after the block is entered.
+        previous: have etcd fill in `Event.previous`.
+        resume: False = raise OrbitError when the stream breaks or stalls. The next read resumes it.
+        """
+        if start_revision < 0:
+            raise ValueError(f"start_revision={start_revision}: must not be negative")
+        request = pb.WatchCreateRequest(*key_range(key, prefix=prefix), start_revision, prev_kv=previous)
+        return Watch(self._failover, request, resume=resume)
+
+    def mirror(self, prefix: str | bytes) -> Mirror:
+        """Return a local copy of all keys that begin with `prefix`, for `async with`."""
+        return Mirror(self._failover, prefix)
+
+    # ------------------------------------------------------------ the cluster
+
+    async def compact(self, revision: int, *, timeout: float | None = None) -> None:
+        """Discard the history of all keys before `revision`. Does nothing if that has happened already."""
+        with suppress(Compacted):
+            await self._failover.call(methods.COMPACT, pb.CompactionRequest(revision, physical=True), timeout)
+
+    async def status(self, *, timeout: float = 2.0) -> list[MemberStatus]:
+        """Ask each endpoint about itself. One that does not answer has the reason in its `problems`."""
+        return await asyncio.gather(*(self._status(channel, timeout) for channel in self._failover.channels))
+
+    async def _status(self, channel: PooledChannel, timeout: float) -> MemberStatus:
+        failover, url = self._failover, channel.endpoint.url
+        shown = failover.login.metadata
+        try:
+            try:
+                said = await failover.status(channel, timeout)
+            except OrbitError as error:  # only some versions ask for a token here
+                if not isinstance(translate(error), AuthenticationError) or not failover.login.reject(shown):
+                    raise
+                await failover.login.renew(channel, timeout)
+                said = await failover.status(channel, timeout)
+        except OrbitError as error:
+            return MemberStatus(url, (quote(translate(error).message),))
+        problems, is_leader = tuple(map(quote, said.errors)), said.leader == said.header.member_id
+        return MemberStatus(url, problems, quote(said.version), is_leader, said.header.revision, said.db_size)
+
+    @property
+    def endpoint(self) -> str:
+        """The member that gets the next call."""
+        return self._failover.current.endpoint.url
+
+    async def close(self) -> None:
+        """Close the connections. Running calls and watches fail."""
+        await self._failover.pool.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __repr__(self) -> str:
+        return f"<Etcd {self.config.url}{', closed' if self._failover.pool.is_closed else ''}>"

@@ -1,0 +1,112 @@
+"""Where etcd is and how to log in, from a URL and the environment.
+
+No message here quotes the URL: if it is malformed, any part of it may be the password.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from urllib.parse import unquote
+
+from orbit_lite.errors import ConfigurationError, ParseError
+from orbit_lite.rpc.endpoint import Endpoint
+
+__all__ = ["EtcdConfig"]
+
+PORT = 2379
+_URL = re.compile(r"(etcds?)://(?:(.*)@)?([^/?]*)([^?]*)(?:\?(.*))?", re.DOTALL)
+_FORM = "Write etcd://HOST:PORT,HOST:PORT, or etcds://USER:PASSWORD@HOST:PORT?cacert=FILE&cert=FILE&key=FILE"
+#: Option of the URL → its variables: Orbit-RS's name, then etcdctl's.
+_FILES = {
+    "cacert": ("ETCD_TLS_CA_FILE", "ETCDCTL_CACERT"),
+    "cert": ("ETCD_TLS_CERT_FILE", "ETCDCTL_CERT"),
+    "key": ("ETCD_TLS_KEY_FILE", "ETCDCTL_KEY"),
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EtcdConfig:
+    """Where etcd is, and how to log in. `parse` makes one.
+
+    cacert, cert, key: PEM files: whom to trust (None = the system's authorities), and the client's own certificate.
+    prefix: the URL's path. The client does not apply it to keys; the directory on etcd keeps its keys there.
+    """
+
+    endpoints: tuple[Endpoint, ...]
+    user: str = ""
+    password: str = field(default="", repr=False)
+    cacert: str | None = None
+    cert: str | None = None
+    key: str | None = None
+    prefix: str = ""
+
+    @classmethod
+    def parse(cls, url: str | None = None, environ: Mapping[str, str] = os.environ) -> EtcdConfig:
+        """Read a URL, or a list of endpoints as etcdctl takes it. The environment supplies what the URL leaves out.
+
+        Raises ConfigurationError.
+        """
+        if url and (match := _URL.fullmatch(url)):
+            scheme, login, hosts, path, query = match.groups("")
+        else:
+            scheme, login, hosts, path, query = "", "", url or "", "", ""
+        hosts = hosts or _first(environ, "ETCD_ENDPOINTS", "ETCDCTL_ENDPOINTS") or "127.0.0.1"
+        if not url and _URL.fullmatch(hosts):
+            return cls.parse(hosts, environ)
+        files = _files(query, environ)
+        user, password = _login(login, environ)
+        tls = scheme == "etcds" or bool(files)
+        endpoints = tuple(dict.fromkeys(_endpoint(host.strip(), tls=tls) for host in hosts.split(",")))
+        if (scheme == "etcds" or any(each.tls for each in endpoints)) and not all(each.tls for each in endpoints):
+            raise ConfigurationError("an endpoint of etcd begins with http://, but TLS is in use. Write https://")
+        return cls(endpoints=endpoints, user=user, password=password, prefix=unquote(path), **files)
+
+    @property
+    def url(self) -> str:
+        """The URL without user, password and files, for logs and messages."""
+        hosts = ",".join(each.url if each.path else each.authority for each in self.endpoints)
+        return f"{'etcds' if self.endpoints[0].tls else 'etcd'}://{hosts}{self.prefix}"
+
+
+def _first(environ: Mapping[str, str], *names: str) -> str:
+    return next(filter(None, map(environ.get, names)), "")
+
+
+def _endpoint(text: str, *, tls: bool) -> Endpoint:
+    if "://" not in text and not text.startswith("unix:"):
+        port = "" if ":" in text.rpartition("]")[2] else f":{PORT}"
+        text = f"{'https' if tls else 'http'}://{text}{port}"
+    try:
+        return Endpoint.parse(text)
+    except ParseError:
+        raise ConfigurationError(f"the address of etcd is malformed. {_FORM}") from None
+
+
+def _files(query: str, environ: Mapping[str, str]) -> dict[str, str]:
+    files = {option: path for option, names in _FILES.items() if (path := _first(environ, *names))}
+    for pair in filter(None, query.split("&")):
+        option, _, path = pair.partition("=")
+        if option not in _FILES or not path:
+            raise ConfigurationError(f"the URL of etcd has an unknown or empty option. {_FORM}")
+        files[option] = unquote(path)
+    if "key" in files and "cert" not in files:
+        raise ConfigurationError("the key for etcd has no certificate. Set ETCD_TLS_CERT_FILE, or cert= in the URL")
+    return files
+
+
+def _login(login: str, environ: Mapping[str, str]) -> tuple[str, str]:
+    user, _, password = map(unquote, login.partition(":"))
+    user = user or environ.get("ETCD_USERNAME", "")
+    if not user and not password:
+        user, _, password = environ.get("ETCDCTL_USER", "").partition(":")
+    password = password or _first(environ, "ETCD_PASSWORD", "ETCDCTL_PASSWORD")
+    if not password and (path := environ.get("ETCD_PASSWORD_FILE")):
+        try:
+            password = Path(path).read_text(encoding="utf-8").rstrip("\r\n")
+        except (OSError, UnicodeError) as error:
+            raise ConfigurationError(f"ETCD_PASSWORD_FILE={path} cannot be read: {type(error).__name__}") from None
+    return user, password

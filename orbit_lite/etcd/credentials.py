@@ -1,0 +1,120 @@
+"""What the client shows to etcd: certificates from files, and the token of its user."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import logging
+import ssl
+import time
+from math import inf
+
+from orbit_lite.errors import ConfigurationError, Executed, OrbitError
+from orbit_lite.etcd.config import EtcdConfig
+from orbit_lite.etcd.methods import AUTHENTICATE
+from orbit_lite.rpc.client.pool import PooledChannel
+from orbit_lite.rpc.tls import FixedCredentials
+from orbit_lite.rpc.wire.errors import DeadlineExceeded, FailedPrecondition, Internal
+from orbit_lite.rpc.wire.metadata import Metadata
+from orbit_proto import etcdserverpb as pb
+
+__all__ = ["CertificateFiles", "Login", "lifetime"]
+
+log = logging.getLogger("orbit_lite.etcd")
+
+#: Seconds that a token lives by etcd's default.
+TOKEN_TTL = 300.0
+#: Makes a member without a leader refuse calls and end streams at once, instead of letting them wait.
+_NEEDS_LEADER = ("hasleader", "true")
+
+
+class CertificateFiles(FixedCredentials):
+    """Certificates that are read again for each new connection, so that a renewal needs no restart."""
+
+    def __init__(self, config: EtcdConfig) -> None:
+        super().__init__(None)
+        self._config = config
+        self._current = self._load()
+
+    def for_client(self) -> ssl.SSLContext:
+        try:
+            self._current = self._load()
+        except ConfigurationError as error:  # perhaps only one of two files is renewed yet
+            log.warning("keeping the previous certificates: %s", error)
+        return self._current
+
+    def _load(self) -> ssl.SSLContext:
+        config = self._config
+        try:
+            context = ssl.create_default_context(cafile=config.cacert)
+            if config.cert is not None:
+                context.load_cert_chain(config.cert, config.key, password="")  # never ask on the terminal
+        except OSError as error:
+            files = ", ".join(filter(None, (config.cacert, config.cert, config.key)))
+            raise ConfigurationError(f"cannot load the certificates for etcd from {files}: {error}") from error
+        context.set_alpn_protocols(["h2"])
+        return context
+
+
+class Login:
+    """The token of one user, which all calls share."""
+
+    def __init__(self, config: EtcdConfig) -> None:
+        self._config = config
+        self._lock = asyncio.Lock()
+        #: When the next call must `renew` first, in monotonic seconds.
+        self.renew_at = -inf if config.user else inf
+        self._use()
+
+    def _use(self, *token: tuple[str, str]) -> None:
+        #: Metadata for calls, and for those that a member may answer without a leader.
+        self.metadata, self.leaderless = Metadata([_NEEDS_LEADER, *token]), Metadata(token)
+
+    def reject(self, metadata: Metadata) -> bool:
+        """Note that etcd refused a call with this `metadata`. Return whether a new token may help."""
+        if self._config.user and metadata is self.metadata:
+            self.renew_at = -inf
+        return bool(self._config.user)
+
+    async def renew(self, channel: PooledChannel, timeout: float) -> None:
+        """Get a new token if it is due. Concurrent calls share one, since etcd takes long to check a password."""
+        try:
+            async with asyncio.timeout(timeout), self._lock:
+                if time.monotonic() >= self.renew_at:
+                    token = await self._authenticate(channel)
+                    self._use(*[("token", token)] if token else [])
+                    self.renew_at = time.monotonic() + lifetime(token, time.time()) / 2
+        except OrbitError as error:
+            error.executed = Executed.NO  # the call that needs the token was not sent
+            raise
+        except TimeoutError:
+            problem = f"etcd did not answer the login within {timeout:.1f} s"
+            raise DeadlineExceeded(problem, executed=Executed.NO, peer=channel.endpoint.url) from None
+
+    async def _authenticate(self, channel: PooledChannel) -> str:
+        request = pb.AuthenticateRequest(self._config.user, self._config.password)
+        try:
+            reply = await channel.unary_unary(
+                AUTHENTICATE.path, request, AUTHENTICATE.response, metadata=[_NEEDS_LEADER]
+            )
+        except FailedPrecondition as error:
+            if "authentication is not enabled" in error.message:
+                return ""  # operators give clients their passwords before they enable it
+            raise
+        if not (reply.token.isascii() and reply.token.isprintable()):
+            raise Internal("etcd sent a malformed token")
+        return reply.token
+
+
+def lifetime(token: str, now: float) -> float:
+    """Return the seconds for which a new token can be expected to work. now: Unix time.
+
+    Only a JWT says when it expires. A wrong guess costs one refused call, which the client repeats with a new token.
+    """
+    try:
+        _, claims, _ = token.split(".")
+        left = float(json.loads(base64.urlsafe_b64decode(claims + "=="))["exp"]) - now
+    except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
+        return TOKEN_TTL
+    return left if left > 0 else TOKEN_TTL  # the clocks differ

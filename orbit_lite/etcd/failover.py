@@ -1,0 +1,137 @@
+"""Send each call to a member of etcd that works.
+
+All calls go to one member until it fails, then to the next. Each client begins at a random one, which spreads many
+clients. A call is retried until its deadline if it certainly had no effect, or if a second execution does no harm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable
+from time import monotonic
+from typing import TypeVar
+
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import Executed, OrbitError
+from orbit_lite.etcd.config import EtcdConfig
+from orbit_lite.etcd.credentials import Login
+from orbit_lite.etcd.errors import translate
+from orbit_lite.etcd.methods import STATUS, Method
+from orbit_lite.rpc.client.pool import ConnectionPool, PooledChannel
+from orbit_lite.rpc.config import TransportConfig
+from orbit_lite.rpc.context import current_deadline
+from orbit_lite.rpc.tls import TlsLike
+from orbit_lite.rpc.wire.errors import Unauthenticated
+from orbit_proto import etcdserverpb as pb
+
+__all__ = ["BACKOFF", "Failover", "outlast"]
+
+log = logging.getLogger("orbit_lite.etcd")
+
+R = TypeVar("R")
+
+#: Delays between rounds over all members.
+BACKOFF = Backoff(0.05, 1.0, growth=2.0, low=0.5, high=1.0)
+#: Share of a call's time for which one member may keep it waiting, if another member could take it.
+ATTEMPT_SHARE = 1 / 3
+#: New tokens for one call. The first may already be outdated while an operator changes roles.
+LOGINS = 2
+
+
+class Failover:
+    """The connections to the members of one etcd. timeout: seconds for a call that names none."""
+
+    def __init__(self, config: EtcdConfig, ssl: TlsLike | None, timeout: float) -> None:
+        self.timeout = timeout
+        self.login = Login(config)
+        self._share = ATTEMPT_SHARE if len(config.endpoints) > 1 else 1.0
+        transport = TransportConfig(
+            connect_timeout=min(5.0, timeout * self._share), keep_alive_interval=10.0, keep_alive_timeout=5.0
+        )
+        self.pool = ConnectionPool(transport, ssl=ssl)
+        self.channels = [self.pool.channel(endpoint.url, retry=False) for endpoint in config.endpoints]
+        self.current = random.choice(self.channels)
+
+    def call(
+        self, method: Method[R], request: object, timeout: float | None, *, needs_leader: bool = True
+    ) -> Awaitable[R]:
+        """Return the response to a request. Raises as `run`."""
+
+        def attempt(channel: PooledChannel, limit: float) -> Awaitable[R]:
+            metadata = self.login.metadata if needs_leader else self.login.leaderless
+            return channel.unary_unary(method.path, request, method.response, timeout=limit, metadata=metadata)
+
+        return self.run(attempt, timeout, is_idempotent=method.is_idempotent)
+
+    async def run(
+        self, attempt: Callable[[PooledChannel, float], Awaitable[R]], timeout: float | None, *, is_idempotent: bool
+    ) -> R:
+        """Run `attempt(channel, seconds)` on one member after the other, until it succeeds.
+
+        Raises the last attempt's error. Its `executed` is NO only if that holds for all attempts.
+        """
+        login, now = self.login, monotonic()
+        end = now + (self.timeout if timeout is None else timeout)
+        if (outer := current_deadline()) is not None:
+            end = min(end, outer.at)
+        patience = (end - now) * self._share
+        failures, logins, may_have_run = 0, 0, False
+        while True:
+            channel, shown = self.current, login.metadata
+            try:
+                if now >= login.renew_at:
+                    await login.renew(channel, min(patience, end - now))
+                    now, shown = monotonic(), login.metadata
+                return await attempt(channel, min(patience, end - now) if is_idempotent else end - now)
+            except OrbitError as raw:
+                failures += 1
+                error = translate(raw).at(attempt=failures)
+            if may_have_run:
+                error.executed = Executed.MAYBE
+            may_have_run = error.executed is not Executed.NO
+            if isinstance(error, Unauthenticated) and logins < LOGINS and login.reject(shown):
+                logins += 1
+            elif error.retryable:
+                self.leave(channel, error)
+            else:
+                raise error
+            rounds, rest = divmod(failures, len(self.channels))
+            delay = 0.0 if rest else BACKOFF.after(rounds, random.random())
+            # An attempt in the last moment would only replace the reason by "deadline exceeded", and NO by MAYBE.
+            if (may_have_run and not is_idempotent) or monotonic() + delay + BACKOFF.first >= end:
+                raise error
+            await asyncio.sleep(delay)
+            now = monotonic()
+
+    def leave(self, channel: PooledChannel, error: OrbitError) -> None:
+        """Go on to the next member after a failure, unless another call has done that already."""
+        if channel is self.current:
+            self.current = self.channels[(self.channels.index(channel) + 1) % len(self.channels)]
+            log.debug("trying etcd at %s next: %s", self.current.endpoint, error)
+
+    async def status(self, channel: PooledChannel, timeout: float) -> pb.StatusResponse:
+        """Ask one member about itself, once."""
+        return await channel.unary_unary(
+            STATUS.path, pb.EmptyRequest(), STATUS.response, timeout=timeout, metadata=self.login.leaderless
+        )
+
+
+async def outlast(work: Callable[[], Awaitable[R]], what: str) -> R:
+    """Retry `work` for as long as etcd is unavailable. Logs the start and the end of an outage."""
+    failures = 0
+    while True:
+        try:
+            result = await work()
+        except OrbitError as error:
+            if not error.retryable or ((deadline := current_deadline()) is not None and deadline.is_over()):
+                raise
+            failures += 1
+            if failures == 1:
+                log.warning("%s waits for etcd: %s", what, error)
+            await asyncio.sleep(BACKOFF.after(failures, random.random()))
+        else:
+            if failures:
+                log.info("%s has reached etcd again", what)
+            return result

@@ -1,0 +1,108 @@
+"""What the client returns, and how keys become bytes.
+
+etcd's keys are bytes. Here they are text, as file names are in Python: UTF-8, with surrogate escapes for other bytes.
+So every key that the client returns can be passed back to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from orbit_proto import etcdserverpb as pb
+
+__all__ = ["Event", "KeyValue", "MemberStatus", "Snapshot", "key_range", "key_value", "to_bytes"]
+
+#: As the start of a range: the first key. As its end: no end.
+_OPEN = b"\0"
+
+
+class KeyValue(NamedTuple):
+    """A key with its value.
+
+    create_revision, mod_revision: the revisions of etcd that created it and that last changed it.
+    version: number of puts since it was created. lease: id of the lease with which it expires, or 0.
+    """
+
+    key: str
+    value: bytes
+    create_revision: int
+    mod_revision: int
+    version: int
+    lease: int
+
+    @property
+    def text(self) -> str:
+        """The value as text. Raises UnicodeDecodeError unless it is UTF-8."""
+        return self.value.decode()
+
+
+class Event(NamedTuple):
+    """A change of one key.
+
+    kv: the key after the change; None = it was deleted, or its lease expired.
+    previous: the key before the change, if it existed and the watch asked for it. A mirror always tells it.
+    """
+
+    key: str
+    kv: KeyValue | None
+    revision: int
+    previous: KeyValue | None = None
+
+    @property
+    def value(self) -> bytes | None:
+        """The new value, or None if the key was deleted."""
+        return None if self.kv is None else self.kv.value
+
+
+class Snapshot(Mapping[str, KeyValue]):
+    """Keys as they were at one `revision` of etcd: a mapping from each key to its `KeyValue`."""
+
+    def __init__(self, keys: dict[str, KeyValue], revision: int) -> None:
+        self._keys = keys
+        self.revision = revision
+
+    def __getitem__(self, key: str) -> KeyValue:
+        return self._keys[key]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._keys)
+
+    def __len__(self) -> int:
+        return len(self._keys)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {len(self)} keys at revision {self.revision}>"
+
+
+@dataclass(frozen=True, slots=True)
+class MemberStatus:
+    """What one endpoint says about itself. problems: why it cannot serve, such as no answer, no leader, or an alarm."""
+
+    endpoint: str
+    problems: tuple[str, ...] = ()
+    version: str = ""
+    is_leader: bool = False
+    revision: int = 0
+    size_bytes: int = 0
+
+
+def to_bytes(data: str | bytes) -> bytes:
+    """Return the bytes of a key or a value."""
+    return data.encode("utf-8", "surrogateescape") if isinstance(data, str) else data
+
+
+def key_range(key: str | bytes, *, prefix: bool) -> tuple[bytes, bytes]:
+    """Return etcd's `key` and `range_end` for one key, or for all keys that begin with it."""
+    start = to_bytes(key)
+    if not prefix:
+        return start, b""
+    stem = start.rstrip(b"\xff")
+    return start or _OPEN, stem[:-1] + bytes([stem[-1] + 1]) if stem else _OPEN
+
+
+def key_value(kv: pb.KeyValue) -> KeyValue:
+    """Convert etcd's message."""
+    key = kv.key.decode("utf-8", "surrogateescape")
+    return KeyValue(key, kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)

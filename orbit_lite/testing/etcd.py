@@ -1,0 +1,171 @@
+"""A real etcd on this machine, whose members a test can kill and pause.
+
+async with LocalEtcd(tmp_path, members=3) as cluster, Etcd(cluster.url) as etcd:
+    await cluster.kill(await cluster.leader())
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Self
+
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.etcd import Etcd, EtcdConfig
+from orbit_lite.testing.processes.cluster import HOST, ClusterFailed, reserve
+
+__all__ = ["LocalEtcd", "find_etcd"]
+
+#: Seconds to wait for a leader.
+PATIENCE = 40.0
+
+
+def find_etcd() -> str | None:
+    """Return the path of the program etcd, or None if PATH has none."""
+    return shutil.which("etcd")
+
+
+class LocalEtcd:
+    """The members of an etcd as processes, numbered from 0. `async with` starts them, and kills them in the end.
+
+    folder: for their data and logs. program: None = the one on PATH. options: more flags for each member.
+    election_timeout: seconds; etcd's own default is 1. The shortest lease is 1.5 times this, rounded up.
+    tls: each member also serves TLS, at `tls_url`; name the certificates in `options`.
+
+    Raises ConfigurationError if there is no etcd, and ClusterFailed if it does not start.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        members: int = 1,
+        *,
+        program: str | None = None,
+        options: Sequence[str] = (),
+        election_timeout: float = 0.5,
+        tls: bool = False,
+    ) -> None:
+        program = program or find_etcd()
+        if program is None:
+            raise ConfigurationError("etcd is not installed. Run `apt install etcd-server` or `brew install etcd`")
+        self._folder = folder
+        self._members = range(members)
+        self._tls = tls
+        timing = f"--election-timeout={election_timeout * 1000:.0f} --heartbeat-interval={election_timeout * 100:.0f}"
+        self._command = [program, "--logger=zap", "--log-level=error", *timing.split(), *options]
+        self._held: dict[tuple[str, int], socket.socket] = {}
+        self._children: dict[int, subprocess.Popen[bytes]] = {}
+        self._paused: set[int] = set()
+
+    @property
+    def endpoints(self) -> list[str]:
+        """`http://HOST:PORT` of each member."""
+        return [f"http://{HOST}:{self._port('client', member)}" for member in self._members]
+
+    @property
+    def url(self) -> str:
+        """The URL for `Etcd`, with all members."""
+        return "etcd://" + ",".join(endpoint.removeprefix("http://") for endpoint in self.endpoints)
+
+    @property
+    def tls_url(self) -> str:
+        """The same with TLS, for the host name `localhost`."""
+        return "etcds://" + ",".join(f"localhost:{self._port('tls', member)}" for member in self._members)
+
+    @property
+    def pids(self) -> list[int]:
+        """The process ids of the members that run."""
+        return [child.pid for child in self._children.values()]
+
+    async def start(self, *members: int) -> None:
+        """Start members with the data that they have. If a majority runs then, wait until it has a leader."""
+        for member in set(members) - self._children.keys():
+            self._spawn(member)
+        if len(self._children.keys() - self._paused) > len(self._members) / 2:
+            await self.leader()
+
+    async def kill(self, *members: int) -> None:
+        """Send SIGKILL, and return when the processes have ended."""
+        children = [self._children.pop(member) for member in members]
+        self._paused.difference_update(members)
+        for child in children:
+            child.kill()
+        for child in children:
+            child.wait()
+
+    def pause(self, member: int) -> None:
+        """Send SIGSTOP: the member stops answering, and its connections stay open."""
+        self._children[member].send_signal(signal.SIGSTOP)
+        os.waitpid(self._children[member].pid, os.WUNTRACED)
+        self._paused.add(member)
+
+    def resume(self, member: int) -> None:
+        """Let a paused member go on."""
+        self._children[member].send_signal(signal.SIGCONT)
+        self._paused.discard(member)
+
+    async def leader(self) -> int:
+        """Wait until each member that runs has a leader, and return the leader."""
+        running, end = sorted(self._children.keys() - self._paused), time.monotonic() + PATIENCE
+        config = EtcdConfig.parse(",".join(self.endpoints[member] for member in running), environ={})
+        while running and time.monotonic() < end and all(child.poll() is None for child in self._children.values()):
+            async with Etcd(config) as etcd:
+                statuses = await etcd.status()
+            leaders = [member for member, status in zip(running, statuses, strict=True) if status.is_leader]
+            if len(leaders) == 1 and not any(status.problems for status in statuses):
+                return leaders[0]
+            await asyncio.sleep(0.02)
+        logs = (path.read_text(errors="replace")[-1000:] for path in sorted(self._folder.glob("etcd-*.log")))
+        raise ClusterFailed("\n".join(["etcd has no leader", *logs]))
+
+    async def close(self) -> None:
+        """Kill all members, and release their ports."""
+        await self.kill(*self._children)
+        for held in self._held.values():
+            held.close()
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self.start(*self._members)
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def _port(self, purpose: str, member: int) -> int:
+        """Return a port that stays reserved while its member is down."""
+        if (purpose, member) not in self._held:
+            self._held[purpose, member] = reserve()
+        return int(self._held[purpose, member].getsockname()[1])
+
+    def _spawn(self, member: int) -> None:
+        name = f"etcd-{member}"
+        peers = {f"etcd-{each}": f"http://{HOST}:{self._port('peer', each)}" for each in self._members}
+        clients = self.endpoints[member] + (f",https://{HOST}:{self._port('tls', member)}" if self._tls else "")
+        command = [
+            *self._command,
+            f"--name={name}",
+            f"--data-dir={self._folder / name}",
+            f"--initial-cluster={','.join(map('='.join, peers.items()))}",
+            f"--listen-peer-urls={peers[name]}",
+            f"--initial-advertise-peer-urls={peers[name]}",
+            f"--listen-client-urls={clients}",
+            f"--advertise-client-urls={clients}",
+        ]
+        # The variables of the user's own etcd must not reach this one. Old versions need that one variable on Arm.
+        environment = {"ETCD_UNSUPPORTED_ARCH": "arm64"}
+        self._folder.mkdir(parents=True, exist_ok=True)
+        with (self._folder / f"{name}.log").open("ab") as log:
+            self._children[member] = subprocess.Popen(  # noqa: S603  # the caller names the program
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, start_new_session=True
+            )
