@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from orbit_lite.config import Config, flag, seconds, size, whole
 
@@ -52,3 +52,7 @@ class ActorConfig(Config):
     wrap_arguments: bool = flag(True)
     """Send arguments to Orbit-RS nodes as `{"value", "type_name"}` objects, as their actors expect them; false sends
     bare values. Both forms are accepted."""
+
+    def per_shard(self, count: int) -> ActorConfig:
+        """Return the settings of one of `count` shards, which share the node's places for actors."""
+        return replace(self, max_addressables=-(-self.max_addressables // count))

@@ -254,7 +254,7 @@ class ActorSystem:
             await self._gate.wait()
         call, found, failure, began = None, None, "", monotonic()
         try:
-            if self._is_draining and request.transaction is None:
+            if self._is_draining and request.transaction is None and source is not self.node_id:
                 raise self._draining()
             cell = self._cells.get(request.reference)
             call = self._call(cell, request.reference, request.method, request.arguments, timeout)

@@ -12,6 +12,7 @@ from orbit_lite.actors.proxy import proxy_to
 from orbit_lite.actors.schedule import check_time, next_time
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId, Outcome, RecordedCall
+from orbit_lite.model.shards import split_shard
 
 __all__ = ["ActorAccess", "ActorContext", "ActorRef"]
 
@@ -147,9 +148,10 @@ class ActorContext(ActorAccess):
 
     epoch: a number that grows with every new home of the actor; None unless the cluster agrees on homes. An actor can
     send it with all that it writes to a store, which then refuses writers with a smaller number than it has seen.
+    shard: the number of the node's shard that runs the actor.
     """
 
-    __slots__ = ("_caller", "_retire", "epoch", "node_id", "recorder", "reference")
+    __slots__ = ("_caller", "_retire", "epoch", "node_id", "recorder", "reference", "shard")
 
     def __init__(
         self,
@@ -161,7 +163,7 @@ class ActorContext(ActorAccess):
         epoch: int | None = None,
     ) -> None:
         self.reference = reference
-        self.node_id = node_id
+        self.node_id, self.shard = split_shard(node_id)
         self.epoch = epoch
         self._caller = caller
         self._retire = retire

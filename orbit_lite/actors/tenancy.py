@@ -9,6 +9,7 @@ cluster gives after the release.
 from __future__ import annotations
 
 from orbit_lite.model import AddressableReference, Homes, NodeId
+from orbit_lite.model.shards import node_of
 
 __all__ = ["Tenancy"]
 
@@ -41,7 +42,7 @@ class Tenancy:
         if (epoch := self._used_up.get(reference)) is not None:
             await self._release(reference, epoch)
         home = await self._homes.resolve_addressable(reference)
-        if was_forwarded and home != self._node_id:
+        if was_forwarded and node_of(home) != node_of(self._node_id):
             await self._homes.refresh()
             home = await self._homes.resolve_addressable(reference)
         return home

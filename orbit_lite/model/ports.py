@@ -81,6 +81,11 @@ class Directory(NodeResolver, Homes, Protocol):
     `orbit_lite.directory` has one implementation for each way in which nodes can learn that.
     """
 
+    @property
+    def lease_ends(self) -> float:
+        """The loop time until which `permit` lets actors run without a renewal; -inf: they may not, inf: no limit."""
+        ...
+
     def members(self) -> Sequence[NodeView]:
         """Return this node, then all others sorted by id, unreachable ones included."""
         ...

@@ -16,16 +16,15 @@ import socket
 import string
 import time
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
 from itertools import chain
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
+from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry
 from orbit_lite.actors.transactions.driver import LocalRun
 from orbit_lite.actors.transactions.running import current_run
 from orbit_lite.config import suggestion
-from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, TimeoutError, quote
+from orbit_lite.errors import ConfigurationError, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.node.administration import Administration
 from orbit_lite.node.certificates import Certificates, with_cluster_file
@@ -34,6 +33,7 @@ from orbit_lite.node.cluster import Cluster
 from orbit_lite.node.config import NodeConfig
 from orbit_lite.node.examiner import Examiner
 from orbit_lite.node.health import NodeHealth
+from orbit_lite.node.hosting import Hosting, make_pool
 from orbit_lite.node.identity import identified, with_raft
 from orbit_lite.node.listening import listen
 from orbit_lite.node.loading import Reload, reloadable
@@ -44,33 +44,24 @@ from orbit_lite.node.protection import Protection
 from orbit_lite.node.readiness import Facts, Verdict
 from orbit_lite.node.signals import Signals
 from orbit_lite.node.state import STATUS, NodeState
-from orbit_lite.node.tracing import TracedActorSystem
 from orbit_lite.node.visibility import Visibility
 from orbit_lite.raft import RaftConsensus, StateMachines
-from orbit_lite.rpc import ConnectionPool, DrainResult, Endpoint, Server, ServerCall
-from orbit_lite.rpc.tracing import CallTracing
+from orbit_lite.rpc import DrainResult, Endpoint, Server
 from orbit_lite.security.bearer import Authenticate
 from orbit_lite.services import (
-    ActorsService,
     Announcement,
     DiagnosisService,
     GrpcHealthService,
     GrpcTransactionMessageSender,
     HealthState,
     NodeAdminService,
-    OrbitConnectionService,
     OrbitHealthService,
     OrbitTransactionService,
-    PeerStreams,
-    TransactionPeers,
-    TransactionPeerService,
-    TransactionsService,
     reflection_services,
 )
-from orbit_lite.services.callers import CLUSTER_METADATA
-from orbit_lite.telemetry import GRPC, Sample
+from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.logs import change_level
-from orbit_lite.telemetry.tracing import Tracing, untraced
+from orbit_lite.telemetry.tracing import untraced
 from orbit_lite.transactions import TwoPhaseCommit
 
 __all__ = ["OrbitNode"]
@@ -81,9 +72,6 @@ _ActorClass = TypeVar("_ActorClass", bound=type)
 
 _KEY_ALPHABET = string.ascii_letters + string.digits
 _KEY_LENGTH = 16  # as Orbit-RS draws them
-
-#: Methods that nodes of other clusters may call.
-_FOR_ALL = "/orbit.transactions.TransactionService/"
 
 
 class OrbitNode(ActorAccess):
@@ -127,38 +115,26 @@ class OrbitNode(ActorAccess):
         self.transactions = OrbitTransactionService(self.node_id, key_kinds=self.registry.key_kind)
         self.certificates = Certificates(config, self.node_id)
         self.protection = Protection(config, self.certificates, authenticate)
-        ratio = config.trace_ratio
-        self.pool = ConnectionPool(
-            config.transport,
-            ssl=self.protection.credentials,
-            retry=config.retry,
-            pool=config.pool,
-            metadata={CLUSTER_METADATA: config.cluster_id},
-            tracing=None if ratio is None else CallTracing(0.0),
-        )
+        self.pool = make_pool(config, self.protection)
         self._cluster = Cluster(self, machines or {})
         #: Knows the members, the types that they host, and where actors live.
         self.directory: Directory = self._cluster.directory
         self._certification: Certification | None = None
         if self.certificates.has_authority:
             self._certification = Certification(self, self._cluster.consensus, changed=self.protection.refresh)
-        self.peers = PeerStreams(self.node_id, self.directory, self.pool, config.actor_system)
-        self.actors = (ActorSystem if ratio is None else partial(TracedActorSystem, Tracing(ratio)))(
+        self._hosting = Hosting(
             self.node_id,
+            config,
             registry=self.registry,
-            invoker=self.peers,
             directory=self.directory,
             records=self._cluster.records,
-            coordinators=TransactionPeers(self.directory, self.pool),
-            config=config.actor_system,
+            pool=self.pool,
+            protection=self.protection,
         )
+        self.peers, self.actors = self._hosting.peers, self._hosting.actors
         self.sender = GrpcTransactionMessageSender(self.node_id, self.directory, config.transport, pool=self.pool)
         self.server: Server | None = None
         self._probes: Server | None = None
-        allow = self.protection.allow
-        self._calls = ActorsService(self.node_id, self.actors, self.peers, allow)
-        self._coordination = TransactionsService(self.actors.transactions, allow)
-        self._connections = OrbitConnectionService(self.node_id, self.actors, relay=self.peers, allow=allow)
         self._url = ""
         self._port = 0
         self._draining: asyncio.Task[DrainReport] | None = None
@@ -174,7 +150,6 @@ class OrbitNode(ActorAccess):
     def _list_parts(self) -> Parts:
         """List all parts in the order in which they start. A new part is one line here."""
         admin = NodeAdminService(Administration(self, self._cluster.kept), allow_remote=self.config.allow_remote_drain)
-        participation = TransactionPeerService(self.actors, self.actors.transactions, self.actors.circles)
         protection = self.protection
         return Parts(
             Part(
@@ -195,23 +170,7 @@ class OrbitNode(ActorAccess):
             Part("server", services=[admin], start=self._serve, drain=self._drain_server, close=self._close_server),
             *self._cluster.foundation,
             *(() if self._certification is None else (self._certification.part,)),
-            Part("peers", close=self.peers.close),
-            Part(
-                "actors",
-                start=self.actors.start,
-                drain=self.actors.drain,
-                share=0.9,
-                close=self.actors.close,
-                samples=self.actors.samples,
-            ),
-            Part(
-                "calls",
-                services=[self._calls, self._connections, self._coordination, participation],
-                drain=self._drain_calls,
-                share=0.7,
-                close=self._close_calls,
-                samples=self._count_calls,
-            ),
+            *self._hosting.parts,
             *self._cluster.presence,
             self._visibility.past,
             Part(
@@ -286,7 +245,7 @@ class OrbitNode(ActorAccess):
     @property
     def in_flight(self) -> int:
         """Invocations and unary calls that run now."""
-        return self.actors.in_flight + self._connections.in_flight
+        return self._hosting.in_flight
 
     def announcement(self) -> Announcement:
         """Return what the node tells its peers about itself."""
@@ -363,11 +322,8 @@ class OrbitNode(ActorAccess):
         services = self._parts.services
         if self.config.reflection:
             services += reflection_services(_service_names(services))
-        ratio = self.config.trace_ratio
-        tracing = None if ratio is None else CallTracing(ratio, decided_by=CLUSTER_METADATA)
-        self.server = Server(services, config=self.config.server, guard=self._refuse_strangers, tracing=tracing)
+        self.server = self._hosting.make_server(services)
         self._probes = self.protection.serve_probes(services)
-        self.protection.watch_over(self.server, self.pool)
         credentials = self.protection.credentials
         listener = listen(self.config.bind, self.config.port)
         try:
@@ -386,17 +342,6 @@ class OrbitNode(ActorAccess):
         self._is_open = True
         self.actors.let_in()
         self._health.start(_service_names(self._parts.services))
-
-    def _refuse_strangers(self, call: ServerCall[Any, Any]) -> None:
-        """Refuse callers that may not call this method, and nodes that name another cluster.
-
-        Other clusters may take part in transactions. Clients and Orbit-RS nodes name none, and are served.
-        """
-        if (guard := self.protection.guard) is not None:
-            guard(call)
-        theirs = call.metadata.get(CLUSTER_METADATA)
-        if theirs is not None and theirs != self.config.cluster_id and not call.method.path.startswith(_FOR_ALL):
-            raise ClusterError(f"this is cluster {self.config.cluster_id!r}, not {quote(str(theirs))!r}")
 
     # ------------------------------------------------------------ drain and stop
 
@@ -427,20 +372,9 @@ class OrbitNode(ActorAccess):
         self._health.refresh()
         self.transactions.is_serving = False
 
-    async def _drain_calls(self, limit: float) -> DrainResult:
-        self._calls.is_draining = True
-        self._coordination.drain()
-        running = self._connections.in_flight
-        cut = await self._connections.drain(limit)
-        return DrainResult(max(0, running - cut), cut)
-
     async def _drain_server(self, limit: float) -> DrainResult | None:
         self.health.close()  # ends Watch streams, which would never end by themselves
         return None if self.server is None else await self.server.drain(limit)
-
-    def _count_calls(self) -> Iterator[Sample]:
-        if self.server is not None:
-            yield from self.server.stats.samples("rpc_server", "rpc_method", "rpc_status_code", GRPC)
 
     async def stop(self) -> None:
         """End now, and cancel running work. For a graceful end, call `drain` first. A second call has no effect."""
@@ -467,9 +401,6 @@ class OrbitNode(ActorAccess):
         self._stop_requested.set()
         if was_active:
             _log.info("node %s stopped", self.node_id, extra={"node": str(self.node_id)})
-
-    async def _close_calls(self) -> None:
-        await self._connections.drain(0.0)
 
     async def _close_server(self) -> None:
         self.health.close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from orbit_lite.actors import ActorSystem
@@ -10,7 +11,7 @@ from orbit_lite.actors.calls import current_call
 from orbit_lite.model import AddressableReference, InvocationRequest, Json, JsonText
 from orbit_lite.telemetry.tracing import Tracing, moment, span
 
-__all__ = ["TracedActorSystem", "in_span", "in_transaction_span"]
+__all__ = ["in_span", "in_transaction_span", "traced"]
 
 _Result = TypeVar("_Result")
 
@@ -47,6 +48,13 @@ class TracedActorSystem(ActorSystem):
     def handle_at_once(self, *call: Any, **options: Any) -> Any:
         """Begin to serve a call; PassingHandler. A call that is part of a trace goes the plain way, which has spans."""
         return super().handle_at_once(*call, **options) if moment() is None else None
+
+
+def traced(system: type[ActorSystem], ratio: float | None) -> Callable[..., ActorSystem]:
+    """Return what makes such an actor system with spans; the class itself if `ratio` is None."""
+    if ratio is None:
+        return system
+    return partial(type(system.__name__, (TracedActorSystem, system), {}), Tracing(ratio))
 
 
 async def in_transaction_span(function: Callable[..., object], work: Awaitable[_Result]) -> _Result:

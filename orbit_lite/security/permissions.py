@@ -41,6 +41,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.Enrolment", _OPERATORS, "Invite Issue Revoke Rotate Report"),
         # Actors and their transactions.
         ("orbit.lite.Actors", _CALLERS, "Invoke Stream"),
+        ("orbit.lite.Shards", _CALLERS, "Describe"),
         ("orbit.lite.Transactions", _CALLERS, "Attend Begin Invoke Commit RollBack Settle"),
         ("orbit.lite.TransactionPeer", _MEMBERS, "TakePart Ask Release Finish Follow"),
         ("orbit.shared.ConnectionService", _CALLERS, "OpenStream"),

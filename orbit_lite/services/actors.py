@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from orbit_lite.converters.actors import read_call, read_short, write_result
 from orbit_lite.errors import ConversionError, DrainingError, OrbitError
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassingHandler
-from orbit_lite.rpc import Internal, Metadata, ServerCall, current_deadline, current_metadata
+from orbit_lite.rpc import Internal, Metadata, ServerCall, current_call, current_deadline, current_metadata
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.services.actor_peer import INVOKE, STREAM
 from orbit_lite.services.callers import AllowCall, caller_metadata, check_invocation
@@ -77,7 +77,11 @@ class ActorsService(lite.ActorsBase):
             if begun is None:
                 request, attempts, timeout = self._read(data)
                 begun = self._handler.handle(
-                    request, source=None, attempts=attempts, timeout=timeout, pass_on=partial(self._pass_on, data)
+                    request,
+                    source=self._source(),
+                    attempts=attempts,
+                    timeout=timeout,
+                    pass_on=partial(self._pass_on, data),
                 )
             value = begun if isinstance(begun, str) else await begun
         except OrbitError as error:
@@ -119,14 +123,19 @@ class ActorsService(lite.ActorsBase):
         try:
             request, attempts, timeout = self._read(data)
             await self._handler.handle(
-                request, source=None, attempts=attempts, timeout=timeout, pass_on=pass_on, sink=send
+                request, source=self._source(), attempts=attempts, timeout=timeout, pass_on=pass_on, sink=send
             )
         except OrbitError as error:
             raise for_caller(error)  # noqa: B904  # it is the same error
 
+    def _source(self) -> NodeId | None:
+        """Return our own id if the node drains and another of its shards calls: that is work which has begun."""
+        call = current_call() if self.is_draining else None
+        return self.node_id if call is not None and call.peer.host is None else None
+
     def _read(self, data: bytes) -> tuple[InvocationRequest, int, float | None]:
         """Return the call in an InvokeRequest, how often it was passed on, and the seconds that it has left."""
-        if self.is_draining:
+        if self.is_draining and self._source() is None:
             raise DrainingError(f"node {self.node_id} takes no new calls")
         request, attempts = read_call(data)
         check_invocation(request, self._allow)

@@ -13,13 +13,16 @@ from typing import TypeAlias
 
 from orbit_lite.errors import ClusterError, Status, quote
 from orbit_lite.model import Identity, InvocationRequest, NodeId, Role
+from orbit_lite.model.shards import split_shard
 from orbit_lite.rpc import CallContext, PermissionDenied, current_call
 from orbit_lite.rpc.tls import Caller
 
 __all__ = [
     "CALLER_METADATA",
     "CLUSTER_METADATA",
+    "SHARD_METADATA",
     "AllowCall",
+    "addressed_to",
     "caller_metadata",
     "check_invocation",
     "check_name",
@@ -34,6 +37,14 @@ AllowCall: TypeAlias = Callable[[str, str], None]
 CLUSTER_METADATA = "orbit-cluster"
 #: Metadata with which a node names the client for whom it makes a call. The text of an Identity.
 CALLER_METADATA = "orbit-caller"
+#: Metadata with the number of the shard for which a request is meant.
+SHARD_METADATA = "orbit-shard"
+
+
+def addressed_to(shard: NodeId) -> dict[str, str] | None:
+    """Return the metadata by which a request that names no actor finds its shard through the node's main port."""
+    index = split_shard(shard)[1]
+    return {SHARD_METADATA: str(index)} if index else None
 
 
 def check_node(call: CallContext | None) -> None:

@@ -31,7 +31,7 @@ from orbit_lite.model import (
 from orbit_lite.rpc import Channel, PooledChannel, ServerCall, current_deadline
 from orbit_lite.rpc.wire.details import StatusDetail
 from orbit_lite.services.actors import for_caller
-from orbit_lite.services.callers import caller_metadata, check_node
+from orbit_lite.services.callers import addressed_to, caller_metadata, check_node
 from orbit_proto.orbit import lite
 
 __all__ = ["TransactionPeerService", "TransactionPeers", "TransactionsHere"]
@@ -129,6 +129,9 @@ class TransactionPeers:
     async def _channel(self, node_id: NodeId) -> Channel | PooledChannel:
         return self._pool.channel(await self._resolver.resolve_node(node_id), retry=False)
 
+    async def _peer(self, node_id: NodeId) -> lite.TransactionPeerStub:
+        return lite.TransactionPeerStub(await self._channel(node_id), metadata=addressed_to(node_id))
+
     async def take_part(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float
     ) -> JsonText:
@@ -146,13 +149,14 @@ class TransactionPeers:
         """See OtherCoordinators."""
         if request.transaction is None:
             raise InternalError("a call without a transaction")
-        stub = lite.TransactionsStub(await self._channel(request.transaction.coordinator))
+        coordinator = request.transaction.coordinator
+        stub = lite.TransactionsStub(await self._channel(coordinator), metadata=addressed_to(coordinator))
         reply = await stub.invoke(TransactedCallConverter.to_proto(request), timeout=timeout)
         return TransactedResultConverter.from_proto(reply)
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
         """See OtherCoordinators."""
-        stub = lite.TransactionPeerStub(await self._channel(attempt.coordinator))
+        stub = await self._peer(attempt.coordinator)
         context = TransactionContextConverter.to_proto(attempt)
         reply = await stub.ask(build(lite.AskRequest, transaction=context, wound=wound), timeout=_PATIENCE)
         state = text(fields(reply), "state")
@@ -169,12 +173,12 @@ class TransactionPeers:
 
     async def _follow(self, node_id: NodeId, request: lite.FollowRequest, trail: Trail) -> Trail | None:
         request.trail = TrailConverter.to_proto(trail)
-        reply = await lite.TransactionPeerStub(await self._channel(node_id)).follow(request, timeout=_PATIENCE)
+        reply = await (await self._peer(node_id)).follow(request, timeout=_PATIENCE)
         return optional(fields(reply), "circle", TrailConverter.from_proto)
 
     async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
         """See OtherCoordinators."""
-        stub = lite.TransactionPeerStub(await self._channel(home))
+        stub = await self._peer(home)
         reply = await stub.release(TransactionContextConverter.to_proto(attempt), timeout=_PATIENCE)
         return flag(fields(reply), "was_held")
 
@@ -182,7 +186,7 @@ class TransactionPeers:
         """See OtherCoordinators."""
         protos = [change_to_proto(change, actor_to_text(change.actor)) for change in changes]
         request = build(lite.FinishRequest, transaction=TransactionContextConverter.to_proto(attempt), changes=protos)
-        await lite.TransactionPeerStub(await self._channel(home)).finish(request, timeout=_PATIENCE)
+        await (await self._peer(home)).finish(request, timeout=_PATIENCE)
 
 
 #: Seconds that a node may take to answer a question about a transaction.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from typing import Protocol
 
@@ -11,6 +11,7 @@ from orbit_lite.actors import ActorConfig
 from orbit_lite.converters.actors import read_result, with_attempt, with_forwards, with_home, write_call
 from orbit_lite.errors import ConnectionLost, Executed
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, NodeResolver
+from orbit_lite.model.shards import node_of
 from orbit_lite.rpc import Channel, Metadata, PooledChannel, current_metadata
 from orbit_lite.services.actor_peer import ActorPeer
 from orbit_lite.services.callers import caller_metadata
@@ -32,7 +33,7 @@ class PeerStreams:
     """The Invoker of a running node.
 
     node_id: who we are. resolver: knows where the other nodes are; we ask it for each call, to find a node that has
-    moved. config: the node's.
+    moved. config: the node's. name_home: returns the home that a reply names, by who answered and where.
     """
 
     def __init__(
@@ -41,8 +42,13 @@ class PeerStreams:
         resolver: NodeResolver,
         pool: ChannelSource,
         config: ActorConfig | None = None,
+        *,
+        name_home: Callable[[NodeId, str], tuple[NodeId, str] | None] = lambda node_id, url: (node_id, url),
     ) -> None:
-        self._node_id = node_id
+        #: Called with each node that is gone.
+        self.on_forget: Callable[[NodeId], None] | None = None
+        self._node_id = node_of(node_id)  # Orbit-RS knows no shards
+        self._name_home = name_home
         self._resolver = resolver
         self._pool = pool
         self._config = config or ActorConfig()
@@ -93,7 +99,8 @@ class PeerStreams:
         """
         endpoint, peer = await self._find(node_id)
         reply = await peer.invoke(with_forwards(call, attempts), timeout=timeout, metadata=metadata)
-        return with_home(reply, node_id, endpoint) if peer.speaks_actors else reply
+        home = self._name_home(node_id, endpoint) if peer.speaks_actors else None
+        return reply if home is None else with_home(reply, *home)
 
     async def _find(self, node_id: NodeId) -> tuple[str, ActorPeer]:
         endpoint = await self._resolver.resolve_node(node_id)
@@ -103,7 +110,10 @@ class PeerStreams:
         if known is not None:
             if known[0] == endpoint:
                 return known
-            self.forget(node_id)
+            if node_id == node_of(node_id):
+                self._give_up(node_id)
+            else:
+                self._end(node_id)  # the shard's former endpoint may be the node's main port, which others use
         peer = ActorPeer(
             self._pool.channel(endpoint, retry=False),  # the actor may have another home by the next attempt
             name=f"{node_id} at {endpoint}",
@@ -116,10 +126,15 @@ class PeerStreams:
 
     def forget(self, node_id: NodeId) -> None:
         """Forget a node that is gone. Calls that wait for it fail with ConnectionLost."""
-        known = self._peers.get(node_id)
-        if known is not None:
-            self._end(node_id)
-            self._pool.give_up(known[0], f"{node_id} is gone")
+        self._give_up(node_id)
+        if self.on_forget is not None:
+            self.on_forget(node_id)
+
+    def _give_up(self, node_id: NodeId) -> None:
+        for shard, (endpoint, _) in list(self._peers.items()):
+            if node_of(shard) == node_id:
+                self._end(shard)
+                self._pool.give_up(endpoint, f"{node_id} is gone")
 
     def _end(self, node_id: NodeId) -> None:
         _, peer = self._peers.pop(node_id)

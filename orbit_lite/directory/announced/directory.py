@@ -8,6 +8,7 @@ directory.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Mapping, Sequence
 
@@ -31,6 +32,9 @@ class AnnouncedDirectory:
     lease_duration: seconds for which a node's answer is trusted. placement: chooses the host of an actor. seeds:
     addresses of nodes that have not answered yet, or never will, such as those of Orbit-RS.
     """
+
+    #: See `Directory`.
+    lease_ends = math.inf
 
     def __init__(
         self,

@@ -262,6 +262,11 @@ class ReplicatedDirectory:
         """Whether the cluster certainly trusts this node now."""
         return self._registration.has_lease
 
+    @property
+    def lease_ends(self) -> float:
+        """See `Directory`."""
+        return self._registration.lease_ends
+
     def epoch_of(self, reference: AddressableReference) -> int | None:
         """Return the epoch under which this node may act in the actor's name now, or None if it may not."""
         placement = self.machine.actors.get(reference)

@@ -11,6 +11,7 @@ import asyncio
 import builtins
 import contextlib
 import logging
+import math
 import time
 from collections.abc import Callable
 from typing import Protocol
@@ -230,6 +231,11 @@ class Registration:
     def has_lease(self) -> bool:
         """Whether the cluster certainly trusts this node now."""
         return self.permit() is not None
+
+    @property
+    def lease_ends(self) -> float:
+        """See `Directory`."""
+        return -math.inf if self._lease_ends is None else self._lease_ends
 
     def permit(self) -> int | None:
         """Return a number that changes whenever an epoch of this node may have ended, or None without a lease."""

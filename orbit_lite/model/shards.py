@@ -1,0 +1,65 @@
+"""How the shards of a node are named, and which of them runs an actor.
+
+The directory knows only nodes. Calls and transactions must name the event loop that holds an actor, so each shard has
+an id of the same type: shard 0 has the node's own, and shard 3 of `(default:a)` is `(default:a/shard-3)`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from typing import Final
+from zlib import crc32
+
+from orbit_lite.errors import ParseError, quote
+from orbit_lite.model.identifiers import AddressableReference, NodeId
+
+__all__ = ["MAX_SHARDS", "node_of", "read_ports", "shard_id", "shard_of", "shard_tags", "split_shard"]
+
+MAX_SHARDS: Final = 256
+
+#: The tag in a node's capabilities that lists the ports of its shards, from shard 1 on: `50052,50053`.
+_TAG: Final = "orbit-lite.shard-ports"
+_PORTS: Final = re.compile(rf"[0-9]{{1,5}}(,[0-9]{{1,5}}){{0,{MAX_SHARDS - 2}}}")
+_SHARD: Final = re.compile(r"(.*[^)])/shard-([1-9][0-9]{0,2})", re.DOTALL)
+
+
+def shard_of(reference: AddressableReference, count: int) -> int:
+    """Return the shard that runs the actor on a node with `count` shards: the CRC-32 of `Type:key`, modulo `count`.
+
+    The kind of key does not count, because callers may send a 32-bit key as a 64-bit one.
+    """
+    return crc32(str(reference).encode()) % count
+
+
+def shard_id(node_id: NodeId, index: int) -> NodeId:
+    """Return the id of a node's shard. Raises ParseError if it would be too long."""
+    return NodeId(f"{node_id.key}/shard-{index}", node_id.namespace) if index else node_id
+
+
+@lru_cache(4_096)
+def split_shard(shard: NodeId) -> tuple[NodeId, int]:
+    """Return the node and the index in a shard's id."""
+    match = _SHARD.fullmatch(shard.key)
+    return (shard, 0) if match is None else (NodeId(match[1], shard.namespace), int(match[2]))
+
+
+def node_of(shard: NodeId) -> NodeId:
+    """Return the node to which a shard belongs."""
+    return split_shard(shard)[0]
+
+
+def shard_tags(ports: Sequence[int]) -> dict[str, str]:
+    """Return the tags of a node whose shards, from shard 1 on, listen on these ports."""
+    return {_TAG: ",".join(map(str, ports))} if ports else {}
+
+
+def read_ports(tags: Mapping[str, str]) -> tuple[int, ...]:
+    """Return the ports in a node's tags; none for a node with one shard. Raises ParseError."""
+    if (text := tags.get(_TAG)) is None:
+        return ()
+    ports = tuple(map(int, text.split(","))) if _PORTS.fullmatch(text) else ()
+    if not ports or not all(0 < port < 1 << 16 for port in ports):
+        raise ParseError(f"tag {_TAG}={quote(text)!r}: expected up to {MAX_SHARDS - 1} ports, separated by commas")
+    return ports

@@ -1,0 +1,161 @@
+"""What an event loop needs to run actors: the actor system, the ways to other nodes, and the services for calls.
+
+A node has one `Hosting` for each of its shards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from orbit_lite.actors import ActorRegistry, ActorSystem
+from orbit_lite.errors import ClusterError, quote
+from orbit_lite.model import NodeId, Records
+from orbit_lite.model.shards import node_of
+from orbit_lite.node.config import NodeConfig
+from orbit_lite.node.parts import Part
+from orbit_lite.node.protection import Protection
+from orbit_lite.node.routes import Located, Routes
+from orbit_lite.node.tracing import traced
+from orbit_lite.rpc import ConnectionPool, DrainResult, Server, ServerCall
+from orbit_lite.rpc.tracing import CallTracing
+from orbit_lite.services import (
+    ActorsService,
+    OrbitConnectionService,
+    PeerStreams,
+    TransactionPeers,
+    TransactionPeerService,
+    TransactionsService,
+)
+from orbit_lite.services.callers import CLUSTER_METADATA
+from orbit_lite.services.shards import Relaying, ShardsService
+from orbit_lite.telemetry import GRPC, Sample
+
+__all__ = ["Hosting", "make_pool"]
+
+#: Methods that nodes of other clusters may call.
+_FOR_ALL = "/orbit.transactions.TransactionService/"
+
+
+def make_pool(config: NodeConfig, protection: Protection) -> ConnectionPool:
+    """Return the pool through which an event loop of the node makes all its calls."""
+    return ConnectionPool(
+        config.transport,
+        ssl=protection.credentials,
+        retry=config.retry,
+        pool=config.pool,
+        metadata={CLUSTER_METADATA: config.cluster_id},
+        tracing=None if config.trace_ratio is None else CallTracing(0.0),
+    )
+
+
+class Hosting:
+    """The actors of one shard. shard: its id. count: the number of shards of its node. system: runs the actors."""
+
+    def __init__(
+        self,
+        shard: NodeId,
+        config: NodeConfig,
+        *,
+        registry: ActorRegistry,
+        directory: Located,
+        records: Records,
+        pool: ConnectionPool,
+        protection: Protection,
+        count: int = 1,
+        system: type[ActorSystem] = ActorSystem,
+    ) -> None:
+        #: The ports of the node's shards from 1 on, once they are bound.
+        self.ports: list[int] = []
+        routes = self.routes = Routes(shard, count, directory, pool)
+        self.peers = PeerStreams(shard, routes, pool, config.actor_system, name_home=routes.home_for_callers)
+        self.actors = traced(system, config.trace_ratio)(
+            shard,
+            registry=registry,
+            invoker=self.peers,
+            directory=routes,
+            records=records,
+            coordinators=TransactionPeers(routes, pool),
+            config=config.actor_system.per_shard(count),
+        )
+        self._config = config
+        self._pool = pool
+        self._protection = protection
+        self._server: Server | None = None
+        allow, transactions = protection.allow, self.actors.transactions
+        self._calls = ActorsService(shard, self.actors, self.peers, allow)
+        self._coordination = TransactionsService(transactions, allow)
+        self._connections = OrbitConnectionService(shard, self.actors, relay=self.peers, allow=allow)
+        self._transactions: list[Any] = [
+            self._coordination,
+            TransactionPeerService(self.actors, transactions, self.actors.circles),
+        ]
+        if count > 1 and shard == node_of(shard):
+            self._transactions = [Relaying(service, shard, routes, pool) for service in self._transactions]
+
+    @property
+    def parts(self) -> Sequence[Part]:
+        """The parts that run actors, in the order in which they start."""
+        actors = self.actors
+        return (
+            Part("peers", start=self.routes.start, close=self._close_peers),
+            Part(
+                "actors", start=actors.start, drain=actors.drain, share=0.9, close=actors.close, samples=actors.samples
+            ),
+            Part(
+                "calls",
+                services=[
+                    self._calls,
+                    self._connections,
+                    *self._transactions,
+                    ShardsService(actors.node_id, self.ports),
+                ],
+                drain=self.drain_calls,
+                share=0.7,
+                close=self._close_calls,
+                samples=self._count_calls,
+            ),
+        )
+
+    @property
+    def in_flight(self) -> int:
+        """Invocations and unary calls that run now."""
+        return self.actors.in_flight + self._connections.in_flight
+
+    def make_server(self, services: Iterable[Any]) -> Server:
+        """Return the server of this event loop, which checks who calls. The caller starts and closes it."""
+        ratio = self._config.trace_ratio
+        tracing = None if ratio is None else CallTracing(ratio, decided_by=CLUSTER_METADATA)
+        self._server = Server(services, config=self._config.server, guard=self._refuse_strangers, tracing=tracing)
+        self._protection.watch_over(self._server, self._pool)
+        return self._server
+
+    def _refuse_strangers(self, call: ServerCall[Any, Any]) -> None:
+        """Refuse callers that may not call this method, and nodes that name another cluster.
+
+        Other clusters may take part in transactions. Clients and Orbit-RS nodes name none, and are served.
+        """
+        if (guard := self._protection.guard) is not None:
+            guard(call)
+        theirs = call.metadata.get(CLUSTER_METADATA)
+        if theirs is not None and theirs != self._config.cluster_id and not call.method.path.startswith(_FOR_ALL):
+            raise ClusterError(f"this is cluster {self._config.cluster_id!r}, not {quote(str(theirs))!r}")
+
+    async def drain_calls(self, limit: float) -> DrainResult:
+        """Refuse new calls and transactions, and let those on Orbit-RS's streams finish within `limit` seconds."""
+        self._calls.is_draining = True
+        self._coordination.drain()
+        running = self._connections.in_flight
+        cut = await self._connections.drain(limit)
+        return DrainResult(max(0, running - cut), cut)
+
+    async def _close_calls(self) -> None:
+        await self._connections.drain(0.0)
+
+    async def _close_peers(self) -> None:
+        await self.routes.close()
+        await self.peers.close()
+
+    def _count_calls(self) -> Iterator[Sample]:
+        if self._server is not None:
+            yield from self._server.stats.samples("rpc_server", "rpc_method", "rpc_status_code", GRPC)

@@ -1,0 +1,137 @@
+"""Narrows the directory's answers from nodes to shards.
+
+The actor system treats a shard like a node of its own: it forwards calls to it, holds locks there, and follows waiting
+calls through it. `Routes` gives it that view. A node with one shard needs it, too, to reach the shards of others.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import NamedTuple, Protocol
+
+from orbit_lite.errors import NodeNotFound, ParseError
+from orbit_lite.model import AddressableReference, Homes, NodeId, NodeInfo, NodeResolver, NodeView
+from orbit_lite.model.shards import read_ports, shard_id, shard_of, split_shard
+from orbit_lite.rpc import ConnectionPool
+from orbit_lite.services.shards import Probes, ShardPort
+
+__all__ = ["Located", "Routes"]
+
+_log = logging.getLogger("orbit_lite.shards")
+
+
+class Located(NodeResolver, Homes, Protocol):
+    """The part of a `Directory` that every shard has."""
+
+    def members(self) -> Sequence[NodeView]: ...
+
+    async def next_change(self) -> None: ...
+
+
+class _Sharded(NamedTuple):
+    """A member with several shards. url: of its main port. ports: from shard 1 on."""
+
+    url: str
+    numbers: tuple[int, ...]
+    ports: Sequence[ShardPort]
+
+
+class Routes:
+    """The Homes and the NodeResolver of one shard. shard: its id. count: the number of shards of its node."""
+
+    def __init__(self, shard: NodeId, count: int, directory: Located, pool: ConnectionPool) -> None:
+        #: The Unix sockets of this node's shards, once it has started.
+        self.sockets: Sequence[str] = ()
+        # The directory's own methods, which saves a call on the hot path.
+        self.permit = directory.permit
+        self.release = directory.release
+        self.awaited = directory.awaited
+        self.refresh = directory.refresh
+        self._node_id, self._index = split_shard(shard)
+        self._own = [shard_id(self._node_id, index) for index in range(count)] if count > 1 else []
+        self._directory = directory
+        self._probes = Probes(pool)
+        self._sharded: dict[NodeId, _Sharded] = {}
+
+    def start(self) -> None:
+        """Begin to follow the members' tags."""
+        self._probes.spawn(self._follow(), "follow the shards of members")
+
+    async def close(self) -> None:
+        """Stop following and probing."""
+        await self._probes.close()
+        self._sharded = {}
+
+    async def _follow(self) -> None:
+        while True:
+            nodes = (view.node for view in self._directory.members() if view.node.capabilities.tags)
+            self._sharded = {node.id: found for node in nodes if (found := self._read(node)) is not None}
+            await self._directory.next_change()
+
+    def _read(self, node: NodeInfo) -> _Sharded | None:
+        try:
+            numbers, known = read_ports(node.capabilities.tags), self._sharded.get(node.id)
+            if known is not None and (known.url, known.numbers) == (node.url, numbers):
+                return known
+            return _Sharded(node.url, numbers, self._probes.ports_of(node.id, node.url, numbers)) if numbers else None
+        except ParseError as error:
+            _log.warning("all calls to %s use its main port: %s", node.id, error)
+            return None
+
+    # ------------------------------------------------------------ actors
+
+    def epoch_of(self, reference: AddressableReference) -> int | None:
+        """See `Homes`."""
+        if self._own and shard_of(reference, len(self._own)) != self._index:
+            return None
+        return self._directory.epoch_of(reference)
+
+    def known_home(self, reference: AddressableReference) -> NodeId | None:
+        """See `Homes`."""
+        home = self._directory.known_home(reference)
+        return self._narrow(home, reference) if (self._own or self._sharded) and home is not None else home
+
+    async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
+        """See `Homes`."""
+        return self._narrow(await self._directory.resolve_addressable(addressable), addressable)
+
+    def _narrow(self, home: NodeId, reference: AddressableReference) -> NodeId:
+        """Return the actor's shard on its node, or shard 0 if that has to pass the call on."""
+        if self._own and home == self._node_id:
+            return self._own[shard_of(reference, len(self._own))]
+        if (node := self._sharded.get(home)) is None or not (index := shard_of(reference, len(node.ports) + 1)):
+            return home
+        port = node.ports[index - 1]
+        return port.shard if port.is_usable() else home
+
+    # ------------------------------------------------------------ addresses
+
+    async def resolve_node(self, node_id: NodeId) -> str:
+        """Return the endpoint of a shard, or its node's main port if its own is unreachable. Raises NodeNotFound."""
+        node, index = split_shard(node_id)
+        if self._own and node == self._node_id:
+            if index >= len(self.sockets):
+                raise NodeNotFound(str(node_id))
+            return self.sockets[index]
+        if index and (port := self._port(node, index)) is not None and port.is_usable():
+            return port.url
+        return await self._directory.resolve_node(node)
+
+    def home_for_callers(self, shard: NodeId, endpoint: str) -> tuple[NodeId, str] | None:
+        """Return the home that a reply names after this shard has answered at this endpoint; None: it names none.
+
+        Callers learn of other nodes by their main ports, and each node tells them of its own shards.
+        """
+        if not self._own and not self._sharded:
+            return shard, endpoint
+        node, index = split_shard(shard)
+        if node == self._node_id:
+            port = self._port(node, index)
+            return None if port is None else (shard, port.url)
+        known = self._sharded.get(node)
+        return node, endpoint if known is None else known.url
+
+    def _port(self, node: NodeId, index: int) -> ShardPort | None:
+        known = self._sharded.get(node)
+        return known.ports[index - 1] if known is not None and 0 < index <= len(known.ports) else None
