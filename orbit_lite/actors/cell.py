@@ -28,6 +28,7 @@ from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.raised import write_exception
 from orbit_lite.actors.reference import ActorContext
 from orbit_lite.actors.registry import ActorType, Method
+from orbit_lite.actors.routing import Moved
 from orbit_lite.actors.tenancy import Tenancy
 from orbit_lite.actors.transactions.circles import Circles
 from orbit_lite.actors.transactions.locks import Locks
@@ -233,7 +234,7 @@ class Cell:
             raise call.ending
         if refusal is not None:
             self.mailbox.withdraw(call)
-            raise refusal
+            raise call.ending or refusal
 
     def let_in(self, call: ActorCall) -> bool:
         """Let a call run while the method waits that has caused it. Return whether the actor's class allows that."""
@@ -321,6 +322,8 @@ class Cell:
         may_end = self._is_dropped or not self.epoch or self.may_run()
         if self._gone is not None or (self._retire_requested and may_end):
             self.retire()
+        elif self.mailbox.is_moving:
+            self.drop()
         elif not self._is_permanent:
             self.around.places.idle[self] = None
 
@@ -447,7 +450,9 @@ class Cell:
     def _open(self, opener: ActorCall | None) -> None:
         """Make the instance and activate it. opener: the call that needs it, so that `on_activate` closes no circle."""
         self.mailbox.begin()
-        if self.epoch and not self.may_run():
+        if self.mailbox.is_moving:
+            self._close(Moved("the actor has moved"))
+        elif self.epoch and not self.may_run():
             self._close(LeaseExpired(f"node {self.around.node_id} may not run the actor any more"))
         elif self.actor_type.activates or self.actor_type.state is not None:
             self._activation = self.around.spawn(self._activate(opener), f"activate {self.reference}")
@@ -555,6 +560,11 @@ class Cell:
         self._retire_requested = True
         if self.mailbox.is_idle:
             self._rest()
+
+    def move(self) -> None:
+        """Deactivate the actor after its running call or transaction. Calls that wait then raise `Moved`."""
+        self.mailbox.is_moving = True
+        self._request_retirement()
 
     def give_up_activation(self) -> None:
         """Cancel an activation that no call waits for."""

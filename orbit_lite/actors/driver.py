@@ -31,7 +31,7 @@ from orbit_lite.actors.population import Population
 from orbit_lite.actors.ports import OtherNodes
 from orbit_lite.actors.reference import ActorRef
 from orbit_lite.actors.registry import ActorRegistry
-from orbit_lite.actors.routing import Forward, refuse_repeat
+from orbit_lite.actors.routing import Forward, Moved, refuse_repeat
 from orbit_lite.actors.seeking import Seeker
 from orbit_lite.actors.tenancy import Tenancy
 from orbit_lite.actors.transactions.circles import Circles
@@ -171,22 +171,27 @@ class ActorSystem:
         try:
             if call.caller is not None and call.caller.hold is not None:
                 await call.caller.hold(call)
-            while cell is None or not cell.may_run():
-                found = None
+            while True:
+                if cell is None or not cell.may_run():
+                    found = None
+                    try:
+                        found = await self._seeker.seek(call, 0)
+                        if isinstance(found, Forward):
+                            return await self._invoke_there(call, args, found.node_id)
+                        cell = found
+                    except OrbitError as error:
+                        if found is None and doubt is None:
+                            raise
+                        doubt = await self._put_off(call, error, doubt, failures)
+                        cell, failures = None, failures + 1
+                        continue
+                if self._is_draining and ((caller := current_call.get()) is None or caller.is_over):
+                    raise self._draining()
                 try:
-                    found = await self._seeker.seek(call, 0)
-                    if isinstance(found, Forward):
-                        return await self._invoke_there(call, args, found.node_id)
-                    cell = found
+                    result = await cell.run(call, json_copy)
                     break
-                except OrbitError as error:
-                    if found is None and doubt is None:
-                        raise
-                    doubt = await self._put_off(call, error, doubt, failures)
-                    failures += 1
-            if self._is_draining and ((caller := current_call.get()) is None or caller.is_over):
-                raise self._draining()
-            result = await cell.run(call, json_copy)
+                except Moved:
+                    cell = None
             self.stats.method(f"{reference.addressable_type}.{method}").latency.record(monotonic() - began)
             return result
         except BaseException as error:
@@ -219,20 +224,17 @@ class ActorSystem:
         try:
             if call.caller is not None and call.caller.hold is not None:
                 await call.caller.hold(call)
-            cell = self._cells.get(call.reference)
-            if cell is None or not cell.may_run():
-                found = await self._seeker.seek(call, 0)
-                if isinstance(found, Forward):
-                    request = InvocationRequest(call.reference, call.method, render_arguments(args))
-                    timeout = self._hand_on(call, found.node_id)
-                    async with aclosing(self._invoker.stream(found.node_id, request, timeout=timeout)) as texts:
-                        async for text in texts:
-                            await sink(parse_result(text, peer=str(found.node_id), method=call.method))
+            while not isinstance(found := await self._seeker.seek(call, 0), Forward):
+                if self._is_draining and call.parent is None:
+                    raise self._draining()
+                with contextlib.suppress(Moved):
+                    await found.run(call, json_copy, sink)
                     return
-                cell = found
-            if self._is_draining and call.parent is None:
-                raise self._draining()
-            await cell.run(call, json_copy, sink)
+            request = InvocationRequest(call.reference, call.method, render_arguments(args))
+            timeout = self._hand_on(call, found.node_id)
+            async with aclosing(self._invoker.stream(found.node_id, request, timeout=timeout)) as texts:
+                async for text in texts:
+                    await sink(parse_result(text, peer=str(found.node_id), method=call.method))
         finally:
             self._in_flight.remove(call)
 
@@ -267,17 +269,23 @@ class ActorSystem:
                     raise refuse_repeat(call.reference, call.method)
             if pass_on is not None and len(request.arguments) > _LARGE:
                 self._in_flight.grow(call, len(request.arguments))  # the message that brought them is kept, too
-            if cell is None or not cell.may_run():
-                found = self._seeker.known_way(call, attempts) or await self._seeker.seek_in_time(call, attempts)
-                if isinstance(found, Forward):
-                    if pass_on is not None:
-                        return await pass_on(found.node_id, found.attempts, self._hand_on(call, found.node_id))
-                    rerouted = dataclasses.replace(request, reason=InvocationReason.REROUTED)
-                    return await self._forward(call, rerouted, found.node_id, found.attempts)
-                cell = found
-            if request.transaction is not None:
-                return await self._take_part(cell, call, request.transaction)
-            return await cell.run(call, render_json, sink)
+            while True:
+                if cell is None or not cell.may_run():
+                    found = self._seeker.known_way(call, attempts) or await self._seeker.seek_in_time(call, attempts)
+                    if isinstance(found, Forward):
+                        if pass_on is not None:
+                            return await pass_on(found.node_id, found.attempts, self._hand_on(call, found.node_id))
+                        rerouted = dataclasses.replace(request, reason=InvocationReason.REROUTED)
+                        return await self._forward(call, rerouted, found.node_id, found.attempts)
+                    cell = found
+                try:
+                    if request.transaction is not None:
+                        return await self._take_part(cell, call, request.transaction)
+                    return await cell.run(call, render_json, sink)
+                except Moved:
+                    cell, attempts = None, min(attempts, 1)  # it had found its actor, so it goes in no circle
+                    if call.attempt > request.attempt:  # its method began here, and gave way to a transaction
+                        request, pass_on = dataclasses.replace(request, attempt=call.attempt), None
         except BaseException as error:
             failure = _kind(error, is_away=isinstance(found, Forward))
             raise
@@ -571,6 +579,14 @@ class ActorSystem:
     async def move_out(self) -> int:
         """End the actors that belong to another node now, each as soon as its calls are done. Return how many."""
         return await self._population.leave_where(self._is_elsewhere)
+
+    async def move(self, references: Sequence[AddressableReference]) -> int:
+        """Give up these actors, so that their next calls place them anew; see `Population.move`."""
+        return await self._population.move(references)
+
+    async def references(self, addressable_type: str) -> list[AddressableReference]:
+        """Return the actors of a type that are active on this node."""
+        return [reference for reference in self._cells if reference.addressable_type == addressable_type]
 
     async def make_room(self) -> int:
         """Deactivate some idle actors, those used longest ago first, because others need their places."""

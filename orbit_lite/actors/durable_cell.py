@@ -23,6 +23,7 @@ from orbit_lite.actors.durable import DurableLife
 from orbit_lite.actors.held import held_state
 from orbit_lite.actors.mailbox import MailboxState
 from orbit_lite.actors.registry import ActorType, Method
+from orbit_lite.actors.routing import Moved
 from orbit_lite.actors.state import StateType, inherit
 from orbit_lite.errors import (
     ChangeRefused,
@@ -121,7 +122,7 @@ class DurableCell(Cell):
             if call.ending is not None:
                 raise call.ending
             if self.mailbox.state is MailboxState.CLOSED:
-                raise ChangeRefused(f"{quote(str(self.reference))} has left meanwhile", executed=Executed.NO)
+                raise Moved(f"{quote(str(self.reference))} has left meanwhile")
         if self._commit is not None:
             await self._hold(Stage.SAVING, call)
         return result

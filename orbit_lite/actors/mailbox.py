@@ -106,7 +106,11 @@ _NOBODY: frozenset[Any] = frozenset()
 
 class Mailbox(Generic[_Call]):
     """capacity: calls that may wait beside the one that runs. capacity_bytes: memory that they may hold together; a
-    single call may hold more. holder: the transaction that has locked the actor."""
+    single call may hold more. holder: the transaction that has locked the actor.
+
+    is_moving: waiting calls get no turn, except those of the holder. So the mailbox becomes IDLE while calls wait, and
+    `retire` must follow at once.
+    """
 
     __slots__ = (
         "_beside",
@@ -117,6 +121,7 @@ class Mailbox(Generic[_Call]):
         "_waiting",
         "current",
         "holder",
+        "is_moving",
         "state",
     )
 
@@ -124,6 +129,7 @@ class Mailbox(Generic[_Call]):
         self.state = MailboxState.NEW
         self.current: _Call | None = None
         self.holder: TransactionContext | None = None
+        self.is_moving = False
         self._joining = 0  # calls of the holder that wait
         self._beside: frozenset[_Call] = _NOBODY  # calls that read beside `current`
         self._capacity = capacity
@@ -315,7 +321,7 @@ class Mailbox(Generic[_Call]):
         return calls
 
     def _give_turn(self) -> _Call | None:
-        if not self._waiting:
+        if not self._waiting or self.is_moving:
             self.current = None
             self.state = MailboxState.IDLE
             return None

@@ -41,6 +41,8 @@ _LOOKED_AT_ONCE = 500
 _CUT_GRACE = 0.1
 #: Rounds in which all actors are deactivated, since the hooks of some may activate others anew.
 _LAST_ROUNDS = 10
+#: Seconds for which `move` waits for busy actors.
+_MOVE_PATIENCE = 2.0
 
 
 class Population:
@@ -81,6 +83,7 @@ class Population:
         )
         self._evictions = asyncio.Semaphore(_HOOKS_AT_ONCE)
         self._leaving: set[asyncio.Task[None]] = set()  # hooks of actors whose places others wait for
+        self._moving: dict[Cell, asyncio.Future[None]] = {}  # each is done once its home is released
         self._tasks: set[asyncio.Task[None]] = set()
 
     # ------------------------------------------------------------ starting actors
@@ -147,13 +150,31 @@ class Population:
         count = max(1, self._places.limit // 100)
         return await self.retire(list(islice(self._places.idle, count)))
 
+    async def move(self, references: Iterable[AddressableReference]) -> int:
+        """End actors after their running call or transaction, and release their homes. Waiting calls follow them.
+
+        Return how many have left. One that stays busy for seconds is not counted, and leaves when it is free.
+        """
+        moves = []
+        for reference in references:
+            if (cell := self.cells.get(reference)) is not None and cell.epoch and cell.may_run():
+                moves.append(self._moving.setdefault(cell, cell.loop.create_future()))
+                cell.move()
+        if moves:
+            await asyncio.wait(moves, timeout=_MOVE_PATIENCE)
+        return sum(move.done() for move in moves)
+
     def _forget(self, cell: Cell) -> None:
         del self.cells[cell.reference]
         self.by_type[cell.reference.addressable_type] -= 1
-        if not cell.epoch or self.keeps_homes:
-            return  # a node that drains gives all its homes back together
-        if self._tenancy.give_up(cell.reference, cell.epoch):
-            self.spawn(self._release(cell.reference), f"release {cell.reference}")
+        move = self._moving.pop(cell, None)
+        # A node that drains gives all its homes back together.
+        if cell.epoch and not self.keeps_homes and self._tenancy.give_up(cell.reference, cell.epoch):
+            release = self.spawn(self._release(cell.reference), f"release {cell.reference}")
+            if move is not None:
+                release.add_done_callback(lambda _: move.set_result(None))
+        elif move is not None:
+            move.set_result(None)
 
     async def release_late(self) -> None:
         """Give back the homes whose release failed before."""

@@ -60,6 +60,8 @@ class ActorType:
     """Calls that a method causes run while it waits for them."""
     deactivates: bool = False
     """The class has an `on_deactivate`."""
+    movable: bool | None = None
+    """As `@actor` got it; see `is_movable`."""
     errors: Sequence[type[Exception]] = ()
     upgrades: Sequence[Upgrade] = ()
     state: StateType | None = None
@@ -108,6 +110,13 @@ class ActorType:
         )
         raise refusal(method, self.name, reason, Status.INVALID_ARGUMENT)
 
+    @property
+    def is_movable(self) -> bool:
+        """Whether rebalancing may deactivate such actors."""
+        if self.movable is not None:
+            return self.movable
+        return self.state is not None and self.options.get("idle_timeout", 0.0) is not None
+
     def mailbox_size(self, config: ActorConfig) -> int:
         """Return the number of calls that may wait for one actor."""
         return self.options.get("mailbox_size", config.mailbox_size)
@@ -128,6 +137,7 @@ def actor(
     errors: Sequence[type[Exception]] = (),
     upgrades: Sequence[Upgrade] = (),
     reentrant: bool = False,
+    movable: bool | None = None,
     **options: Unpack[ActorOptions],
 ) -> Callable[[_Class], _Class]:
     """Make the class an actor type; without this, callers cannot reach any of its methods.
@@ -139,6 +149,8 @@ def actor(
     - upgrades: functions that turn the fields of older states into those of today, the oldest first; see `state`.
     - reentrant: calls that a method of the actor causes, through other actors, run while that method waits for them.
       Otherwise they fail with `DeadlockError`. Not for actors with a `state`.
+    - movable: rebalancing may deactivate the actor, so that its next call activates it on another node. By default only
+      actors with a `state` move, unless they have `idle_timeout=None`: others would lose what they keep in memory.
     - options: replace the node's defaults for this type; `idle_timeout=None` lets actors live as long as their node.
 
     Instances get the attribute `context` (ActorContext) before `on_activate` is awaited.
@@ -158,7 +170,7 @@ def actor(
             raise ConfigurationError(
                 f"actor {name}: what has a `state` cannot be reentrant: nobody could undo one method"
             )
-        found = replace(found, errors=tuple(errors), upgrades=tuple(upgrades), is_reentrant=reentrant)
+        found = replace(found, errors=tuple(errors), upgrades=tuple(upgrades), is_reentrant=reentrant, movable=movable)
         setattr(cls, _MARK, found)
         return cls
 

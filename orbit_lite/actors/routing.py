@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from orbit_lite.actors.registry import refusal
-from orbit_lite.errors import AddressableNotFound, InvocationFailed, Status
+from orbit_lite.errors import AddressableNotFound, ChangeRefused, InvocationFailed, Status
 from orbit_lite.model import AddressableReference, NodeId
 
-__all__ = ["MAX_FORWARDS", "MAX_KEY", "MAX_NAME", "Forward", "check_names", "refuse_repeat", "route"]
+__all__ = ["MAX_FORWARDS", "MAX_KEY", "MAX_NAME", "Forward", "Moved", "check_names", "refuse_repeat", "route"]
 
 #: How often a request may be passed on.
 MAX_FORWARDS = 3
@@ -40,6 +40,10 @@ def refuse_repeat(reference: AddressableReference, method: str) -> InvocationFai
     """Return the error for `Attempt.IF_DURABLE` at an actor that remembers no earlier attempts."""
     reason = "an earlier attempt may have run, and the actor keeps no state that would tell"
     return refusal(method, reference.addressable_type, reason, Status.FAILED_PRECONDITION)
+
+
+class Moved(ChangeRefused):
+    """The actor left this node while the call waited. No caller sees this: the node routes the call again."""
 
 
 class Forward(NamedTuple):

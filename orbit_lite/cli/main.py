@@ -41,6 +41,7 @@ _VERBS = {
     "invoke": ("invoke", "Call a method of an actor."),
     "nodes": ("cluster", "List the members of the cluster."),
     "raft": ("raft", "Show a cluster's consensus, and change its members."),
+    "rebalance": ("rebalance", "Spread actors over nodes that have joined."),
     "serve": ("serve", "Run a node until it is stopped."),
     "sim": ("sim", "Test Raft or actors in simulated clusters with many faults."),
     "status": ("cluster", "Show the status of a node."),

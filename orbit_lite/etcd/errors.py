@@ -16,7 +16,7 @@ class Compacted(ClusterError):
     """etcd no longer has the history that a read or a watch needs. Read the current keys, and go on from there."""
 
     code = Status.OUT_OF_RANGE
-    orb_code = "ORB-1330"
+    orb_code = "ORB-1340"
 
 
 #: Part of etcd's text → the error's class, and what to do. All of these mean that nothing has changed.

@@ -100,6 +100,13 @@ class NodeConfig(Config):
     lease_duration: float = seconds(15.0, 0.2, 86_400.0, key="cluster.lease_duration")
     """How long others believe an announcement. At least twice `announce_interval`, so that one may get lost."""
 
+    expected_nodes: int = whole(1, 1, 100_000, key="cluster.expected_nodes")
+    """Nodes that start together. In its first 10 s a node places no actor until so many have joined, so that the first
+    node does not get all actors. Members of Raft wait for each other without this, for 2 s."""
+
+    rebalance_rate: float | None = number(10.0, 0.01, 100_000.0, none="off", key="cluster.rebalance_rate")
+    """Actors a second that this node moves to nodes that have joined; None = only `orbit-lite rebalance` moves them."""
+
     raft: bool = flag(False, key="raft.enabled", also=("ORBIT_RAFT_ENABLED",))
     """Take part in consensus, which replicates the cluster's directory. `new_cluster` and `join` imply it. Without
     them, the node continues in the cluster of its store, or founds one together with its `seed_nodes`, which must all

@@ -42,6 +42,7 @@ from orbit_lite.node.parts import DrainReport, Part, Parts
 from orbit_lite.node.process import process_samples
 from orbit_lite.node.protection import Protection
 from orbit_lite.node.readiness import Facts, Verdict
+from orbit_lite.node.rebalancing import Rebalancer
 from orbit_lite.node.signals import Signals
 from orbit_lite.node.state import STATUS, NodeState
 from orbit_lite.node.visibility import Visibility
@@ -172,6 +173,7 @@ class OrbitNode(ActorAccess):
             *(() if self._certification is None else (self._certification.part,)),
             *self._hosting.parts,
             *self._cluster.presence,
+            Rebalancer(self.actors, self.directory, self.config).part,
             self._visibility.past,
             Part(
                 "health",

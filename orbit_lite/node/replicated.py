@@ -39,6 +39,7 @@ class ReplicatedMembership:
             tick_interval=min(_LONGEST_TICK, lease / _TICKS),
             placement=Placement(config.placement),
             seeds={**config.partners, **config.seed_nodes},
+            expected_nodes=config.expected_nodes,
             grace=lease * _GRACE,
         )
         self.foundation = (Part("directory", start=self._start, drain=self._leave, close=self._close),)

@@ -56,6 +56,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.NodeAdmin", _MEMBERS | _OPERATORS, "GetIdentity GetStatus ListNodes ListActors GetActor"),
         ("orbit.lite.NodeAdmin", _MEMBERS | _OPERATORS, "FindActors ListTransactions"),
         ("orbit.lite.NodeAdmin", _OPERATORS, "ChangeCall ResolveTransaction Drain"),
+        ("orbit.lite.Rebalancing", _OPERATORS, "Rebalance"),
         ("orbit.lite.Diagnosis", _MEMBERS | _OPERATORS, "ListEvents Examine"),
         ("orbit.lite.Activity", _MEMBERS | _OPERATORS, "GetActivity GetOverview"),
         (

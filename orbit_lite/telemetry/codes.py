@@ -166,7 +166,7 @@ CODES: dict[str, Explanation] = {
         "Let the error leave the method, then the caller may try again. Better break the circle: call without awaiting "
         "the answer, by `context.later`, or let one side return what the other needs.",
     ),
-    "ORB-1330": Explanation(
+    "ORB-1340": Explanation(
         "Compacted",
         "etcd no longer has the history that a read or a watch needs. It was compacted, or restored from a backup.",
         "etcd's `--auto-compaction-retention` says how long it keeps history.",

@@ -52,6 +52,7 @@ HELP: Mapping[str, str] = {
     "orbit_actor_active": "Actors that are active on this node, by type.",
     "orbit_actor_mailbox_depth": "Calls that wait in the mailboxes of all actors of this node.",
     "orbit_actor_calls_unsaved": "Calls that have run, and whose change is not yet saved.",
+    "orbit_actor_moves_total": "Actors that rebalancing has moved away from this node.",
     "orbit_actor_records": "Actors of the cluster that have a saved state.",
     "orbit_actor_recorded_calls": "Calls that the cluster will make later: schedules, reminders, messages of commits.",
     "orbit_actor_recorded_calls_parked": "Recorded calls that failed too often, and wait for an operator.",

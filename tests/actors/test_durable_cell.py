@@ -339,18 +339,17 @@ class GivesWay:
     async def try_again(self) -> None:
         call = current_call.get()
         assert call is not None
-        call.refused = error = TransactionAborted("an older one needs the actor", retryable=True)
-        raise error
+        if now() < call.deadline - 999.9999:  # only in its first moment
+            call.refused = error = TransactionAborted("an older one needs the actor", retryable=True)
+            raise error
 
 
-async def test_a_method_that_would_run_again_says_that_its_actor_has_left(
+async def test_a_method_that_would_run_again_follows_its_actor_that_has_left(
     host: Host, records: MemoryRecords, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(durable_cell, "_PAUSE", 100.0)
     system = host(GivesWay, records=records)
     calling = start(system.ref("GivesWay", "a"), "try_again", timeout=1000.0)
     await asyncio.sleep(0.0001)
-    await system.deactivate_idle(now=now() + 1e6)
-    with pytest.raises(ChangeRefused, match="has left") as refused:
-        await calling
-    assert refused.value.executed is Executed.NO
+    assert await system.deactivate_idle(now=now() + 1e6) == 1
+    assert await calling is None

@@ -36,6 +36,7 @@ SHELLS = {
     "orbit_lite.actors.transactions.running",
     "orbit_lite.actors.values",
     "orbit_lite.directory.announced.directory",
+    "orbit_lite.directory.cold_start",
     "orbit_lite.directory.replicated.directory",
     "orbit_lite.directory.replicated.questions",
     "orbit_lite.directory.replicated.registration",

@@ -15,6 +15,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Protocol, Self
 
+from orbit_lite.directory.cold_start import ColdStart
 from orbit_lite.directory.placement import Placement
 from orbit_lite.directory.replicated.commands import (
     LONGEST_LEASE_MS,
@@ -105,6 +106,7 @@ class ReplicatedDirectory:
         lease_duration: seconds for which the cluster trusts a node without hearing from it.
         placement: chooses a host for an actor, and pins actors to nodes.
         seeds: addresses of nodes that do not register, such as those of Orbit-RS.
+        expected_nodes: see `ColdStart`.
         request_timeout: seconds for one question to the cluster.
         on_lease_lost: called when this node must stop acting in its actors' names, with the seconds that are left until
             others may act in them: `grace`, or less when it is called late.
@@ -124,6 +126,7 @@ class ReplicatedDirectory:
         tick_interval: float = 1.0,
         placement: Placement | None = None,
         seeds: Mapping[NodeId, str] | None = None,
+        expected_nodes: int = 1,
         request_timeout: float = 10.0,
         grace: float = 0.0,
         on_lease_lost: Callable[[float], None] | None = None,
@@ -161,6 +164,7 @@ class ReplicatedDirectory:
         self._listed: tuple[float, Sequence[NodeView]] | None = None
         self._unlisten: Callable[[], None] | None = None
         self._tasks: list[asyncio.Task[None]] = []
+        self._cold_start = ColdStart(self, expected_nodes)
         self._placing = Questions(self._place)
 
     # ------------------------------------------------------------ life
@@ -180,6 +184,7 @@ class ReplicatedDirectory:
         self._spawn(self._measure_time(), "directory clock")
         if registration.info is not None:
             self._spawn(registration.stay(), "directory registration")
+            self._spawn(self._cold_start.begin_at(registration.has_begun), "directory cold start")
 
     async def stop(self, timeout: float = 2.0) -> None:
         """Report that this node hosts nothing any more, in at most `timeout` seconds, and end. Again has no effect."""
@@ -384,6 +389,8 @@ class ReplicatedDirectory:
     async def _place(self, reference: AddressableReference) -> NodeId:
         if self._is_starting:
             await self._registration.has_begun.wait()  # then there is a leader, and this replica is up to date
+        if not self.machine.actors:
+            await self._cold_start.wait()
         try:
             return await self._find_home(reference)
         except (AddressableNotFound, OverloadedError, ParseError):

@@ -195,6 +195,15 @@ class Member:
     def _begin(self) -> None:
         self.process.loop.create_task(self._start(), name="start", context=contextvars.Context())
 
+    def move_actors(self) -> None:
+        """Give up all actors, as rebalancing gives up some."""
+
+        async def move() -> None:
+            for name in self._registry.types if hasattr(self, "system") else ():
+                await self.system.move(await self.system.references(name))
+
+        self.process.loop.create_task(move(), name="move actors", context=contextvars.Context())
+
     async def _start(self) -> None:
         node_id, replica, machines = self.node_id, self.replica, self.machines
         machine, decisions, directory = machines[ACTORS], machines[DECISIONS], machines[LiteKind.DIRECTORY]

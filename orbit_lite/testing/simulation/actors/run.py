@@ -40,6 +40,7 @@ BANK_FAULTS = {
     "partition": 2,
     "new leader": 2,
     "slow log": 1,
+    "moves": 3,
 }
 #: Virtual seconds with faults, and the most that everything may take afterwards.
 _TROUBLE, _PATIENCE = 12.0, 120.0
@@ -213,6 +214,9 @@ class BankSimulation:
                 self._network.cut |= cut
                 self._look_soon()
                 self.world.after(seconds, self._heal, cut)
+            case "moves":
+                for step in range(10):
+                    self.world.after(seconds * step / 10, member.process.post, member.move_actors)
             case "new leader":
                 self._log.elect(anew=True)
             case "slow log":
