@@ -123,7 +123,7 @@ class NodeConsensus:
             add=self._admission.add,
             removed=self._lock_out,
         )
-        return [*raft_services(self.consensus), AdmissionService(self._admission), admin]
+        return [*raft_services(self.consensus, voters_only={CERTIFICATES}), AdmissionService(self._admission), admin]
 
     def _may_vote(self, node_id: NodeId) -> bool:
         """Return whether a node was invited as a voter, if the cluster has certificates."""

@@ -1,8 +1,7 @@
-"""Who calls, and what others than clients may ask for.
+"""Checks of the caller that depend on the content of a request.
 
-In a cluster with certificates, these say it. Elsewhere a node names its cluster in the metadata of each call, and a
-client does not. So a client cannot use by mistake what only nodes may say to each other, but a forger can. Operators
-call from the node's own machine there.
+With TLS, the certificate identifies the caller. Without TLS, a node names its cluster in the metadata of each call and
+a client does not, which stops mistakes but not forgery. Operators must then call from the node's own machine.
 """
 
 from __future__ import annotations
@@ -11,11 +10,12 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import TypeAlias
 
-from orbit_lite.errors import ClusterError, Status, quote
+from orbit_lite.errors import AuthenticationError, ClusterError, Status, quote
 from orbit_lite.model import Identity, InvocationRequest, NodeId, Role
 from orbit_lite.model.shards import split_shard
 from orbit_lite.rpc import CallContext, PermissionDenied, current_call
 from orbit_lite.rpc.tls import Caller
+from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 
 __all__ = [
     "CALLER_METADATA",
@@ -27,6 +27,7 @@ __all__ = [
     "check_invocation",
     "check_name",
     "check_node",
+    "check_voter",
     "refuse_remote",
 ]
 
@@ -63,6 +64,18 @@ def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> Non
 
 def _is_node(identity: Caller | None) -> bool:
     return identity is None or Role.NODE in identity.roles
+
+
+def check_voter(what: str) -> None:
+    """Raise AuthenticationError if the caller has a certificate without the role `voter`."""
+    call = current_call()
+    identity = None if call is None else call.peer.identity
+    if identity is not None and Role.VOTER not in identity.roles:
+        raise AuthenticationError(
+            f"only voters may {what}, and {quote(identity.name)} is not one: ask a voter with --endpoint",
+            code=Status.PERMISSION_DENIED,
+            metadata={EXECUTED_METADATA: "no"},
+        )
 
 
 def check_name(node_id: NodeId, kind: type[ClusterError] = ClusterError) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Container, Sequence
 from contextlib import aclosing
 from typing import Any, Protocol
 
@@ -15,7 +15,7 @@ from orbit_lite.converters import (
 )
 from orbit_lite.converters import raft_lite as convert
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
-from orbit_lite.model import AppendEntriesRequest, NodeId, RaftCommand, VoteRequest
+from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand, VoteRequest
 from orbit_lite.raft import (
     ClusterMismatch,
     InstallSnapshotRequest,
@@ -32,7 +32,7 @@ from orbit_lite.raft import (
 from orbit_lite.raft.identity import Introduction, check_receiver, check_sender, is_news, store_name
 from orbit_lite.raft.pieces import StatePiece
 from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, current_call
-from orbit_lite.services.callers import check_name
+from orbit_lite.services.callers import check_name, check_voter
 from orbit_lite.services.streaming import ClosingService
 from orbit_proto.orbit import consensus, lite
 
@@ -87,14 +87,15 @@ class RaftNode(Protocol):
         ...
 
 
-def raft_services(node: RaftNode, *, require_identity: bool = True) -> list[Any]:
+def raft_services(node: RaftNode, *, require_identity: bool = True, voters_only: Container[str] = ()) -> list[Any]:
     """Return the services for a Server.
 
     require_identity: refuse peers that do not say who they are. False is for tests: any gRPC client can then pretend to
     be a node, and a node that lost its store is not noticed.
+    voters_only: state machines to which only peers with the role `voter` may propose.
     """
     gate = _Gate(node, require_identity=require_identity)
-    return [_ConsensusService(gate), _PeerService(gate)]
+    return [_ConsensusService(gate), _PeerService(gate, voters_only)]
 
 
 class _Gate:
@@ -204,7 +205,8 @@ class _ConsensusService(consensus.RaftConsensusBase):
 
 
 class _PeerService(ClosingService, lite.RaftPeerBase):
-    def __init__(self, gate: _Gate) -> None:
+    def __init__(self, gate: _Gate, voters_only: Container[str]) -> None:
+        self._voters_only = voters_only
         self._gate = gate
 
     def __guard__(self, call: ServerCall[Any, Any]) -> None:
@@ -246,6 +248,9 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
     async def propose(self, propose_request: lite.ProposeRequest) -> lite.ProposeResponse:
         commands = convert.CommandsConverter.from_proto(propose_request)
         await self._gate.check(None)
+        for command in commands:
+            if isinstance(command, LiteCommand) and command.kind in self._voters_only:
+                check_voter(f"change the cluster's {command.kind} state")
         try:
             term, index = await self._gate.node.propose_forwarded(commands)
         except NotLeader as error:
