@@ -1,4 +1,4 @@
-"""The verbs `invite` and `cert …`: let machines into a cluster, and look after its certificates."""
+"""The verbs `invite` and `cert …`: admit machines to a cluster, and manage its certificates."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from orbit_lite.cli.options import (
 )
 from orbit_lite.cli.output import duration, moment, print_json, print_table
 from orbit_lite.cli.places import place_of
-from orbit_lite.cli.problems import show_verbs
+from orbit_lite.cli.problems import FAILED, show_verbs
 from orbit_lite.errors import ConfigurationError, ConnectError
 
 if TYPE_CHECKING:
@@ -40,18 +40,18 @@ def join_command(place: str, *, cluster_id: str = "default", is_node: bool = Tru
     return f"orbit-lite serve --join {place}{cluster}" + (f" --bind {bind}" if bind else "")
 
 
-@click.command(short_help="Print the line by which another machine joins.")
+@click.command(short_help="Print a command that joins another machine to the cluster.")
 @click.option("--role", type=_ROLES, default="voter", show_default=True, help="What the machine may do.")
-@click.option("--ttl", type=Duration(), default="24h", show_default=True, help="How long the line works.")
+@click.option("--ttl", type=Duration(), default="24h", show_default=True, help="How long the token is valid.")
 @click.option("--once", is_flag=True, help="Let in one machine only.")
 @endpoint_option
 @timeout_option
 @json_option
 def invite(*, role: str, ttl: float, once: bool, endpoint: str, timeout: float, as_json: bool) -> None:
-    """Print the command by which another machine joins the cluster.
+    """Print a command that joins another machine to the cluster.
 
-    A voter takes part in consensus, and keeps the authority that signs certificates. A node hosts actors and never
-    votes. A client calls actors, and an operator can do what these commands do.
+    A voter hosts actors, votes in Raft, and holds the key of the certificate authority (CA). A node hosts actors and
+    never votes. A client calls actors. An operator calls actors and manages the cluster.
     """
     place, cluster_id = run(_invite(role, ttl, once=once, endpoint=endpoint, timeout=timeout))
     command = join_command(place, cluster_id=cluster_id, is_node=role in ("voter", "node"))
@@ -92,6 +92,8 @@ def cert(context: click.Context) -> None:
 @json_option
 def status(*, endpoint: str, timeout: float, as_json: bool) -> None:
     """List the cluster's authorities, certificates and open invitations."""
+    from orbit_lite.security.tokens import ID_LENGTH
+
     report = run(_report(endpoint, timeout))
     if as_json:
         print_json(report.to_dict(include_default_values=True))
@@ -118,10 +120,15 @@ def status(*, endpoint: str, timeout: float, as_json: bool) -> None:
     if report.invitations:
         print()
         rows = [
-            (one.roles.replace("+", ", "), _left(one.expires, now), "one machine" if one.once else "many")
+            (
+                one.proof[:ID_LENGTH],
+                one.roles.replace("+", ", "),
+                _left(one.expires, now),
+                "one machine" if one.once else "many",
+            )
             for one in report.invitations
         ]
-        print_table(["invitation as", "expires in", "for"], rows)
+        print_table(["invitation", "roles", "expires in", "for"], rows)
 
 
 async def _report(endpoint: str, timeout: float) -> lite.CertificateReport:
@@ -147,26 +154,43 @@ def _left(expires: int, now: float) -> str:
 @cert.command(short_help="Write a cluster file for another program.")
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--role", type=_ROLES, default="client", show_default=True, help="What its owner may do.")
-@click.option("--name", help="Name of its owner. Default: the file's.")
+@click.option("--name", help="Name of its owner. Default: the name of FILE.")
+@click.option("--ca", is_flag=True, help="Write only the CA's public certificate, for clients with a bearer token.")
 @endpoint_option
 @timeout_option
 @json_option
-def export(*, file: Path, role: str, name: str | None, endpoint: str, timeout: float, as_json: bool) -> None:
+def export(*, file: Path, role: str, name: str | None, ca: bool, endpoint: str, timeout: float, as_json: bool) -> None:
     """Write the cluster file FILE, with a new key and certificate.
 
-    Give it to `--cluster-file`, or to OrbitClient and OrbitNode as cluster_file. Whoever has it can act under its name.
+    Give it to `--cluster-file`, or to OrbitClient and OrbitNode as cluster_file. Keep it secret: it holds the key.
     """
     from orbit_lite.security.registrar import INVITED
 
+    if ca:
+        run(_export_ca(file, endpoint, timeout))
+        if as_json:
+            print_json({"file": str(file)})
+        else:
+            print(f"{file} holds the certificate of the cluster's CA")
+        return
     name = name or file.stem
     made = run(_from_any(lambda client: client.issue(name, INVITED[role]), endpoint, timeout))
     _write(made, file, as_json=as_json)
 
 
-@cert.command(short_help="Get a cluster file by an invitation.")
+async def _export_ca(file: Path, endpoint: str, timeout: float) -> None:
+    from orbit_lite.security.cluster_file import write_private
+    from orbit_lite.security.enrolment import EnrolmentClient
+
+    async with connected(endpoint, timeout) as channel:
+        roots = await EnrolmentClient(channel).roots()
+    write_private(file, "".join(f"{root}\n" for root in roots))
+
+
+@cert.command(short_help="Get a cluster file with an invitation.")
 @click.argument("token", metavar="TOKEN@HOST:PORT")
 @click.option("--out", "file", type=click.Path(path_type=Path), help="File to write. Default: HOST.pem.")
-@click.option("--name", help="Name of its owner. Default: the user's and this machine's.")
+@click.option("--name", help="Name of its owner. Default: USER@HOSTNAME.")
 @json_option
 def join(*, token: str, file: Path | None, name: str | None, as_json: bool) -> None:
     """Get the cluster file of a client or an operator. After that, all commands on this machine find the cluster."""
@@ -195,7 +219,7 @@ def join(*, token: str, file: Path | None, name: str | None, as_json: bool) -> N
 def renew(*, endpoint: str, timeout: float, as_json: bool) -> None:
     """Renew the certificate in the cluster file that this machine uses, or in that of --cluster-file.
 
-    Nodes renew theirs by themselves. Programs that run take the new one by themselves, too.
+    Nodes and running clients renew their certificates automatically.
     """
     file = place_of(endpoint).file
     if file is None:
@@ -224,28 +248,35 @@ async def _from_any(
     if isinstance(found, ClusterFile):
         return found
     for url in found:
-        async with connected(url, timeout) as channel:
-            answer = await ask(EnrolmentClient(channel))
+        try:
+            async with connected(url, timeout) as channel:
+                answer = await ask(EnrolmentClient(channel))
+        except ConnectError:  # another voter may be up
+            continue
         if isinstance(answer, ClusterFile):
             return answer
-    raise ConnectError("no node of the cluster can sign certificates: install `openssl` on a voter")
+    raise ConnectError("no node that answers can sign certificates: start a voter that has `openssl`")
 
 
 # ---------------------------------------------------------------- revoke, replace
 
 
-@cert.command(short_help="Refuse the certificates of a name, or an invitation.")
+@cert.command(short_help="Revoke the certificates of a name, or an invitation.")
 @click.argument("name")
 @endpoint_option
 @timeout_option
 @json_option
-def revoke(*, name: str, endpoint: str, timeout: float, as_json: bool) -> None:
-    """Refuse all certificates of NAME, a node, client or operator. NAME may also be the token of an invitation."""
+def revoke(*, name: str, endpoint: str, timeout: float, as_json: bool) -> int:
+    """Revoke all certificates of the node, client or operator NAME, and close its connections.
+
+    NAME may also be the token of an invitation, or its id in `cert status`. The exit status is 1 if nothing matches.
+    """
     count = run(_revoke(name, endpoint, timeout))
     if as_json:
         print_json({"revoked": count})
     else:
-        print(f"{count} revoked" if count else "nothing of this name was valid")
+        print(f"{count} revoked" if count else "nothing was revoked: `orbit-lite cert status` lists the names")
+    return 0 if count else FAILED
 
 
 async def _revoke(name: str, endpoint: str, timeout: float) -> int:
@@ -261,15 +292,32 @@ async def _revoke(name: str, endpoint: str, timeout: float) -> int:
 @timeout_option
 @json_option
 def rotate_ca(*, finish: bool, endpoint: str, timeout: float, as_json: bool) -> None:
-    """Replace the authority. Nodes get new certificates at once, and both authorities are trusted until --finish.
+    """Replace the certificate authority (CA). The old one stays trusted until --finish.
 
-    Before that, renew the cluster files of programs elsewhere, and see with `cert status` what the old one has signed.
+    Nodes renew their certificates at once, and running clients within a minute. Renew other cluster files with
+    `cert renew`: --finish locks them out, and ends all invitations.
     """
+    report = run(_report(endpoint, timeout))  # first: --finish may lock out this machine, too
     digest = run(_rotate(endpoint, timeout, finish=finish))
+    behind = _clients_behind(report, digest)
     if as_json:
-        print_json({"authority": digest})
-    else:
-        print(f"only authority {digest[:8]} is trusted" if finish else f"authority {digest[:8]} signs from now on")
+        print_json({"authority": digest, "not_renewed": behind})
+        return
+    print(f"only authority {digest[:8]} is trusted" if finish else f"authority {digest[:8]} signs from now on")
+    if behind:
+        print(f"{'locked out' if finish else 'renew before --finish'}: {', '.join(behind)}")
+
+
+def _clients_behind(report: lite.CertificateReport, digest: str) -> list[str]:
+    """Return the names of the clients and operators that have a valid certificate, but none from this CA."""
+    from orbit_lite.model import Identity
+
+    trusted, now = {one.digest for one in report.authorities}, time.time()
+    valid = [
+        one for one in report.certificates if one.authority in trusted and one.expires > now and not one.is_revoked
+    ]
+    behind = {one.identity for one in valid} - {one.identity for one in valid if one.authority == digest}
+    return sorted(identity.name for identity in map(Identity.parse, behind) if identity.node_id is None)
 
 
 async def _rotate(endpoint: str, timeout: float, *, finish: bool) -> str:

@@ -26,6 +26,8 @@ _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 #: Where the value of --cluster-file is within click's context.
 _KEY = "orbit_lite.cluster_file"
+#: Where the first place is that the verb has asked.
+_FIRST = "orbit_lite.first_place"
 #: Seconds in which a node of this machine accepts a connection.
 _PATIENCE = 0.3
 
@@ -82,10 +84,18 @@ def has_cluster_file() -> bool:
 
 def place_of(endpoint: str) -> Place:
     """Return the node that a verb asks. endpoint: the value of the option. Raises ParseError, ConfigurationError."""
-    from orbit_lite.security.cluster_file import ClusterFile
-    from orbit_lite.security.clusters import find, known
-
     context = click.get_current_context(silent=True)
+    place = _find_place(endpoint, context)
+    if context is None:
+        return place
+    # A verb may go on to other members, which no file on this machine lists yet.
+    first = context.meta.setdefault(_FIRST, place)
+    return Place(place.url, place.file or first.file)
+
+
+def _find_place(endpoint: str, context: click.Context | None) -> Place:
+    from orbit_lite.security.clusters import credentials_of, find, known
+
     given = None if context is None else context.meta.get(_KEY)
     is_default = (
         endpoint == DEFAULT_ENDPOINT  # else the verb asks further members
@@ -93,7 +103,10 @@ def place_of(endpoint: str) -> Place:
         and context.get_parameter_source("endpoint") is click.core.ParameterSource.DEFAULT
     )
     if given is not None:
-        endpoints = ClusterFile.read(given).endpoints if is_default else (endpoint,)
+        file = credentials_of(given)[0] if is_default else None
+        if file is None:
+            return Place(endpoint, given)
+        endpoints = file.endpoints
         return Place(next(filter(_listens, endpoints), endpoints[0] if endpoints else endpoint), given)
     if endpoint.startswith("unix:"):
         return Place(endpoint)

@@ -64,7 +64,7 @@ _RAFT_METHODS = "/orbit.lite.Raft"
 def _hint(error: OrbitError) -> str:
     """Return what the user can do about an error, or ""."""
     if isinstance(error, ConnectError) and _is_tls(error):
-        return "a server answers there, but not with TLS that this machine trusts; an http:// endpoint uses none"
+        return "TLS failed: give a current file of this cluster with --cluster-file, or use http:// if it has no TLS"
     if getattr(error, "leader", error) is None:
         return "no node leads; `orbit-lite health` says why"
     if isinstance(cause := error.__cause__, OSError) and cause.errno in _WRONG_PATHS:

@@ -97,11 +97,12 @@ def _invited(config: NodeConfig) -> NodeConfig:
 async def _ask_for_token(file: Path) -> JoinToken:
     """Invite one node to the cluster of a file on this machine."""
     from orbit_lite.rpc import ConnectionPool
+    from orbit_lite.security import ClusterFile
     from orbit_lite.security.clusters import credentials_of
     from orbit_lite.security.enrolment import EnrolmentClient
     from orbit_lite.security.registrar import INVITED
 
-    cluster, credentials = credentials_of(file)
+    cluster, credentials = ClusterFile.read(file), credentials_of(file)[1]
     async with ConnectionPool(ssl=credentials) as pool:
         client = EnrolmentClient(pool.channel(cluster.endpoints[0]))
         return await client.invite(INVITED["voter"], _INVITED, once=True)
@@ -129,8 +130,8 @@ async def _tell_how_to_join(node: OrbitNode) -> None:
     from orbit_lite.node import NodeConfig
 
     config = node.config
+    modules = "".join(f" --actors {module}" for module in config.actor_modules)
     if config.bind == NodeConfig().bind:  # no other machine can reach it
-        modules = "".join(f" --actors {module}" for module in config.actor_modules)
         command = join_command(f"localhost:{node.port}", cluster_id=config.cluster_id, bind=None)
         print(f"Add a node in another terminal:\n\n  {command} --grpc-port {node.port + 1}{modules}\n")
         return
@@ -140,7 +141,7 @@ async def _tell_how_to_join(node: OrbitNode) -> None:
         print(f"no other node can join yet: {error}. `orbit-lite invite` tries again", file=sys.stderr)
         return
     command = join_command(place, cluster_id=config.cluster_id)
-    print(f"Run this on other machines, within a day, to let them join:\n\n  {command}\n")
+    print(f"Run this on other machines, within a day, to let them join:\n\n  {command}{modules}\n")
 
 
 def _end_with_stdin() -> None:

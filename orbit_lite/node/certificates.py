@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 import enum
 import ipaddress
+import logging
 import socket
 import time
 from dataclasses import replace
 from pathlib import Path
 
-from orbit_lite.errors import ConfigurationError, InternalError
+from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, NodeId
 from orbit_lite.node.config import CLUSTER_FILE, NodeConfig, raft_directory
 from orbit_lite.node.identity import kept_identity
@@ -29,7 +30,9 @@ from orbit_lite.security.tokens import fingerprint
 
 __all__ = ["Certificates", "Standing", "is_loopback", "standing_of", "with_cluster_file"]
 
-#: Seconds for which a certificate is valid that the cluster does not know, and so could not revoke.
+_log = logging.getLogger("orbit_lite.security")
+
+#: Lifetime in seconds of a certificate that a voter signs for itself. It is short: the cluster cannot revoke it.
 _MAKESHIFT = 86_400.0
 
 
@@ -76,9 +79,9 @@ def standing_of(config: NodeConfig, *, has_log: bool, has_file: bool) -> Standin
     if config.new_cluster:
         return Standing.FOUNDER
     raise ConfigurationError(
-        f"bind={config.bind!r}: others can reach this node, so it needs certificates. Join by the token that "
+        f"bind={config.bind!r}: others can reach this node, so it needs certificates. Join with the token that "
         "`orbit-lite invite` prints, or found a cluster with --new-cluster. On a network that you trust, --insecure "
-        "does without"
+        "turns TLS off"
     )
 
 
@@ -164,7 +167,15 @@ class Certificates:
         if self.standing is Standing.FOUNDER or await asyncio.to_thread(self._founds_anew):
             await asyncio.to_thread(self._found)
         elif self.standing is Standing.INVITED:
-            file = await self._enrol()
+            try:
+                file = await self._enrol()
+            except OrbitError as error:
+                if not await asyncio.to_thread(self._has_valid_file):
+                    raise
+                # A service restarts with its first command, whose token names a CA that was rotated out since.
+                _log.warning("the token was not accepted, so the node keeps its certificate: %s", error.message)
+                self.standing = Standing.MEMBER
+                return
             if file.identity.cluster != self._config.cluster_id:
                 raise ConfigurationError(
                     f"this is the token of cluster {file.identity.cluster!r}: say --cluster-id {file.identity.cluster}"
@@ -172,6 +183,9 @@ class Certificates:
             await asyncio.to_thread(file.write, self.file)
         elif self.standing is Standing.MEMBER:
             await asyncio.to_thread(self._renew_expired)
+
+    def _has_valid_file(self) -> bool:
+        return self.file.exists() and ClusterFile.read(self.file).expires > time.time()
 
     def _founds_anew(self) -> bool:
         """Return whether the node begins a new cluster with its old authority, after a loss of the others."""

@@ -113,10 +113,12 @@ class OrbitNode(ActorAccess):
         for cls in actors:
             self.registry.register(cls)
         self.health = HealthState()
-        self.transactions = OrbitTransactionService(self.node_id, key_kinds=self.registry.key_kind)
         self.certificates = Certificates(config, self.node_id)
         self.protection = Protection(config, self.certificates, authenticate)
         self.pool = make_pool(config, self.protection)
+        self.transactions = OrbitTransactionService(
+            self.node_id, key_kinds=self.registry.key_kind, admit=self.protection.admit
+        )
         self._cluster = Cluster(self, machines or {})
         #: Knows the members, the types that they host, and where actors live.
         self.directory: Directory = self._cluster.directory

@@ -1,7 +1,4 @@
-"""What protects a node: the certificates of its connections, and the decision who may call.
-
-A node without certificates has neither. It serves whoever reaches its port.
-"""
+"""A node's TLS credentials and authorization. A node without certificates serves every caller."""
 
 from __future__ import annotations
 
@@ -11,13 +8,14 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from orbit_lite.errors import AuthenticationError, ConfigurationError
+from orbit_lite.model import Identity, NodeId, TransactionMessage
 from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, Peer, Server, ServerCall, ServerConfig
 from orbit_lite.rpc.server.serving import Guard as ServerGuard
 from orbit_lite.rpc.server.serving import Servable
 from orbit_lite.security.bearer import Authenticate, TokenFile
-from orbit_lite.security.credentials import ClusterCredentials
+from orbit_lite.security.credentials import ClusterCredentials, expiry
 from orbit_lite.security.guard import Guard
 from orbit_lite.security.permissions import Rules
 from orbit_lite.services.callers import AllowCall
@@ -39,7 +37,7 @@ def _refuse_all_but_probes(call: ServerCall[Any, Any]) -> None:
 
 
 class Protection:
-    """One node's. authenticate: knows the tokens of clients, instead of a file."""
+    """Holds a node's credentials and guard. authenticate: checks bearer tokens, instead of the token file."""
 
     def __init__(
         self, config: NodeConfig, certificates: Certificates, authenticate: Authenticate | None = None
@@ -54,9 +52,15 @@ class Protection:
         self._authorities = frozenset[object]()
         self._server: Server | None = None
         self._pool: ConnectionPool | None = None
-        if certificates.files is None:
-            return
+        self._partners = config.partners
         security, cluster = config.security, config.cluster_id
+        if certificates.files is None:
+            if security.allow or security.tokens is not None or authenticate is not None:
+                raise ConfigurationError(
+                    "rules and tokens need TLS, and this node has no certificate: found its cluster with "
+                    "--new-cluster (in Python also secure=True), or set security.certificate"
+                )
+            return
         self.credentials = ClusterCredentials(
             certificates.files, cluster, identities=security.identities, is_revoked=certificates.record.is_revoked
         )
@@ -73,6 +77,11 @@ class Protection:
     def allow(self) -> AllowCall | None:
         """Decides who may call which method of an actor; None = there are no rules."""
         return self._guard.check_actor if self._guard is not None and self._guard.has_rules else None
+
+    def admit(self, sender: NodeId, message: TransactionMessage) -> None:
+        """Raise AuthenticationError if the caller may not send this message of two-phase commit."""
+        if self._guard is not None:
+            self._guard.check_sender(sender, message, self._partners)
 
     async def start(self) -> None:
         """Get certificates, and take new ones from now on.
@@ -98,11 +107,12 @@ class Protection:
             await self.look()
 
     async def look(self) -> None:
-        """Take new files, and end connections that would not begin with them."""
+        """Reload changed files, and close the connections of peers that are no longer trusted."""
         await asyncio.to_thread(self.refresh)
         if self.credentials is not None:
             before, self._authorities = self._authorities, self.credentials.authorities
             self._end_outdated(before - self._authorities)
+            self._end_expired(time.time())
 
     def refresh(self) -> None:
         """Take new files now."""
@@ -134,6 +144,18 @@ class Protection:
         if self._server is not None and self._pool is not None:
             self._server.drop(is_refused)
             self._pool.drop(is_refused)
+
+    def _end_expired(self, now: float) -> None:
+        """Close connections whose certificate has expired, unless the peer has got a new one that is not revoked."""
+        record = self._certificates.record
+
+        def has_expired(peer: Peer) -> bool:
+            if peer.certificate is None or not isinstance(peer.identity, Identity):
+                return False
+            return expiry(peer.certificate) < now and not record.is_taken(peer.identity.name, now)
+
+        if self._server is not None and record.newest:
+            self._server.drop(has_expired)
 
     def _end_outdated(self, gone: frozenset[object]) -> None:
         """End connections whose peers have certificates of these authorities, which are trusted no longer.

@@ -10,7 +10,15 @@ from collections.abc import Mapping
 from functools import cached_property
 from typing import Any, Protocol
 
-__all__ = ["Caller", "FixedCredentials", "Sessions", "TlsCredentials", "TlsLike", "tls_credentials"]
+__all__ = [
+    "Caller",
+    "FixedCredentials",
+    "Sessions",
+    "TlsCredentials",
+    "TlsLike",
+    "restrict_to_http2",
+    "tls_credentials",
+]
 
 #: Most servers whose sessions a client remembers; each takes some KB.
 _SESSIONS = 100
@@ -98,7 +106,7 @@ class FixedCredentials:
         context = self._given
         if context is None:
             context = ssl.create_default_context(ssl.Purpose.SERVER_AUTH)  # honours SSL_CERT_FILE and SSL_CERT_DIR
-            context.minimum_version = ssl.TLSVersion.TLSv1_2  # RFC 9113 §9.2
+            restrict_to_http2(context)
         context.set_alpn_protocols(["h2"])
         return context
 
@@ -110,6 +118,14 @@ class FixedCredentials:
 
     def recognise(self, certificate: Mapping[str, Any] | None, *, is_server: bool) -> Caller | None:
         return None
+
+
+def restrict_to_http2(context: ssl.SSLContext) -> None:
+    """Allow only what RFC 9113 §9.2 does: TLS 1.2 or later, ephemeral keys, AEAD ciphers, and no renegotiation."""
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")  # applies to TLS 1.2 only
+    context.options |= getattr(ssl, "OP_NO_RENEGOTIATION", 0)  # not in all builds
+    context.set_alpn_protocols(["h2"])
 
 
 TlsLike = ssl.SSLContext | TlsCredentials

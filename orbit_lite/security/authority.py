@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 import secrets
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Self
@@ -20,19 +21,19 @@ from orbit_lite.security.cluster_file import ClusterFile, blocks, read_private, 
 from orbit_lite.security.signing import sign
 from orbit_lite.security.tokens import fingerprint
 
-__all__ = ["AUTHORITY_LIFE", "Authority", "draw_serial"]
+__all__ = ["AUTHORITY_LIFE", "Authority", "check_hosts", "draw_serial"]
 
 #: Seconds. Ten years, as most clusters' authorities; it can be replaced at any time.
 AUTHORITY_LIFE: Final = 3650 * 86_400
 
 #: Names, IPv4 and IPv6 addresses. `signing` tells them apart.
-_HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?|[0-9a-fA-F:.]{2,45}", re.ASCII)
+_HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?|[0-9a-fA-F:.]{2,45}", re.ASCII)
 _MOST_HOSTS: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """A certificate authority. expires: seconds since 1970. cross: its certificates by older authorities, as PEM."""
+    """A CA. expires: seconds since 1970. cross: the chain to its three predecessors, newest first, as PEM."""
 
     pair: Pair
     expires: int
@@ -47,7 +48,7 @@ class Authority:
         if before is None:
             return cls(pair, expires)
         crossed = Subject(name=subject.name, serial=draw_serial(), expires=min(expires, before.expires))
-        return cls(pair, expires, (sign(crossed, now, before.pair, key=pair.key).certificate,))
+        return cls(pair, expires, (sign(crossed, now, before.pair, key=pair.key).certificate, *before.cross[:2]))
 
     @property
     def digest(self) -> str:
@@ -70,9 +71,7 @@ class Authority:
         hosts: names and addresses of a node, for clients that verify these instead of its identity. endpoints: URLs of
         the cluster's nodes. roots: all authorities that are trusted, if there are more.
         """
-        for host in hosts[:_MOST_HOSTS]:
-            if not _HOST.fullmatch(host):
-                raise ParseError(f"{quote(host)!r} is neither a host name nor an address")
+        check_hosts(hosts)
         expires = min(now + int(life), self.expires)
         if expires <= now:
             raise ConfigurationError("the cluster's certificate authority has expired: `orbit-lite cert rotate-ca`")
@@ -92,7 +91,7 @@ class Authority:
             expires=expires,
             endpoints=endpoints,
             key=pair.key,
-            chain=(pair.certificate, *(self.cross if len(roots) > 1 else ())),
+            chain=(pair.certificate, *self.cross[: len(roots[1:])]),
             roots=roots or (self.pair.certificate,),
         )
 
@@ -126,6 +125,13 @@ class Authority:
     def write(self, path: Path) -> None:
         """Write its file, in one step, for its owner only. Raises IoError."""
         write_private(path, self.text)
+
+
+def check_hosts(hosts: Sequence[str]) -> None:
+    """Raise ParseError unless a certificate can have these host names and addresses."""
+    for host in hosts[:_MOST_HOSTS]:
+        if not _HOST.fullmatch(host):
+            raise ParseError(f"{quote(host)!r} is neither a host name nor an address")
 
 
 def draw_serial() -> int:

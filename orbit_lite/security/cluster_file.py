@@ -115,15 +115,22 @@ def read_private(path: Path) -> str:
     """Return the text of a file that holds a key. Raises IoError, and ConfigurationError if others can read it."""
     try:
         with path.open("rb") as file:
-            mode = os.fstat(file.fileno()).st_mode
+            about = os.fstat(file.fileno())
             data = file.read(_MOST_BYTES + 1)
     except OSError as error:
         raise IoError(f"{path}: {error.strerror or error}") from error
-    if stat.S_ISREG(mode) and mode & 0o077 and sys.platform != "win32":
+    if _is_exposed(about):
         raise ConfigurationError(f"{path} holds a key, and others can read it: chmod 600 {path}")
     if len(data) > _MOST_BYTES:
         raise ConfigurationError(f"{path} is larger than {_MOST_BYTES} bytes")
     return data.decode("utf-8", "replace")
+
+
+def _is_exposed(about: os.stat_result) -> bool:
+    """Return whether others have access. The group may read a file of another owner: Kubernetes mounts secrets so."""
+    if sys.platform == "win32" or not stat.S_ISREG(about.st_mode):
+        return False
+    return bool(about.st_mode & (0o077 if about.st_uid == os.geteuid() else 0o037))
 
 
 def write_private(path: Path, text: str) -> None:

@@ -21,7 +21,7 @@ from typing import Final
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Role
 from orbit_lite.rpc import Endpoint
-from orbit_lite.security.cluster_file import ClusterFile
+from orbit_lite.security.cluster_file import ClusterFile, read_private
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 
 __all__ = ["credentials_of", "find", "known", "nearby", "remember"]
@@ -39,10 +39,18 @@ def _folder() -> Path:
     return (Path(state) if state else Path.home() / ".local" / "state") / "orbit-lite" / "clusters"
 
 
-def credentials_of(path: Path) -> tuple[ClusterFile, ClusterCredentials]:
-    """Return a cluster file, and the credentials in it. Raises ConfigurationError, IoError."""
+def credentials_of(path: Path) -> tuple[ClusterFile | None, ClusterCredentials]:
+    """Return a cluster file and its credentials. Raises ConfigurationError, IoError.
+
+    The first is None for plain PEM from another CA: a key, its certificate, and the CA's certificate.
+    """
+    files, text = CredentialFiles(certificate=path, key=path, roots=path), read_private(path)
+    if "PRIVATE KEY-----" in text and not text.startswith("identity:"):
+        credentials = ClusterCredentials(files, None)
+        credentials.load()
+        return None, credentials
     file = ClusterFile.read(path)
-    return file, ClusterCredentials(CredentialFiles(certificate=path, key=path, roots=path), file.identity.cluster)
+    return file, ClusterCredentials(files, file.identity.cluster)
 
 
 def remember(path: Path, url: str = "") -> None:

@@ -25,10 +25,10 @@ from typing import Any, Final
 
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
-from orbit_lite.rpc.tls import Sessions
+from orbit_lite.rpc.tls import Sessions, restrict_to_http2
 from orbit_lite.security.signing import BACKDATED
 
-__all__ = ["ClusterCredentials", "CredentialFiles"]
+__all__ = ["ClusterCredentials", "CredentialFiles", "expiry"]
 
 _log = logging.getLogger("orbit_lite.security")
 
@@ -79,15 +79,16 @@ class ClusterCredentials:
     def __init__(
         self,
         files: CredentialFiles,
-        cluster: str,
+        cluster: str | None,
         *,
         identities: Mapping[str, Identity] | None = None,
         is_revoked: Callable[[str], bool] = lambda _: False,
     ) -> None:
-        """cluster: the name of the cluster. identities: who has a certificate without an identity, by a name in it.
+        """The files need not exist before the first connection.
 
-        is_revoked: tells whether a certificate is refused, by its serial number. The files may appear later, before the
-        first connection.
+        cluster: the cluster's name; None: the one in our own certificate, if any.
+        identities: for certificates without an identity, by one of their alternative names.
+        is_revoked: returns whether the certificate with a serial number is revoked.
         """
         self.sessions = Sessions()
         self.files = files
@@ -156,7 +157,7 @@ class ClusterCredentials:
         except AuthenticationError as error:
             if is_server:
                 raise
-            _log.warning("a client's certificate does not count: %s", error.message)
+            _log.debug("a client's certificate is ignored: %s", error.message)  # the guard logs its denied calls
             return None
         return identity
 
@@ -168,7 +169,7 @@ class ClusterCredentials:
     def _identity_of(self, certificate: Mapping[str, Any] | None) -> Identity | None:
         if not certificate:
             return None
-        if _seconds(certificate["notAfter"]) < time.time():  # it was valid when its session began
+        if expiry(certificate) < time.time():  # it was valid when its session began
             raise AuthenticationError("the certificate has expired")
         if self._is_revoked(certificate["serialNumber"]):
             raise AuthenticationError("the certificate is revoked")
@@ -176,7 +177,7 @@ class ClusterCredentials:
             identity = Identity.of_certificate(certificate) or self._listed(certificate)
         except ParseError as error:
             raise AuthenticationError(error.message) from None
-        if identity is not None and identity.cluster != self._cluster:
+        if identity is not None and self._cluster not in (None, identity.cluster):
             raise AuthenticationError(
                 f"{quote(identity.name)} belongs to cluster {quote(identity.cluster)!r}, this is {self._cluster!r}"
             )
@@ -184,7 +185,7 @@ class ClusterCredentials:
 
     def _listed(self, certificate: Mapping[str, Any]) -> Identity | None:
         """Return the identity that the table gives to a certificate of another authority; else a client's."""
-        if self._is_of_cluster:
+        if self._is_of_cluster or self._cluster is None:
             return None
         names = [name for _, name in certificate.get("subjectAltName", ())]
         for name in names:
@@ -207,12 +208,15 @@ class ClusterCredentials:
             raise ConfigurationError(
                 f"the certificate in {self.files.certificate or self.files.roots}: {text}"
             ) from None
+        if self._cluster is None and self._loaded.identity is not None:
+            self._cluster = self._loaded.identity.cluster
 
     def refresh(self) -> bool:
         """Load the files if they have changed. If that fails, keep the old certificate and log the reason once.
 
         Return whether another certificate is in use.
         """
+        before = self._loaded
         try:
             if self._loaded is not None and self.files.signature() == self._loaded.signature:
                 if (text := self.problem(time.time())) and text != self._complaint:
@@ -227,7 +231,8 @@ class ClusterCredentials:
                 _log.error("%s. The old certificate stays in use", text)
             return False
         self._complaint = ""
-        _log.info("new certificate, valid until %s", time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self.expires)))
+        if before is None or before.expires != self.expires:  # else only addresses or CAs have changed
+            _log.info("new certificate, valid until %s", time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self.expires)))
         return True
 
     async def watch(self, interval: float = INTERVAL) -> None:
@@ -242,6 +247,11 @@ class ClusterCredentials:
 
 #: The same few peers come again and again.
 _seconds = lru_cache(1_000)(ssl.cert_time_to_seconds)
+
+
+def expiry(certificate: Mapping[str, Any]) -> float:
+    """Return when a certificate from `getpeercert` expires, in seconds since 1970."""
+    return _seconds(certificate["notAfter"])
 
 
 def _reason(error: Exception) -> str:
@@ -278,8 +288,7 @@ def _load(files: CredentialFiles) -> _Loaded:
 
 def _context(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2  # RFC 9113 §9.2
-    context.set_alpn_protocols(["h2"])
+    restrict_to_http2(context)
     context.load_verify_locations(files.roots)
     if files.certificate is not None:
         context.load_cert_chain(files.certificate, files.key, password=_no_password)

@@ -8,15 +8,16 @@ secret, and nobody else can give out certificates.
 from __future__ import annotations
 
 import ssl
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from orbit_lite.errors import AuthenticationError, ConnectError, ParseError, quote
+from orbit_lite.errors import AuthenticationError, ConnectError
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc import Channel, TransportConfig, current_call
+from orbit_lite.rpc.tls import restrict_to_http2
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile, blocks
-from orbit_lite.security.record import SecurityRecord
+from orbit_lite.security.record import SecurityRecord, parse_roles
 from orbit_lite.security.registrar import Registrar
 from orbit_lite.security.tokens import JoinToken, fingerprint
 from orbit_proto.orbit import lite
@@ -43,13 +44,14 @@ class EnrolmentService(lite.EnrolmentBase):
         return self._answer(await self._registrar.enrol(asked.secret, asked.name, asked.hosts))
 
     async def renew(self, renew_request: lite.RenewRequest) -> lite.Credentials:
-        identity, serial = _caller()
-        return self._answer(await self._registrar.issue(identity, by=serial, hosts=renew_request.hosts))
+        identity, certificate = _caller()
+        hosts = renew_request.hosts or [name.strip() for kind, name in certificate["subjectAltName"] if kind != "URI"]
+        return self._answer(await self._registrar.issue(identity, by=certificate["serialNumber"], hosts=hosts))
 
     async def issue(self, issue_request: lite.IssueRequest) -> lite.Credentials:
-        caller, serial = _caller()
-        identity = Identity.named(caller.cluster, issue_request.name, _roles(issue_request.roles))
-        return self._answer(await self._registrar.issue(identity, by=serial))
+        caller, certificate = _caller()
+        identity = Identity.named(caller.cluster, issue_request.name, parse_roles(issue_request.roles))
+        return self._answer(await self._registrar.issue(identity, by=certificate["serialNumber"]))
 
     def _answer(self, file: ClusterFile | None) -> lite.Credentials:
         if file is None:
@@ -64,7 +66,7 @@ class EnrolmentService(lite.EnrolmentBase):
 
     async def invite(self, invite_request: lite.InviteRequest) -> lite.InviteResponse:
         asked = invite_request
-        token = await self._registrar.invite(_roles(asked.roles), asked.seconds, once=asked.once)
+        token = await self._registrar.invite(parse_roles(asked.roles), asked.seconds, once=asked.once)
         return lite.InviteResponse(token=token.text)
 
     async def revoke(self, revoke_request: lite.RevokeRequest) -> lite.RevokeResponse:
@@ -91,21 +93,14 @@ class EnrolmentService(lite.EnrolmentBase):
         )
 
 
-def _caller() -> tuple[Identity, str]:
-    """Return the identity that calls, and the serial number of its certificate. Raises AuthenticationError."""
+def _caller() -> tuple[Identity, Mapping[str, Any]]:
+    """Return the caller's identity and certificate. Raises AuthenticationError."""
     call = current_call()
     certificate = None if call is None else call.peer.certificate
     identity = Identity.of_certificate(certificate)
     if certificate is None or identity is None:
         raise AuthenticationError("this needs a certificate of the cluster")
-    return identity, str(certificate["serialNumber"])
-
-
-def _roles(text: str) -> frozenset[Role]:
-    try:
-        return frozenset(map(Role, text.split("+")))
-    except ValueError:
-        raise ParseError(f"{quote(text)!r} are no roles") from None
+    return identity, certificate
 
 
 # ---------------------------------------------------------------- the other side
@@ -116,6 +111,11 @@ class EnrolmentClient:
 
     def __init__(self, channel: Any) -> None:
         self._stub = lite.EnrolmentStub(channel)
+
+    async def roots(self) -> tuple[str, ...]:
+        """Return the certificates of the CAs that the cluster trusts, as PEM."""
+        answer = await self._stub.introduce(lite.IntroduceRequest(), timeout=_REQUEST)
+        return tuple(root for text in answer.authorities for root in blocks(text, "CERTIFICATE"))
 
     async def enrol(self, token: JoinToken, name: str, hosts: Sequence[str]) -> ClusterFile | tuple[str, ...]:
         """Return credentials, or the URLs of nodes that may be able to sign."""
@@ -175,7 +175,7 @@ async def join(token: JoinToken, contacts: Sequence[str], name: str, hosts: Sequ
         try:
             found = await _join_at(contact, token, name, hosts)
         except ConnectError as error:  # another one may run
-            problem = problem or error.message
+            problem = problem or f"cannot join the cluster at {contact}: {error.message}"
             continue
         if isinstance(found, ClusterFile):
             return found
@@ -185,8 +185,7 @@ async def join(token: JoinToken, contacts: Sequence[str], name: str, hosts: Sequ
 
 async def _join_at(contact: str, token: JoinToken, name: str, hosts: Sequence[str]) -> ClusterFile | tuple[str, ...]:
     async with _channel(contact, None) as channel:
-        answer = await lite.EnrolmentStub(channel).introduce(lite.IntroduceRequest(), timeout=_REQUEST)
-    trusted = [root for text in answer.authorities for root in blocks(text, "CERTIFICATE")]
+        trusted = await EnrolmentClient(channel).roots()
     root = next((root for root in trusted if fingerprint(root) == token.digest), None)
     if root is None:
         raise AuthenticationError(
@@ -200,7 +199,7 @@ async def _join_at(contact: str, token: JoinToken, name: str, hosts: Sequence[st
 def _channel(url: str, root: str | None) -> Channel:
     """Return a channel to a node. root: the one authority that is trusted; None: trust anybody, and tell nothing."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    restrict_to_http2(context)
     context.check_hostname = False  # only nodes of the cluster have certificates that pass for servers
     if root is None:
         context.verify_mode = ssl.CERT_NONE

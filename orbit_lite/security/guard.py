@@ -1,7 +1,7 @@
-"""Decides who may call, before a request is read. The tables of `permissions` say who may do what.
+"""Authorizes each call before its request is read, by the tables in `permissions`.
 
-A node can speak for the client whose call it passes on. Then the call counts as the client's: it is what the actor sees
-as `current_call().identity`, and what the rules for actors ask about.
+The node that a client calls applies the rules for actors. If it forwards the call, it names the client in the metadata,
+so the actor sees that client as `current_call().identity`.
 """
 
 from __future__ import annotations
@@ -9,12 +9,12 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
 from orbit_lite.errors import AuthenticationError, ParseError, Status, quote
-from orbit_lite.model import Identity, Role
+from orbit_lite.model import Identity, NodeId, Prepare, Role, TransactionMessage
 from orbit_lite.rpc import ServerCall, current_call
 from orbit_lite.rpc.tls import Caller
 from orbit_lite.security.bearer import Authenticate
@@ -116,10 +116,24 @@ class Guard:
             return
         if not isinstance(call.identity, Identity) or not self._rules.allow(actor, method, call.identity):
             name = "a caller without identity" if call.identity is None else quote(call.identity.name)
-            self._denials["actor"] += 1
-            text = f"{name} may not call {quote(method)} of {quote(actor)}"
-            self._log(name, text)
-            raise AuthenticationError(text, code=Status.PERMISSION_DENIED)
+            raise self._forbidden("actor", name, f"{name} may not call {quote(method)} of {quote(actor)}")
+
+    def check_sender(self, sender: NodeId, message: TransactionMessage, partners: Container[NodeId]) -> None:
+        """Raise AuthenticationError unless a node or partner sends this message of two-phase commit in its own name.
+
+        The rules for actors apply to a partner's operations.
+        """
+        call = current_call()
+        identity = None if call is None else call.peer.identity or call.identity
+        if identity is None:  # not an RPC: `__call__` has refused all anonymous ones
+            return
+        name = quote(identity.name)
+        if NodeId.parse(identity.name) != sender:
+            raise self._forbidden("role", name, f"{name} may not send transaction messages as {quote(str(sender))}")
+        if Role.NODE not in identity.roles and sender not in partners:
+            raise self._forbidden("role", name, f"{name} is neither a node nor listed in cluster.partners")
+        for operation in message.operations if isinstance(message, Prepare) else ():
+            self.check_actor(operation.target_actor.addressable_type, operation.operation_type)
 
     @property
     def has_rules(self) -> bool:
@@ -127,6 +141,11 @@ class Guard:
         return bool(self._rules)
 
     # ------------------------------------------------------------ denials
+
+    def _forbidden(self, missing: str, name: str, text: str) -> AuthenticationError:
+        self._denials[missing] += 1
+        self._log(name, text)
+        return AuthenticationError(text, code=Status.PERMISSION_DENIED)
 
     def _denied(self, call: ServerCall[Any, Any], text: str, identity: Caller | None = None) -> AuthenticationError:
         self._denials["identity" if identity is None else "role"] += 1

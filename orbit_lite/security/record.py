@@ -19,7 +19,7 @@ from orbit_lite.model.json import parse_json
 from orbit_lite.security.entries import Enrol, Entry, Invite, Issue, Revoke, Trust, Withdraw, decode
 from orbit_lite.security.tokens import fingerprint
 
-__all__ = ["Issued", "SecurityRecord"]
+__all__ = ["Issued", "SecurityRecord", "parse_roles"]
 
 _MOST_AUTHORITIES: Final = 4
 _MOST_INVITATIONS: Final = 1_000
@@ -146,10 +146,11 @@ class SecurityRecord:
         if entry.digest == self.newest:
             raise ParseError("this authority signs now: replace it first")
         if self._authorities.pop(entry.digest, None) is not None:
+            self._invitations.clear()  # a thief of the old key could have made any of them
             self._tell()
 
     def _invite(self, entry: Invite) -> None:
-        _roles(entry.roles)
+        parse_roles(entry.roles)
         if len(self._invitations) >= _MOST_INVITATIONS:
             raise ParseError(f"{_MOST_INVITATIONS} invitations are open: revoke some, or wait until they expire")
         self._invitations[entry.proof] = entry
@@ -159,7 +160,9 @@ class SecurityRecord:
         invitation = self._invitations.get(entry.proof)
         if invitation is None:
             raise ParseError("this invitation is used up, has expired, or was revoked: ask for another one")
-        identity = Identity.named(entry.cluster, entry.name, _roles(invitation.roles))
+        identity = Identity.named(entry.cluster, entry.name, parse_roles(invitation.roles))
+        if identity.node_id is None and self.is_taken(identity.name, entry.now):
+            raise ParseError(f"the name {quote(identity.name)} is taken: choose another --name")
         self._note(identity.uri, entry.serial, entry.expires)
         if invitation.once:
             del self._invitations[entry.proof]
@@ -234,7 +237,8 @@ class SecurityRecord:
         self._tell()
 
 
-def _roles(text: str) -> frozenset[Role]:
+def parse_roles(text: str) -> frozenset[Role]:
+    """Read roles such as `voter+node`. Raises ParseError."""
     try:
         return frozenset(map(Role, text.split("+")))
     except ValueError:

@@ -17,12 +17,12 @@ from typing import Final, Protocol
 from orbit_lite.errors import AuthenticationError, ChangeRefused, ConfigurationError, OverloadedError, ParseError, quote
 from orbit_lite.model import Identity, NodeId, Role
 from orbit_lite.rpc import FailedPrecondition
-from orbit_lite.security.authority import Authority, draw_serial
+from orbit_lite.security.authority import Authority, check_hosts, draw_serial
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.entries import Enrol, Entry, Invite, Issue, Revoke, Trust, Withdraw, encode
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.signing import can_sign
-from orbit_lite.security.tokens import SECRET_BYTES, JoinToken
+from orbit_lite.security.tokens import ID_LENGTH, SECRET_BYTES, JoinToken
 
 __all__ = ["INVITED", "MACHINE", "Log", "Registrar"]
 
@@ -123,6 +123,7 @@ class Registrar:
 
         Raises AuthenticationError for a wrong secret, OverloadedError, ConfigurationError for a name that is taken.
         """
+        check_hosts(hosts)
         proof = JoinToken("", secret).proof
         if proof not in self._record.invitations:
             await self._catch_up()
@@ -172,6 +173,7 @@ class Registrar:
         """
         if not self.can_sign:
             return None
+        check_hosts(hosts)
         by = by.lower().lstrip("0")
         async with self._turns:
             serial, now = draw_serial(), _now()
@@ -205,11 +207,13 @@ class Registrar:
         return token
 
     async def revoke(self, name: str) -> int:
-        """Refuse all certificates of a name, or the invitation of a token. Return how many counted until now."""
+        """Revoke all certificates of a name, or an invitation by its token or id. Return how many were valid."""
         if name.startswith("ORB1-"):
-            name = JoinToken.parse(name).proof
+            name = JoinToken.parse(name.partition("@")[0]).proof
         elif name.startswith("("):  # as other commands show a node
             name = Identity.of_node(self._cluster, NodeId.parse(name)).name
+        else:
+            name = next((proof for proof in self._record.invitations if proof[:ID_LENGTH] == name), name)
         return int(await self._propose(Revoke(name, _now())))
 
     # ------------------------------------------------------------ the authority

@@ -1,6 +1,7 @@
 """Keeps the cluster file of a client valid while the client runs.
 
-The client takes a file that somebody else has replaced, and renews the certificate itself when it is due.
+The client reloads a file that was replaced. It renews the certificate when it is due, and when the cluster rotates its
+CA.
 """
 
 from __future__ import annotations
@@ -8,14 +9,16 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import logging
+import os
 import random
 import time
 from pathlib import Path
 from typing import Final
 
-from orbit_lite.errors import ConnectError, OrbitError
+from orbit_lite.errors import ConnectError, IoError, OrbitError
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security.cluster_file import ClusterFile
+from orbit_lite.security.clusters import credentials_of
 from orbit_lite.security.credentials import ClusterCredentials
 from orbit_lite.security.enrolment import EnrolmentClient
 from orbit_lite.security.upkeep import renewal_time
@@ -62,20 +65,32 @@ class FileRenewal:
 
     async def look(self, now: float) -> None:
         """Renew the certificate if it is due, and use what is in the file. Raises OrbitError."""
-        file = await asyncio.to_thread(ClusterFile.read, self._path)
-        if now >= renewal_time(file, self._draw):
-            renewed = await self._renew(file.endpoints)
-            await asyncio.to_thread(renewed.write, self._path)
         await asyncio.to_thread(self._credentials.refresh)
+        file, _ = await asyncio.to_thread(credentials_of, self._path)
+        if file is None or file.identity.node_id is not None:  # another CA renews it, or the node that owns it
+            return
+        renewed = await self._renew(file, is_due=now >= renewal_time(file, self._draw))
+        if renewed is not None:
+            await asyncio.to_thread(renewed.write, self._path)
+            await asyncio.to_thread(self._credentials.refresh)
 
-    async def _renew(self, endpoints: tuple[str, ...]) -> ClusterFile:
+    async def _renew(self, file: ClusterFile, *, is_due: bool) -> ClusterFile | None:
+        """Return new credentials, or None if the old ones are not due and no node has other CAs."""
         problem = "no node can sign certificates"
-        for url in endpoints:
+        for url in file.endpoints:
+            client = EnrolmentClient(self._pool.channel(url, retry=False))
             try:
-                found = await EnrolmentClient(self._pool.channel(url, retry=False)).renew()
+                if not is_due and await client.roots() in ((), file.roots):
+                    return None
+                is_due = True
+                found = await client.renew() if os.access(self._path.parent, os.W_OK) else None
             except OrbitError as error:
                 problem = str(error)
                 continue
+            if found is None:
+                raise IoError("its folder is read-only: replace the file with one from `orbit-lite cert export`")
             if isinstance(found, ClusterFile):
                 return found
-        raise ConnectError(problem)
+        if is_due:
+            raise ConnectError(problem)
+        return None

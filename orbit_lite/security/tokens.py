@@ -14,10 +14,13 @@ from typing import Final
 
 from orbit_lite.errors import ParseError, quote
 
-__all__ = ["SECRET_BYTES", "JoinToken", "fingerprint"]
+__all__ = ["ID_LENGTH", "SECRET_BYTES", "JoinToken", "fingerprint"]
 
 #: 128 bits, which nobody guesses. So a plain hash of the secret is enough to recognise it.
 SECRET_BYTES: Final = 16
+
+#: An invitation's id is the start of its proof, of this length.
+ID_LENGTH: Final = 12
 
 _PREFIX: Final = "ORB1-"
 _FORM = re.compile(r"ORB1-([a-z2-7]{52})-([a-z2-7]{26})", re.ASCII)
@@ -40,9 +43,7 @@ class JoinToken:
         """Read a token. Raises ParseError, which does not repeat the secret."""
         match = _FORM.fullmatch(text)
         if match is None:
-            raise ParseError(
-                f"token {quote(text[:8])!r}…: must be {_PREFIX}DIGEST-SECRET, as `orbit-lite invite` prints it"
-            )
+            raise ParseError("the token is incomplete or damaged: copy it as `orbit-lite invite` prints it")
         return cls(match[1], match[2])
 
     @property

@@ -12,6 +12,7 @@ import logging
 import random
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
@@ -37,6 +38,8 @@ _EARLIEST, _LATEST = 0.5, 0.8
 #: Seconds between two looks at everything, and the pause after a failure.
 _INTERVAL: Final = 3600.0
 _PAUSE = Backoff(1.0, 300.0)
+#: Seconds between two checks for new members.
+_POLL: Final = 1.0
 
 
 def renewal_time(file: ClusterFile, draw: float) -> float:
@@ -89,6 +92,7 @@ class Upkeep:
         failures = 0
         while True:
             self._news.clear()
+            members = self._registrar.others
             try:
                 pause = await self.look(time.time())
                 failures = 0
@@ -97,11 +101,15 @@ class Upkeep:
                 pause = _PAUSE.after(failures, random.random())
                 if failures > 3:  # a node that starts has no leader at first
                     _log.warning("certificates could not be renewed, next try in %.0f s: %s", pause, error)
-            try:
-                async with asyncio.timeout(pause):
+            await self._wait(pause, members)
+
+    async def _wait(self, seconds: float, members: tuple[str, ...]) -> None:
+        """Wait at most `seconds`, until the record or the members change: the node's file lists their addresses."""
+        while seconds > 0 and not self._news.is_set() and self._registrar.others == members:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(seconds, _POLL)):
                     await self._news.wait()
-            except TimeoutError:
-                pass
+            seconds -= _POLL
 
     async def look(self, now: float) -> float:
         """Do what is due. Return the seconds until the next look. Raises OrbitError."""
@@ -121,7 +129,7 @@ class Upkeep:
             file = await self._renew(file)
             due = renewal_time(file, self._draw)
         roots = self._record.roots
-        chain = file.chain if len(roots) > 1 else file.chain[:1]  # the rest leads to an authority that does not count
+        chain = file.chain[: len(roots)]  # the rest leads to CAs that are no longer trusted
         await self._keep(file, endpoints=self._registrar.others, roots=roots, chain=chain)
         return max(1.0, min(_INTERVAL, due - now))
 

@@ -72,6 +72,7 @@ class OrbitTransactionService(TransactionServiceBase):
     """Serves all four methods for the handlers registered with it.
 
     node_id: who we are. key_kinds: actor type → kind of its keys, which the messages lack. Times are seconds.
+    admit: raises AuthenticationError if the caller may not send a message as that sender.
     """
 
     def __init__(
@@ -79,6 +80,7 @@ class OrbitTransactionService(TransactionServiceBase):
         node_id: NodeId,
         *,
         key_kinds: KeyKinds = always_string,
+        admit: Callable[[NodeId, TransactionMessage], None] = lambda *_: None,
         window_size: int = WINDOW_SIZE,
         window_age: float = WINDOW_AGE,
         clock: Callable[[], float] = time.monotonic,
@@ -86,6 +88,7 @@ class OrbitTransactionService(TransactionServiceBase):
         self.node_id = node_id
         self.is_serving = True
         self._key_kinds = key_kinds
+        self._admit = admit
         self._clock = clock
         self._started = clock()
         self._handlers: dict[str, TransactionHandler] = {}
@@ -127,6 +130,7 @@ class OrbitTransactionService(TransactionServiceBase):
             key_field="target_actor_key",
         )
         message = required(state, "message", self._message)
+        self._admit(sender, message)
         started = self._clock()
         with deadline_scope(_limit(request.timeout_ms)):
             failure = await self._handle(target, message, sender)
@@ -144,6 +148,7 @@ class OrbitTransactionService(TransactionServiceBase):
         if len(targets) > MAX_TARGETS:
             raise InvalidArgument(f"targets: {len(targets)} of them, at most {MAX_TARGETS} are taken at once")
         message = required(state, "message", self._message)
+        self._admit(sender, message)
         with deadline_scope(_limit(request.timeout_ms)):
             failures = await self._handle_all(targets, message, sender)
         errors = [

@@ -88,7 +88,7 @@ def test_a_cluster_on_several_machines_lets_in_only_whom_it_invites(
     assert "nothing was sent to it" in orbit("cert", "join", digest, "--out", tmp_path / "third.pem").err
 
     # A node cannot take the name of another one.
-    process = start("serve", *command, "--node-id", "node-2", "--data-dir", tmp_path / "thief", "-p", 0)
+    process = start("serve", *command[:2], "--node-id", "node-2", "--data-dir", tmp_path / "thief", "-p", 0)
     assert "another node is called node-2" in process.communicate(timeout=60)[1]
 
     # Others can sign when the founder is gone.
@@ -108,8 +108,11 @@ def test_the_authority_is_replaced_while_both_count(orbit: Any, machines: Machin
     client = tmp_path / "web.pem"
     assert orbit("cert", "export", client, "-e", url).err == ""
     old = ClusterFile.read(client)
+    assert orbit("cert", "export", "--ca", tmp_path / "ca.crt", "-e", url).status == 0
+    assert (tmp_path / "ca.crt").read_text().strip() == old.roots[0]
+    assert orbit("cert", "revoke", "wbe", "-e", url).status == 1, "a typo must not look like success"
     assert "certificate  valid for 89 d" in orbit("status", "-e", url).out
-    assert "signs from now on" in orbit("cert", "rotate-ca", "-e", url).out
+    assert "signs from now on\nrenew before --finish: web\n" in orbit("cert", "rotate-ca", "-e", url).out
     while len(ClusterFile.read(tmp_path / "node-1" / "cluster.pem").chain) == 1:
         pass  # the node renews its certificate by itself
     assert orbit("invoke", "Echo", "a", "echo", "hi", "--cluster-file", client).document == "hi", (

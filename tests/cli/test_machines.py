@@ -94,6 +94,8 @@ def test_two_commands_make_a_cluster(machines: list[Machine]) -> None:
         while len(known) < 3:
             known = json.loads(third.start("nodes", "--json").communicate(timeout=60)[0] or "[]")
         assert {node["url"] for node in known} == {f"https://10.0.0.{number}:50051" for number in (1, 2, 3)}
+        timeline = first.start("timeline").communicate(timeout=60)[0]
+        assert "node-3) serves at" in timeline, "the founder's machine has credentials for the others, too"
     finally:
         for process in running:
             process.kill()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
@@ -276,3 +277,43 @@ async def test_a_probe_without_tls_learns_whether_the_node_is_healthy_and_nothin
         assert answer.status is HealthCheckResponseServingStatus.SERVING
         with pytest.raises(AuthenticationError, match="https://"):
             await NodeAdminStub(channel).get_status(GetStatusRequest())
+
+
+@signs
+async def test_a_node_restarts_with_its_first_command_after_the_ca_was_rotated(
+    founder: OrbitNode, tmp_path: Path
+) -> None:
+    """The token in that command names a CA that no longer exists."""
+    settings: dict[str, Any] = {"data_dir": tmp_path / "2", "node_id": "node-2", "port": 0}
+    async with OrbitNode(join=[await founder.invite("node")], **settings) as second:
+        while second.url not in ClusterFile.read(founder.certificates.file).endpoints:
+            await founder.protection.look()  # commands on the founder's machine find new members in its file
+    async with OrbitNode(join=[f"{TOKEN}@127.0.0.1:{founder.port}"], **settings) as second:
+        assert second.certificates.standing is Standing.MEMBER
+
+
+@signs
+async def test_a_node_keeps_its_addresses_when_an_operator_renews_its_file(founder: OrbitNode) -> None:
+    await founder.invite()
+    file = founder.certificates.file
+    async with ConnectionPool(ssl=credentials_of(file)[1]) as pool:
+        renewed = await EnrolmentClient(pool.channel(founder.url)).renew()
+    assert isinstance(renewed, ClusterFile)
+    renewed.write(file)
+    await founder.protection.look()
+    async with Channel.from_url(founder.url, ssl=ssl.create_default_context(cafile=file)) as channel:
+        await channel.connect()
+
+
+@signs
+async def test_a_client_that_missed_two_rotations_can_still_connect(founder: OrbitNode, tmp_path: Path) -> None:
+    operator = await credentials(founder, tmp_path / "ann.pem", "operator")
+    async with ConnectionPool(ssl=operator) as pool:
+        for _ in range(2):
+            await EnrolmentClient(pool.channel(founder.url)).rotate(finish=False)
+    record = founder.certificates.record
+    while record.issued[f"{ClusterFile.read(founder.certificates.file).serial:x}"].authority != record.newest:
+        await founder.protection.look()
+    await founder.protection.look()
+    async with Channel.from_url(founder.url, ssl=operator) as channel:
+        await channel.connect()

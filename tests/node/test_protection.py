@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import ssl
 import time
@@ -13,6 +14,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, actor
+from orbit_lite.cli.main import main
 from orbit_lite.converters.actors import read_result, write_call
 from orbit_lite.errors import AuthenticationError, ClusterError, ConfigurationError, ConnectError, OrbitError
 from orbit_lite.model import AddressableReference, Identity, NodeId, NodeInfo
@@ -209,3 +211,14 @@ async def test_a_node_with_a_bad_certificate_does_not_start(authority: Any) -> N
     with pytest.raises(ConfigurationError, match="has expired"):
         async with OrbitNode(port=0, security=security(authority.issue(uri("node-1", "node"), days=-1))):
             pass
+
+
+async def test_commands_and_clients_take_the_files_of_another_ca(
+    node: OrbitNode, authority: Any, tmp_path: Path
+) -> None:
+    issued, bundle = authority.issue(uri("ann", "client+operator")), tmp_path / "ann.pem"
+    bundle.touch(0o600)
+    bundle.write_text("\n".join(path.read_text() for path in (issued.key, issued.certificate, issued.roots)))
+    assert await asyncio.to_thread(main, ["status", "--cluster-file", str(bundle), "-e", node.url]) == 0
+    async with OrbitClient(node.url, cluster_file=bundle) as client:
+        assert await client.actor(Greeter, "x").caller() == "ann (client, operator)"

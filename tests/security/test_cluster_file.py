@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import ssl
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from hypothesis import strategies as st
 from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.authority import Authority
-from orbit_lite.security.cluster_file import ClusterFile
+from orbit_lite.security.cluster_file import ClusterFile, read_private
 
 NOW = 1_800_000_000
 
@@ -91,3 +92,15 @@ def test_a_damaged_file_is_refused_and_not_repeated(file: ClusterFile, cut: int,
     except ConfigurationError as error:
         problem = str(error)
     assert not any(line in problem for line in file.key.splitlines() if line)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="has no file modes")
+def test_the_group_may_read_a_secret_that_kubernetes_has_mounted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "tokens"
+    path.touch(0o440)
+    with pytest.raises(ConfigurationError, match="chmod 600"):
+        read_private(path)
+    monkeypatch.setattr("os.geteuid", lambda: path.stat().st_uid + 1)
+    assert read_private(path) == ""

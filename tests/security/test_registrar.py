@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite.errors import AuthenticationError, ConfigurationError, OverloadedError
+from orbit_lite.errors import AuthenticationError, ConfigurationError, OverloadedError, ParseError
 from orbit_lite.model import Identity, NodeId, Role
 from orbit_lite.rpc import FailedPrecondition
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
+from orbit_lite.security.entries import Enrol, encode
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.registrar import INVITED, MACHINE, Registrar
 from orbit_lite.security.signing import can_sign
@@ -187,3 +188,38 @@ async def test_a_new_authority_signs_and_the_old_one_counts_until_the_end(office
     await registrar.issue(file.identity, by="1")
     assert await registrar.rotate(finish=True) == digest
     assert list(office.log.record.authorities) == [digest]
+
+
+async def test_no_invitation_survives_the_old_ca(office: Office) -> None:
+    """A thief of the old key could have made it."""
+    registrar, file = await founded(office)
+    await registrar.rotate(finish=False)
+    token = await registrar.invite(INVITED["voter"], 60, once=False)
+    await registrar.issue(file.identity, by="1")
+    await registrar.rotate(finish=True)
+    with pytest.raises(AuthenticationError):
+        await registrar.enrol(token.secret, "thief", [])
+
+
+async def test_an_invitation_is_revoked_as_it_was_printed_or_by_its_id(office: Office) -> None:
+    registrar, _ = await founded(office)
+    first, second = [await registrar.invite(INVITED["voter"], 60, once=False) for _ in range(2)]
+    assert await registrar.revoke(f"{first.text}@10.0.0.1:50051") == 1
+    assert await registrar.revoke(second.proof[:12]) == 1
+    assert not office.log.record.invitations
+
+
+async def test_a_bad_host_name_does_not_use_up_an_invitation(office: Office) -> None:
+    registrar, _ = await founded(office)
+    token = await registrar.invite(INVITED["node"], 60, once=True)
+    with pytest.raises(ParseError):
+        await registrar.enrol(token.secret, "node-2", ["no host"])
+    assert await registrar.enrol(token.secret, "node-2", ["shop_node_2"]), "Docker Compose gives such names"
+
+
+async def test_one_of_two_clients_that_want_a_name_at_once_gets_it(office: Office) -> None:
+    registrar, _ = await founded(office)
+    token = await registrar.invite(INVITED["client"], 60, once=False)
+    first, second = (encode(Enrol(token.proof, "shop", "web", serial, NOW, 0)) for serial in "ab")
+    assert office.log.record.apply(0, first).startswith(b"orbit://")
+    assert office.log.record.apply(0, second).startswith(b"!")

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite.errors import ConnectError
+from orbit_lite.errors import ConnectError, IoError
 from orbit_lite.node import OrbitNode
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.clusters import credentials_of
-from orbit_lite.security.enrolment import join
+from orbit_lite.security.enrolment import EnrolmentClient, join
 from orbit_lite.security.renewal import FileRenewal
 from orbit_lite.security.signing import can_sign
 from orbit_lite.security.tokens import JoinToken
@@ -27,7 +27,7 @@ async def test_a_file_is_renewed_when_it_is_due_and_not_before(tmp_path: Path) -
     async with OrbitNode(port=0, new_cluster=True, secure=True, data_dir=tmp_path / "node") as node:
         token = JoinToken.parse((await node.invite("client")).partition("@")[0])
         (await join(token, [node.url], "web")).write(path)
-        first, credentials = credentials_of(path)
+        first, credentials = ClusterFile.read(path), credentials_of(path)[1]
         async with ConnectionPool(ssl=credentials) as pool:
             renewal = FileRenewal(path, credentials, pool)
             await renewal.look(now + 40 * DAY)
@@ -35,6 +35,24 @@ async def test_a_file_is_renewed_when_it_is_due_and_not_before(tmp_path: Path) -
             await renewal.look(now + 80 * DAY)
             assert ClusterFile.read(path).serial != first.serial
             assert ClusterFile.read(path).identity == first.identity
+
+
+async def test_a_running_client_follows_a_new_ca_if_it_can_write_its_file(tmp_path: Path) -> None:
+    path = tmp_path / "web.pem"
+    async with OrbitNode(port=0, new_cluster=True, secure=True, data_dir=tmp_path / "node") as node:
+        token = JoinToken.parse((await node.invite("operator")).partition("@")[0])
+        (await join(token, [node.url], "web")).write(path)
+        credentials, record = credentials_of(path)[1], node.certificates.record
+        async with ConnectionPool(ssl=credentials) as pool:
+            renewal = FileRenewal(path, credentials, pool)
+            newest = await EnrolmentClient(pool.channel(node.url)).rotate(finish=False)
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr("os.access", lambda *_: False)  # root may write everywhere
+                with pytest.raises(IoError, match="read-only"):
+                    await renewal.look(time.time())
+            assert sum("/web" in one.uri for one in record.issued.values()) == 1
+            await renewal.look(time.time())
+            assert record.issued[f"{ClusterFile.read(path).serial:x}"].authority == newest
 
 
 async def test_without_a_node_the_old_certificate_stays(tmp_path: Path) -> None:
