@@ -6,7 +6,6 @@ import asyncio
 import logging
 from typing import Any
 
-import h11
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 __all__ = ["Connection"]
@@ -15,23 +14,43 @@ _log = logging.getLogger(__name__)
 
 
 class Connection(H11Protocol):
-    """uvicorn limits the time between two requests, but not the time until the first one is complete."""
+    """Adds a deadline for each request: uvicorn's own timer stops at the request's first byte.
 
-    def __init__(self, *settings: Any, **more: Any) -> None:
+    most: connections of the port. A further one evicts the one that has waited longest for a request.
+    """
+
+    def __init__(self, *settings: Any, most: int, **more: Any) -> None:
         super().__init__(*settings, **more)
         self.logger = _log  # `uvicorn.error` belongs to the user's own uvicorn, if there is one
         self.access_log = False
+        self._most = most
         self._waiting: asyncio.TimerHandle | None = None
+        self._since = self.loop.time()
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        if len(self.connections) > (self.limit_concurrency or 0):
-            transport.abort()
-            return
+        self._await_request()
+        if len(self.connections) > self._most:
+            idle = (one for one in self.connections if isinstance(one, Connection) and one._is_idle)
+            min(idle, key=lambda one: one._since)._give_up()
+
+    def on_response_complete(self) -> None:
+        self._await_request()
+        super().on_response_complete()
+
+    @property
+    def _is_idle(self) -> bool:
+        return self.cycle is None or self.cycle.response_complete
+
+    def _await_request(self) -> None:
+        if self._waiting is not None:
+            self._waiting.cancel()
+        self._since = self.loop.time()
         self._waiting = self.loop.call_later(self.timeout_keep_alive, self._give_up)
 
     def _give_up(self) -> None:
-        if self.conn.their_state is h11.IDLE:
+        if self._is_idle:
+            self.connections.discard(self)
             self.transport.abort()
 
     def _unsupported_upgrade_warning(self) -> None:

@@ -55,13 +55,12 @@ class AdminPort:
             workers=1,
             h11_max_incomplete_event_size=_MOST_HEADER_BYTES,
             timeout_keep_alive=_PATIENCE,
-            limit_concurrency=_MOST_CONNECTIONS,
         )
         config.load()
         state = self._state = ServerState()
 
         def connect() -> asyncio.Protocol:
-            return Connection(config, state, {})
+            return Connection(config, state, {}, most=_MOST_CONNECTIONS)
 
         self._server = await asyncio.get_running_loop().create_server(connect, sock=listener)
 

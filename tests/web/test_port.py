@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from typing import Any
 
 import pytest
@@ -82,10 +82,28 @@ async def test_a_request_that_never_ends_is_cut_off(monkeypatch: pytest.MonkeyPa
         assert await rest(reader) == b""
 
 
-async def test_connections_over_the_limit_are_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_stalls_after_an_answer_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
+    is_over = asyncio.Event()
+    is_over.set()
+    monkeypatch.setattr(module, "_PATIENCE", 0.3)
+    async with serving(stream(is_over)) as (_, number):
+        reader, writer = await asyncio.open_connection("127.0.0.1", number)
+        with closing(writer):
+            writer.write(b"GET / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n")
+            await reader.readuntil(b"0\r\n\r\n")
+            writer.write(b"G")
+            assert await rest(reader) == b""
+
+
+async def test_idle_connections_do_not_keep_a_probe_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_MOST_CONNECTIONS", 1)
-    async with serving(stream(asyncio.Event())) as (_, number), asking(number, ""), asking(number, "") as reader:
-        assert await rest(reader) == b""
+    is_over = asyncio.Event()
+    async with serving(stream(is_over)) as (_, number), asking(number, "") as idle, asking(number, REQUEST) as probe:
+        assert (await probe.readuntil(b"begun")).startswith(b"HTTP/1.1 200 OK")
+        assert await rest(idle) == b""
+        async with asking(number, "") as another:
+            assert await rest(another) == b"", "a connection that is being answered keeps its place"
+        is_over.set()
 
 
 async def test_headers_without_end_are_refused() -> None:
