@@ -162,9 +162,16 @@ def test_two_nodes_with_one_vote_want_a_third() -> None:
     assert found["quorum"].fix == "add a node: then three vote"
 
 
-def test_certificates_that_last_are_fine() -> None:
-    findings = examine([patient(A, certificate_expires_in=90 * 86_400.0, contacts=())])
-    assert "all are valid for more than 7 d" in {f.check: f.evidence for f in findings}["certificates"]
+def test_a_short_lived_certificate_is_fine_until_its_renewal_is_overdue() -> None:
+    """SPIFFE issues certificates for an hour."""
+    node = patient(A, certificate_expires_in=3600.0, contacts=())
+    assert "certificates" not in wrong(node)
+    assert "expires in 1 h" in wrong(replace(node, is_overdue=True))["certificates"].evidence
+
+
+def test_a_check_that_finds_nothing_shows_what_it_measured() -> None:
+    findings = examine([patient(A, sync=0.002, contacts=())])
+    assert "fsync up to 2.0 ms" in {found.check: found.evidence for found in findings}["disks"]
 
 
 def test_an_orbit_rs_node_is_no_older_version() -> None:

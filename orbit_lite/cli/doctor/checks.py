@@ -30,8 +30,8 @@ _LATE = 0.1
 _SILENCE = 2.0
 #: A leader must reach its followers several times within an election timeout.
 _ROUNDS = 5
-#: Seconds before the end of a certificate at which its renewal is overdue.
-_RENEWAL = 7 * 86_400
+#: Seconds before its expiry from which an overdue certificate is urgent.
+_URGENT = 86_400
 
 
 class Verdict(enum.Enum):
@@ -64,6 +64,8 @@ class Patient:
     error: str = ""
     examination: Examination | None = None
     raft: RaftReport | None = None
+    #: The node says that its certificate should have been renewed. Only the node knows the certificate's lifetime.
+    is_overdue: bool = False
 
     @property
     def contacts(self) -> Sequence[Contact]:
@@ -130,9 +132,22 @@ def examine(patients: Sequence[Patient]) -> list[Finding]:
     for name, (check, fine) in _CHECKS.items():
         found = [Finding(name, *finding) for finding in check(cluster)]
         if not found and fine:
-            found = [Finding(name, Verdict.FINE, fine)]
+            found = [Finding(name, Verdict.FINE, fine + _worst(cluster, name))]
         findings += found
     return sorted(findings, key=lambda finding: _ORDER[finding.verdict])
+
+
+def _worst(cluster: _Cluster, check: str) -> str:
+    """Return the worst measurement behind a check that found nothing, in parentheses; "" if there is none."""
+    nodes = [found for _, found in cluster.examined]
+    contacts = [contact for found in nodes for contact in found.contacts if contact.round_trip]
+    name, values = {
+        "clocks": ("skew", [abs(contact.clock_offset) for contact in contacts]),
+        "disks": ("fsync", [found.sync for found in nodes if found.sync is not None]),
+        "event loops": ("lag", [found.loop_lag for found in nodes]),
+        "timeouts": ("round trip", [contact.round_trip for contact in contacts]),
+    }.get(check, ("", []))
+    return f" ({name} up to {max(values) * 1000:.1f} ms)" if values else ""
 
 
 _Found = Iterator[tuple[Verdict, str, str]]
@@ -179,7 +194,7 @@ def _members(cluster: _Cluster) -> _Found:
             yield (
                 Verdict.BAD,
                 f"{patient.name} has left consensus: {patient.raft.failure}",
-                "mend that, then restart it",
+                "fix that, then restart it",
             )
         elif _is_removed(patient):
             fix = f"stop it; to take it back, start it with --join and an empty --data-dir (now {_folder(patient)})"
@@ -337,15 +352,15 @@ def _loops(cluster: _Cluster) -> _Found:
 
 
 def _certificates(cluster: _Cluster) -> _Found:
-    lives = [(found.certificate_expires_in, patient) for patient, found in cluster.examined]
-    for left, patient in lives:
-        if left is not None and left < _RENEWAL:
-            verdict = Verdict.BAD if left < _RENEWAL / 7 else Verdict.ADVICE
-            when = f"expires in {duration(left)}" if left > 0 else f"expired {duration(-left)} ago"
-            fix = "`orbit-lite cert status` shows who signs; if the files are your own, replace them: the node notices"
-            yield verdict, f"the certificate of {patient.name} {when}", fix
-    if lives and all(left is not None and left >= _RENEWAL for left, _ in lives):
-        yield Verdict.FINE, f"all are valid for more than {duration(_RENEWAL)}", ""
+    lives = [(left, one) for one, found in cluster.examined if (left := found.certificate_expires_in) is not None]
+    overdue = [(left, patient) for left, patient in lives if patient.is_overdue or left <= 0]
+    for left, patient in overdue:
+        verdict = Verdict.BAD if left < _URGENT else Verdict.ADVICE
+        when = f"expires in {duration(left)}" if left > 0 else f"expired {duration(-left)} ago"
+        fix = "`orbit-lite cert status` shows who signs; if the files are your own, replace them: the node notices"
+        yield verdict, f"the certificate of {patient.name} {when}", fix
+    if lives and not overdue:
+        yield Verdict.FINE, f"the first one expires in {duration(min(left for left, _ in lives))}", ""
 
 
 def _ms(seconds: float) -> str:

@@ -26,9 +26,9 @@ __all__ = ["doctor", "see"]
 @timeout_option
 @json_option
 def doctor(*, endpoint: str, timeout: float, as_json: bool) -> int:
-    """Examine all members of a cluster: quorum, addresses, clocks, disks, event loops, timeouts, versions.
+    """Check all members: quorum, addresses, clocks, disks, event loops, timeouts, certificates, versions.
 
-    Each finding has its evidence and the way to mend it. Exit status 1 means that something needs repair; advice alone
+    Each finding comes with its evidence and a fix. Exit status 1 means that something needs repair; advice alone
     leaves it at 0.
     """
     from orbit_lite.cli.doctor.checks import Verdict, examine
@@ -90,7 +90,7 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
     """Ask one node. name: whom we expect."""
     from orbit_lite.cli.doctor.checks import Patient
     from orbit_lite.rpc import Unimplemented
-    from orbit_lite.services import RaftAdminClient
+    from orbit_lite.services import AdminClient, RaftAdminClient
 
     found = await _examine(channel, timeout)
     if found.node_id != name:
@@ -99,7 +99,9 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
         raft = await RaftAdminClient(channel).status(timeout=timeout)
     except Unimplemented:
         raft = None  # a node without consensus
-    return Patient(name=name, address=address, examination=found, raft=raft)
+    warnings = (await AdminClient(channel).status(timeout=timeout)).warnings
+    is_overdue = any("certificate" in warning for warning in warnings)
+    return Patient(name=name, address=address, examination=found, raft=raft, is_overdue=is_overdue)
 
 
 async def _examine(channel: Channel, timeout: float) -> Examination:
