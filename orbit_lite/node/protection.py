@@ -78,6 +78,12 @@ class Protection:
         """Decides who may call which method of an actor; None = there are no rules."""
         return self._guard.check_actor if self._guard is not None and self._guard.has_rules else None
 
+    def operator(self, token: str) -> str:
+        """Return the name of the operator who has this bearer token. Raises AuthenticationError."""
+        if self._guard is None:
+            raise AuthenticationError("this node has no TLS, so it takes no tokens: use the command line")
+        return self._guard.operator(token)
+
     def admit(self, sender: NodeId, message: TransactionMessage) -> None:
         """Raise AuthenticationError if the caller may not send this message of two-phase commit."""
         if self._guard is not None:

@@ -12,6 +12,7 @@ import orbit_lite
 from orbit_lite.actors import ActorSystem
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Directory, NodeInfo
+from orbit_lite.node.actions import perform
 from orbit_lite.node.chronicle import Standing
 from orbit_lite.node.config import NodeConfig
 from orbit_lite.node.listening import listen, listen_near
@@ -146,6 +147,10 @@ class Visibility:
     def samples(self) -> Iterator[Sample]:
         """See `web.Subject`."""
         return self._node.samples()
+
+    async def act(self, token: str, request: Mapping[str, str]) -> str:
+        """See `web.Subject`."""
+        return await perform(self._node, self._records, self._protection.operator(token), request)
 
     async def watch(self) -> AsyncIterator[bytes]:
         """See `web.Subject`."""

@@ -68,9 +68,11 @@ class RecordsAdministration:
         for call in await self._chosen(actor, name):
             await self._journal.update(lite.RecordedCallUpdate(number=call.number, is_cancelled=True))
 
-    async def retry(self, actor: AddressableReference, name: str) -> None:
+    async def retry(self, actor: AddressableReference, name: str, *, only_parked: bool = False) -> None:
         """Let a recorded call be tried now, and again if it fails, as when it was new. Raises OrbitError."""
         for call in await self._chosen(actor, name):
+            if only_parked and call.at_ms:
+                continue
             update = lite.RecordedCallUpdate(
                 number=call.number,
                 due_ms=call.due_ms,

@@ -1,6 +1,6 @@
-"""What the admin port answers, as an ASGI application: the page, its stream of events, probes, metrics, the version.
+"""The ASGI application of the admin port: the page, its event stream, probes, metrics and the version.
 
-It only reads: nothing that it serves changes the node or the cluster.
+Only POST /actions changes anything. It needs an operator's token, and a caller on loopback, since the port has no TLS.
 """
 
 from __future__ import annotations
@@ -10,9 +10,11 @@ import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, MutableMapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
+from ipaddress import ip_address
 from typing import Any, Protocol, TypeAlias
+from urllib.parse import parse_qsl
 
-from orbit_lite.errors import quote
+from orbit_lite.errors import AuthenticationError, OrbitError, ParseError, quote
 from orbit_lite.telemetry import Sample, expose
 from orbit_lite.web.callers import is_from_elsewhere, is_our_name
 from orbit_lite.web.document import Document
@@ -60,6 +62,10 @@ class Subject(Protocol):
 
     def samples(self) -> Iterable[Sample]: ...
 
+    async def act(self, token: str, request: Mapping[str, str]) -> str:
+        """Carry out an operator's request, and describe the outcome. Raises AuthenticationError, OrbitError."""
+        ...
+
     def watch(self) -> AsyncIterator[bytes]:
         """Yield the present state of the cluster as JSON, again and again, until the node stops."""
         ...
@@ -74,7 +80,7 @@ class _Answer:
 
 
 class Application:
-    """Answers GET and HEAD for one node."""
+    """Serves one node."""
 
     def __init__(self, subject: Subject, *, most_watchers: int = 50) -> None:
         """most_watchers: streams of events at a time."""
@@ -96,6 +102,8 @@ class Application:
         refusal = self._refusal(scope, headers)
         if refusal is not None:
             await _send(send, refusal)
+        elif scope["path"] == "/actions":
+            await _send(send, await self._act(scope, headers))
         elif scope["path"] == "/events":
             await self._stream(scope["method"], receive, send)
         else:
@@ -105,10 +113,11 @@ class Application:
         host = headers.get("host")  # browsers always send it, and simple load balancers do not
         if host is not None and not is_our_name(host, self._subject.names):
             return _Answer(421, f"{quote(host)} is no name of this node: add it to http_hosts\n".encode())
-        if scope["path"] not in self._routes and scope["path"] != "/events":
+        if scope["path"] not in self._routes and scope["path"] not in ("/events", "/actions"):
             return _Answer(404, " ".join(["There are", *self._routes, "/events\n"]).encode())
-        if scope["method"] not in ("GET", "HEAD"):
-            return _Answer(405, b"This port only reads.\n", headers={"allow": "GET, HEAD"})
+        methods = ("POST",) if scope["path"] == "/actions" else ("GET", "HEAD")
+        if scope["method"] not in methods:
+            return _Answer(405, f"Use {methods[0]}.\n".encode(), headers={"allow": ", ".join(methods)})
         if is_from_elsewhere(headers.get("sec-fetch-site", ""), headers.get("sec-fetch-dest", "")):
             return _Answer(403, b"Another site's page may not ask this.\n")
         return None
@@ -130,6 +139,17 @@ class Application:
     def _metrics(self, headers: Mapping[str, str], _: str) -> _Answer:
         kind, text = expose(self._subject.samples(), headers.get("accept", ""))
         return _Answer(200, text.encode(), kind)
+
+    async def _act(self, scope: Mapping[str, Any], headers: Mapping[str, str]) -> _Answer:
+        if not scope.get("client") or not ip_address(scope["client"][0]).is_loopback:
+            return _Answer(403, b"This port has no TLS, so it takes tokens only from localhost. Use an SSH tunnel.\n")
+        token = headers.get("authorization", "").removeprefix("Bearer ")
+        try:
+            outcome = await self._subject.act(token, dict(parse_qsl(scope["query_string"].decode("latin-1"))))
+        except OrbitError as error:
+            status = 403 if isinstance(error, AuthenticationError) else 400 if isinstance(error, ParseError) else 409
+            return _Answer(status, f"{error.message} ({error.orb_code})\n".encode())
+        return _Answer(200, f"{outcome}\n".encode())
 
     def _version(self, _: Mapping[str, str], __: str) -> _Answer:
         return _Answer(200, json.dumps(self._subject.about()).encode() + b"\n", "application/json")

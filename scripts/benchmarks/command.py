@@ -23,6 +23,7 @@ from benchmarks.durable import durable, records, transactions
 from benchmarks.foreign import foreign
 from benchmarks.layers import layers
 from benchmarks.memory import memory
+from benchmarks.operating import commands, page
 from benchmarks.plot import svg
 from benchmarks.processes import Contender, SideFailed
 from benchmarks.raft import raft
@@ -52,6 +53,8 @@ SCENARIOS = {
     "foreign": foreign,
     "telemetry": telemetry,
     "tls": tls,
+    "commands": commands,
+    "page": page,
 }
 PEERS = ("grpclib", "grpc.aio", "grpcio", FLOOR)
 QUICK_SECONDS, QUICK_REPEATS = 0.08, 1

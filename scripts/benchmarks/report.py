@@ -30,6 +30,8 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     ),
     "memory": (("kb", "KB each", 1),),
     "telemetry": (("calls_per_s", "calls/s", 0), ("cpu_us", "CPU µs, both sides", 1)),
+    "commands": (("ms", "ms", 0),),
+    "page": (("percent", "% of a core", 2), ("kb", "KB", 0), ("paint_ms", "first paint, ms", 0)),
     "startup": (("ms", "ms", 0),),
     "layers": (
         ("tiny_client", "tiny, client", 2),
@@ -67,7 +69,7 @@ CALLS = (
 )
 PEER = {"codec": "protobuf upb", "raft": "etcd", "actors": "ray", "durable": "a put", "transactions": "PostgreSQL"}
 #: Scenarios without a peer.
-ALONE = {"layers", "records", "telemetry"}
+ALONE = {"commands", "page", "layers", "records", "telemetry"}
 MOST_WARNINGS = 8
 #: A run counts as disturbed if other processes use more cores; kernel threads and the progress line need some.
 FOREIGN = 0.15

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
+from benchmarks.operating import PAGE
 from benchmarks.results import Results, Spread, ratio_of
 from benchmarks.run import FLOOR, OURS, REFERENCE
 from benchmarks.tls import CALLS as TLS_CALLS
@@ -148,6 +149,7 @@ def targets(pypy: str) -> Iterator[Target]:
     metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))
     yield Target("tiny unary with metrics, against without", metrics, 0.97)
     yield Target("tiny unary with metrics and 1 % of traces, against without", traces, 0.95)
+    yield from operating_targets()
     tls, dials = times("tls", TLS_CALLS), times("tls", TLS_CONNECTIONS)
     yield Target("tiny unary with certificates on both sides, 16 in flight, against grpc.aio", tls, 8, 15)
     yield Target("new connections with certificates on both sides, against grpc.aio", dials, 1, 2)
@@ -157,6 +159,19 @@ def targets(pypy: str) -> Iterator[Target]:
     yield Target("PyPy: server alone, p99 of typical calls, 64 in flight", slowest, 5, 2, more=False, unit="ms")
     first = value("startup", "import and first call", "ms")
     yield Target("import and first call, over bare asyncio", first, 200, more=False, unit="ms")
+
+
+def operating_targets() -> Iterator[Target]:
+    for verb in ("--help", "health"):
+        yield Target(
+            f"orbit-lite {verb}, over bare Python", value("commands", verb, "ms"), 200, 100, more=False, unit="ms"
+        )
+    for text, metric, most, unit in (
+        ("size", "kb", 150, "KB"),
+        ("first paint", "paint_ms", 300, "ms"),
+        (f"a node's CPU with {PAGE}", "percent", 2, "%"),
+    ):
+        yield Target(f"admin page: {text}", value("page", PAGE, metric), most, more=False, unit=unit)
 
 
 def durable_targets() -> Iterator[Target]:

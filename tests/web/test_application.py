@@ -40,6 +40,9 @@ class Node:
     def samples(self) -> list[Sample]:
         return [Sample("orbit_raft_term", 3)]
 
+    async def act(self, token: str, request: Mapping[str, str]) -> str:
+        return f"{token} {request['do']}"
+
     async def watch(self) -> AsyncIterator[bytes]:
         yield b"1"
         yield b"2"
@@ -52,13 +55,16 @@ class Answer:
     body: bytes = b""
 
 
-async def ask(application: Application, path: str, method: str = "GET", **headers: str | None) -> Answer:
+async def ask(
+    application: Application, path: str, method: str = "GET", client: str = "::1", **headers: str | None
+) -> Answer:
     """Make a request as uvicorn hands it over."""
     path, _, query = path.partition("?")
     named = {"host": "localhost:8080", **{name.replace("_", "-"): value for name, value in headers.items()}}
     scope = {
         "method": method,
         "path": path,
+        "client": (client, 1),
         "query_string": query.encode(),
         "headers": [(name.encode(), value.encode()) for name, value in named.items() if value is not None],
     }
@@ -158,3 +164,11 @@ async def test_a_load_balancer_that_names_no_host_gets_its_answer(application: A
 
 async def test_a_head_request_asks_for_no_events(application: Application) -> None:
     assert (await ask(application, "/events", "HEAD")).body == b""
+
+
+async def test_an_action_needs_a_post_from_this_machine_and_this_site(node: Node) -> None:
+    application, path = Application(node), "/actions?do=retry"
+    assert (await ask(application, path, "POST", authorization="Bearer t")).body == b"t retry\n"
+    assert (await ask(application, path, "GET")).status == 405
+    assert (await ask(application, path, "POST", "10.0.0.9")).status == 403
+    assert (await ask(application, path, "POST", sec_fetch_site="cross-site")).status == 403

@@ -11,8 +11,12 @@ from typing import Any
 import pytest
 
 from orbit_lite import InvocationFailed, OrbitClient, OrbitNode, actor
+from orbit_lite.model import Identity, Role
+from orbit_lite.security.signing import can_sign
 
-_spec = importlib.util.spec_from_file_location("orbit_test_browser", Path(__file__).parent / "browser.py")
+_spec = importlib.util.spec_from_file_location(
+    "orbit_test_browser", Path(__file__).parents[2] / "scripts/benchmarks/browser.py"
+)
 assert _spec is not None
 assert _spec.loader is not None
 browser: Any = importlib.util.module_from_spec(_spec)
@@ -80,3 +84,30 @@ def test_a_list_shows_equal_rows_once_each_however_often_it_is_drawn() -> None:
             visitor.run(f'(() => {{ {script} const rows = element("ul"); {draw * 3} return rows.children.length; }})()')
             == 2
         )
+
+
+@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+async def test_only_an_operator_moves_the_leadership_from_the_page(tmp_path: Path) -> None:
+    tokens = {role.value: Identity("default", "ann", frozenset({role})) for role in Role}
+
+    def node(name: str, **settings: Any) -> OrbitNode:
+        return OrbitNode(node_id=name, port=0, data_dir=tmp_path / name, authenticate=tokens.get, **settings)
+
+    async with (
+        node("a", new_cluster=True, secure=True) as first,
+        node("b", join=[await first.invite()], http_port=0) as second,
+        node("c", join=[await first.invite()]),
+    ):
+        await to_thread(_operate, second.http_url)
+        assert second.consensus.is_leader()
+
+
+def _operate(url: str) -> None:
+    with browser.Browser() as visitor:
+        visitor.open(url)
+        for token, answer in (("guess", "needs the token"), ("client", "needs the token"), ("operator", "as ann")):
+            visitor.run(f"token.value = '{token}'; token.form.requestSubmit()")
+            visitor.wait(f"outcome.textContent.includes('{answer}')")
+        visitor.wait("!actions.hidden && actions.children.length == 2")
+        visitor.run("actions.firstChild.click()")
+        visitor.wait("outcome.textContent.includes('b leads now')")

@@ -25,6 +25,7 @@ let nextAttempt = null;
 function present() {
   if (!latestState || isPaused) return;
   show(latestState);
+  showActions(latestState);
   charts.forEach(chart => chart.show(latestState));
   $("main").setAttribute("aria-busy", "false");
 }
@@ -74,7 +75,7 @@ if (localStorage.getItem("theme")) document.documentElement.dataset.theme = loca
 $("pause").addEventListener("click", pause);
 $("theme").addEventListener("click", changeTheme);
 document.addEventListener("keydown", event => {
-  if (event.ctrlKey || event.metaKey || event.altKey) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target === $("token")) return;
   ({ p: pause, t: changeTheme })[event.key]?.();
 });
 fetch("/version").then(answer => answer.json()).then(about => {

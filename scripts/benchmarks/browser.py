@@ -1,4 +1,4 @@
-"""A headless Chromium for tests, driven over a pipe: pages open in it as they do before a visitor.
+"""A headless Chromium for tests and benchmarks of the admin page, driven over a pipe.
 
 https://chromedevtools.github.io/devtools-protocol/ describes the commands.
 """

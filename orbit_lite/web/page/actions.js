@@ -1,0 +1,38 @@
+// Lets an operator sign in and act. The token stays in this tab's memory, so a reload signs out.
+
+let token = "";
+
+/* Sends an action, shows the answer, and returns whether it succeeded. */
+async function act(request) {
+  let isDone = false;
+  say("outcome", "…");
+  try {
+    const answer = await fetch(`/actions?${new URLSearchParams(request)}`, { method: "POST", headers: { authorization: `Bearer ${token}` } });
+    isDone = answer.ok;
+    say("outcome", await answer.text());
+  } catch {
+    say("outcome", "The node did not answer. The action may have run.");
+  }
+  $("outcome").classList.toggle("refused", !isDone);
+  return isDone;
+}
+
+function showActions(state) {
+  const voters = state.nodes.filter(node => node.role === "voter" && node.state === "up");
+  const actions = voters.map(node => [`Make ${node.name} the leader`, { do: "lead", node: node.name }]);
+  if (state.parked_count) actions.push(["Retry parked calls", { do: "retry" }]);
+  const button = ([text, request]) => Object.assign(element("button", "", text), { onclick: () => act(request) });
+  list($("actions"), actions, ([text]) => text, button, () => {});
+}
+
+if (!isSecureContext) {  // neither localhost nor HTTPS: the token would cross the network in the clear
+  $("sign-in").hidden = true;
+  say("outcome", "To sign in, open this page as localhost, for example through an SSH tunnel.");
+}
+$("sign-in").addEventListener("submit", async event => {
+  event.preventDefault();
+  token = $("token").value.trim();
+  $("token").value = "";
+  $("sign-in").hidden = await act({ do: "sign-in" });
+  $("actions").hidden = !$("sign-in").hidden;
+});
