@@ -1,11 +1,13 @@
 """Calls and new connections with certificates on both sides (mTLS).
 
 All contenders have the same certificates, with keys on the curve P-256. grpcio brings BoringSSL, and we use the
-interpreter's OpenSSL.
+interpreter's OpenSSL. Both run with their library's defaults: BoringSSL reads no openssl.cnf, and one that prefers
+P-384 for the key exchange would make only our handshakes several times slower.
 """
 
 from __future__ import annotations
 
+import os
 import tempfile
 import time
 from collections.abc import Iterator
@@ -29,14 +31,15 @@ def tls(run: Run) -> Iterator[Step]:
     issue(Path(folder.name))
     contenders = run.of_kind(OURS, REFERENCE)
     for contender in contenders:
-        text = "resumes TLS sessions but for whole handshakes" if contender.kind == OURS else "resumes no TLS session"
+        ours = "resumes TLS sessions except in whole handshakes, and runs without the system's openssl.cnf"
+        text = ours if contender.kind == OURS else "resumes no TLS session"
         run.results.note("tls", contender.name, text)
     for _, contender in run.interleaved(contenders):
         yield f"tls: {contender.name}", partial(measure, run, contender, folder.name)
 
 
 def measure(run: Run, contender: Contender, folder: str) -> None:
-    with Pair(contender, variables={CERTIFICATES: folder}) as pair:
+    with Pair(contender, variables={CERTIFICATES: folder, "OPENSSL_CONF": os.devnull}) as pair:
         pair.connect()
         for work, case in (("tiny", CALLS), ("typical", TYPICAL)):
             pair.run(work, IN_FLIGHT, run.warm_up(contender))
