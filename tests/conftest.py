@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import secrets
@@ -31,6 +32,13 @@ settings.register_profile("thorough", _COMMON, max_examples=100 * _EXAMPLES)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
 
 _FUZZ_UNTIL = time.monotonic() + float(os.environ.get("FUZZ_SECONDS", "inf"))
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector from looking through all tests and modules again and again."""
+    if hasattr(gc, "freeze"):  # PyPy has none
+        gc.freeze()
+        gc.set_threshold(10_000)
 
 
 def pytest_runtest_setup() -> None:

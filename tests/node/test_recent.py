@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import cast
+
+import pytest
 
 from orbit_lite.node.chronicle import Standing
 from orbit_lite.node.recent import Recent
@@ -24,7 +27,9 @@ async def block(seconds: float) -> None:
 
 
 @virtual_time
-async def test_a_loop_is_late_only_when_it_is_so_again_and_again() -> None:
+async def test_a_loop_is_late_only_when_it_is_so_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    loop = asyncio.get_running_loop()
+    monkeypatch.setattr("orbit_lite.node.recent.time", SimpleNamespace(time=loop.time))  # seconds begin with the loop's
     recent = Recent(nothing, Standing)
     recent.start()
     await asyncio.sleep(10)

@@ -12,7 +12,7 @@ import io
 import pickle
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 from itertools import chain, combinations
 from types import UnionType
 from typing import Any, NamedTuple
@@ -286,6 +286,11 @@ def check(state: World) -> None:
 # ---------------------------------------------------------------- all that may happen
 
 
+@cache
+def name_of(packet: int) -> str:
+    return str(VALUES.value(packet))
+
+
 def what_may_happen(now: World, slow: NodeId | None = None) -> Iterator[tuple[str, Callable[[], World]]]:
     """Yield each possible next step with its name."""
     budget = now.budget
@@ -341,7 +346,7 @@ def what_may_happen(now: World, slow: NodeId | None = None) -> Iterator[tuple[st
         if node.is_writing:
             yield f"{node_id.key}'s write ends", partial(finish_write, node_id)
     for number in sorted(now.packets):
-        name = f"{VALUES.value(number)}"
+        name = name_of(number)
         yield f"{name} arrives", partial(deliver, number)
         if budget.crashes:
             yield f"{name} arrives, and its receiver crashes before it writes", partial(deliver, number, crashes=True)
