@@ -16,6 +16,7 @@ from __future__ import annotations
 import base64
 import json
 import sqlite3
+import weakref
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import closing
 from itertools import chain, islice
@@ -84,6 +85,8 @@ class SqliteTables:
     def _connect(self) -> sqlite3.Connection:
         connection = _connect(self.path)
         self._connections.append(connection)
+        # For a node that never started. No `__del__`: PyPy crashes if it collects an open connection with its cursors.
+        weakref.finalize(self, connection.close).atexit = False
         return connection
 
     @classmethod
@@ -101,9 +104,6 @@ class SqliteTables:
         tables._write_head(dump_head(Head(), owner))
         execute("COMMIT")
         return tables
-
-    def __del__(self) -> None:
-        self.close()  # of a node that never started
 
     def close(self) -> None:
         for connection in self._connections:

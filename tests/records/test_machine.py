@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -288,3 +291,17 @@ def test_listeners_hear_once_how_the_transactions_end_that_they_want() -> None:
     machine.apply(2, commit(2, "order-77", begun=0))
     machine.apply(3, commit(2, "order-77", begun=0))  # the same entry again
     assert ends == [("order-77", 2)]
+
+
+@pytest.mark.skipif(sys.implementation.name != "pypy", reason="CPython's sqlite3 frees things in a safe order")
+def test_tables_that_nobody_closed_do_not_crash_the_interpreter() -> None:
+    program = """
+import gc
+from orbit_lite.records.tables import SqliteTables
+for _ in range(5):
+    tables = SqliteTables.create(None, "")
+    tables.unread = tables._reader.execute("SELECT * FROM sqlite_master")
+    gc.collect()
+"""
+    spoiling = {**os.environ, "MALLOC_PERTURB_": "165"}  # glibc overwrites freed memory
+    assert subprocess.run([sys.executable, "-c", program], env=spoiling).returncode == 0
