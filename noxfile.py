@@ -35,7 +35,8 @@ nox.options.reuse_venv = "yes"
 nox.options.error_on_missing_interpreters = False
 # uv installs the versions of the lock, and checks their hashes. pip takes the newest that pyproject.toml allows.
 os.environ.setdefault("UV_CONSTRAINT", str(LOCK))
-nox.options.sessions = ["lint", "types", f"tests-{RUNNING}", "pure", "generate", "docs", "pypy"]
+# The longest come first: scripts/test runs three at a time.
+nox.options.sessions = [f"tests-{RUNNING}", "pypy", "lint", "types", "pure", "generate", "docs"]
 
 
 def groups(*names: str) -> tuple[str, ...]:
@@ -82,7 +83,8 @@ def pypy(session: nox.Session) -> None:
     session.run(*installer(python), "-q", ".[testing]", *groups("test"), external=True)
     left_out = [f"--ignore=tests/{name}" for name in NOT_PYPY]
     chosen = session.posargs or [*(f"tests/{name}" for name in PYPY), *left_out]
-    session.run(python, "-m", "pytest", "-n", "auto", "--dist", "worksteal", *chosen, external=True)
+    # One process: each further one would warm up a compiler of its own.
+    session.run(python, "-m", "pytest", *chosen, external=True)
 
 
 def installer(python: str) -> tuple[str, ...]:
