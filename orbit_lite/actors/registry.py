@@ -222,9 +222,10 @@ def _functions(cls: type) -> Iterator[tuple[str, FunctionType]]:
 
 
 class ActorRegistry:
-    """The actor types of one node."""
+    """The actor types of one node. on_register: gets each new class and `given`, and raises to refuse them."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_register: Callable[[type, Mapping[str, Any]], None] | None = None) -> None:
+        self._on_register = on_register
         self._types: dict[str, ActorType] = {}
 
     def register(self, cls: type, /, **given: Any) -> ActorType:
@@ -237,7 +238,10 @@ class ActorRegistry:
             raise ConfigurationError(f"{getattr(cls, '__name__', cls)} is not an actor: decorate it with @actor(NAME)")
         known = self._types.get(actor_type.name)
         if known is None:
-            known = self._types[actor_type.name] = actor_type.registered(given)
+            known = actor_type.registered(given)
+            if self._on_register is not None:
+                self._on_register(cls, given)
+            self._types[actor_type.name] = known
         elif known.cls is not cls:
             raise ConfigurationError(
                 f"actor type {actor_type.name!r} is registered twice: {_home(known.cls)} and {_home(cls)}"

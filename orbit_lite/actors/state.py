@@ -52,7 +52,7 @@ def state_type(actor: type, upgrades: Sequence[Upgrade] = ()) -> StateType | Non
 
     Raises ConfigurationError for a state that cannot be kept.
     """
-    owner = next((base for base in actor.__mro__ if "state" in vars(base).get("__annotations__", {})), None)
+    owner = next((base for base in actor.__mro__ if "state" in _annotations(base)), None)
     if owner is None:
         default = getattr(actor, "state", None)
         if is_dataclass(default) or codec_of(type(default)) is not None:
@@ -93,9 +93,18 @@ def inherit(old: object, new: object) -> None:
         vars(new).setdefault(UNKNOWN, unknown)
 
 
+def _annotations(cls: type) -> dict[str, Any]:
+    """Return the class's own annotations. Since Python 3.14 they are evaluated on demand, and not in its `__dict__`."""
+    if sys.version_info >= (3, 14):
+        import annotationlib  # noqa: PLC0415
+
+        return annotationlib.get_annotations(cls, format=annotationlib.Format.FORWARDREF)
+    return dict(vars(cls).get("__annotations__", {}))
+
+
 def _annotated(owner: type) -> Any:
     """Return the class that `state` is annotated with. Other annotations may name what only type checkers see."""
-    annotation = vars(owner)["__annotations__"]["state"]
+    annotation = _annotations(owner)["state"]
     names = vars(sys.modules[owner.__module__])
     try:
         return get_type_hints(SimpleNamespace(__annotations__={"state": annotation}), names)["state"]

@@ -66,6 +66,7 @@ def _status_document(report: NodeReport) -> Json:
         "uptime_seconds": report.uptime,
         "active_actors": report.active_actors,
         "in_flight_calls": report.in_flight_calls,
+        "shards": [dict(row) for row in _shards(report)],
         "transport": {
             **{name: sum(int(row[name]) for row in endpoints) for name in ("connections", "requests", "errors")},
             "average_latency_ms": round(sum(latencies) / len(latencies), 3) if latencies else 0.0,
@@ -113,6 +114,20 @@ def _endpoints(report: NodeReport) -> list[dict[str, str | float]]:
     ]
 
 
+def _shards(report: NodeReport) -> list[dict[str, int | float]]:
+    """Return the figures of each shard; none for a node with one."""
+    return [
+        {
+            "shard": int(shard),
+            "up": bool(row["up"]),
+            "actors": int(row.get("actors", 0)),
+            **{name: int(row.get(f"{name}_total", 0)) for name in ("calls", "crossed_calls", "restarts")},
+            "cpu_seconds": round(row.get("cpu_seconds_total", 0.0), 1),
+        }
+        for shard, row in _rows(report.samples, "orbit_shard_", "shard").items()
+    ]
+
+
 def _calls(report: NodeReport) -> list[tuple[str, int, int, dict[str, float]]]:
     """Return method, calls, errors and latencies in milliseconds: first gRPC's methods, then those of actors."""
     rows = _rows(report.samples, "rpc_server_call_duration_seconds", "rpc_method")
@@ -146,6 +161,10 @@ def _print_status(report: NodeReport) -> None:
             *(("warning", text) for text in report.warnings),
         ]
     )
+    if shards := _shards(report):
+        print("\nShards; crossed calls went to another shard")
+        columns = ["shard", "state", ">actors", ">calls", ">crossed", ">restarts", ">CPU s"]
+        print_table(columns, [list((row | {"up": "up" if row["up"] else "DOWN"}).values()) for row in shards])
     if calls := _calls(report):
         print("\nServed; latencies in milliseconds")
         columns = ["method", ">calls", ">errors", ">p50", ">p90", ">p99", ">max"]

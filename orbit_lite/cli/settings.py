@@ -66,6 +66,8 @@ _OPTIONS = (
     click.option(
         "--actors", "actor_modules", multiple=True, metavar="MODULE", help="Module of actors to host; repeat for more."
     ),
+    click.option("--shards", metavar="N|auto", help="Cores on which actors run; auto: all. Default: 1."),
+    click.option("--shard-port", metavar="PORT", help="First of the further shards' ports. Default: any free ones."),
     click.option("--data-dir", metavar="DIR", help="Folder for the node's state. Default: NODE-ID.orbit."),
     click.option("-l", "--log-level", metavar="LEVEL", help="debug, info, warning, error or critical."),
     click.option(

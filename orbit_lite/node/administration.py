@@ -11,7 +11,8 @@ import platform
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import replace
-from typing import Protocol, TypeVar
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import orbit_lite
 from orbit_lite.actors import ActorSystem, ActorView
@@ -38,6 +39,9 @@ from orbit_lite.services.callers import check_name
 from orbit_lite.telemetry.metrics import Sample
 from orbit_lite.transactions import TwoPhaseCommit
 
+if TYPE_CHECKING:
+    from orbit_lite.node.shards.supervisor import Supervisor
+
 __all__ = ["Administration"]
 
 #: Actors that are listed if the caller does not say how many, and the most that one answer holds.
@@ -58,6 +62,7 @@ class Administered(Protocol):
     directory: Directory
     pool: ConnectionPool
     protection: Protection
+    supervisor: Supervisor | None
 
     @property
     def info(self) -> NodeInfo: ...
@@ -82,6 +87,7 @@ class Administration:
 
     async def status(self) -> NodeReport:
         node = self._node
+        await self._ask_shards("report")
         return NodeReport(
             node=node.info,
             cluster_id=node.config.cluster_id,
@@ -101,16 +107,18 @@ class Administration:
     async def actors(self, addressable_type: str | None, limit: int | None) -> ActorListing:
         system = self._node.actors
         views = system.snapshot(addressable_type, _limited(limit))
-        return ActorListing(tuple(views), system.count(addressable_type))
+        views += chain.from_iterable(await self._ask_shards("snapshot", addressable_type, _limited(limit) - len(views)))
+        await self._ask_shards("report")
+        return ActorListing(tuple(views[: _limited(limit)]), system.count(addressable_type))
 
     # ------------------------------------------------------------ one actor
 
-    def view(self, reference: AddressableReference) -> ActorView | None:
-        return self._node.actors.view(reference)
+    async def view(self, reference: AddressableReference) -> ActorView | None:
+        return self._node.actors.view(reference) or next(filter(None, await self._ask_shards("view", reference)), None)
 
     async def actor(self, reference: AddressableReference) -> ActorReport:
         home, silent = str(self._node.info.id), tuple[str, ...]()
-        if (view := self.view(reference)) is None:
+        if (view := await self.view(reference)) is None:
             views, silent = await self._ask_others(lambda node: node.view(reference, timeout=_PATIENCE))
             home, view = next(((home, view) for home, view in views if view is not None), ("", None))
         epoch, version, state = await self._records.record(reference) or (0, 0, None)
@@ -149,7 +157,7 @@ class Administration:
             return TransactionListing(await self._resolved(_limited(limit)))
         views, silent = {view.id: view for view in self._outside() if not here}, tuple[str, ...]()
         if not in_doubt:
-            found = list(self._node.actors.transactions.views())
+            found = list(chain(self._node.actors.transactions.views(), *await self._ask_shards("transactions")))
             if not here:
                 answers, silent = await self._ask_others(
                     lambda node: node.transactions(id, limit=LARGEST_LIMIT, here=True, timeout=_PATIENCE)
@@ -207,6 +215,10 @@ class Administration:
             if not state and (known := machine.state(id)) is not None:
                 state, actors = known[0].name.lower(), known[1]
         return [TransactionView(id, state, actors=actors, resolution=resolution)] if state or resolution else []
+
+    async def _ask_shards(self, name: str, *arguments: object) -> list[Any]:
+        """Return the answers of this node's shards from 1 on."""
+        return [] if self._node.supervisor is None else await self._node.supervisor.query(name, *arguments)
 
     async def _ask_others(
         self, question: Callable[[AdminClient], Awaitable[_Answer]]

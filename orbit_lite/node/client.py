@@ -31,8 +31,9 @@ from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security.clusters import credentials_of, nearby
 from orbit_lite.security.renewal import FileRenewal
-from orbit_lite.services.actor_peer import ActorPeer
 from orbit_lite.services.attendance import Attendance, ClientRun, Coordinator
+from orbit_lite.services.sharded_peer import ShardedPeer
+from orbit_lite.services.shards import Probes
 from orbit_lite.telemetry.tracing import Tracing
 from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
 
@@ -118,6 +119,7 @@ class OrbitClient(ActorAccess):
         tracing = None if trace_ratio is None else CallTracing(0.0)
         shown = None if token is None else {"authorization": f"Bearer {token}"}
         self._pool = ConnectionPool(transport, ssl=credentials or ssl, metadata=shown, tracing=tracing)
+        self._probes = Probes(self._pool)
         self._renewal: FileRenewal | None = None
         if cluster_file is not None and credentials is not None:
             self._renewal = FileRenewal(Path(cluster_file), credentials, self._pool)
@@ -127,8 +129,10 @@ class OrbitClient(ActorAccess):
         self._meetings: set[asyncio.Task[None]] = set()
         self._attendance = Attendance(self._pool)
 
-    def _peer(self, endpoint: Endpoint) -> ActorPeer:
-        return ActorPeer(self._pool.channel(endpoint.url, retry=False), wrap_arguments=self._wrap_arguments)
+    def _peer(self, endpoint: Endpoint) -> ShardedPeer:
+        return ShardedPeer(
+            self._pool.channel(endpoint.url, retry=False), self._pool, self._probes, wrap_arguments=self._wrap_arguments
+        )
 
     def _way(self) -> ActorCaller:
         return self
@@ -154,7 +158,7 @@ class OrbitClient(ActorAccess):
         way = self._balancer.choose(reference, began) or await self._next(reference, deadline)
         while True:
             try:
-                reply = await way.peer.invoke(call, timeout=left)
+                reply = await way.peer.shard_for(reference).invoke(call, timeout=left)
                 break
             except OrbitError as error:
                 if doubt is None and error.executed is not Executed.NO:
@@ -166,7 +170,7 @@ class OrbitClient(ActorAccess):
         if way.failures:
             self._balancer.succeeded(way)
         value, home = read_result(reply)
-        if home is not None:
+        if home is not None and not way.peer.crossed(home[0]):
             self._passed_on(reference, way, *home)
         return parse_result(value)
 
@@ -182,7 +186,9 @@ class OrbitClient(ActorAccess):
         has_begun = False
         while True:
             try:
-                async with aclosing(way.peer.stream(call, timeout=max(0.0, deadline - sent))) as replies:
+                async with aclosing(
+                    way.peer.shard_for(reference).stream(call, timeout=max(0.0, deadline - sent))
+                ) as replies:
                     async for reply in replies:
                         has_begun = True
                         yield parse_result(read_result(reply)[0])
@@ -196,11 +202,11 @@ class OrbitClient(ActorAccess):
     async def _elsewhere(
         self,
         key: Hashable,
-        way: Way[ActorPeer],
+        way: Way[ShardedPeer],
         error: OrbitError,
         times: tuple[float, float, float],
         doubt: OrbitError | None = None,
-    ) -> Way[ActorPeer]:
+    ) -> Way[ShardedPeer]:
         """Return the node where a failed call is tried next, once it may go there. Raises its error if there is none.
 
         key: of the call, for the balancer. times: when the call began, when it was sent this time, and its deadline.
@@ -220,7 +226,7 @@ class OrbitClient(ActorAccess):
         _log.info("another node is tried after an error: %s", error, extra={"code": error.orb_code})
         return following
 
-    async def _next(self, key: Hashable, deadline: float, error: OrbitError | None = None) -> Way[ActorPeer]:
+    async def _next(self, key: Hashable, deadline: float, error: OrbitError | None = None) -> Way[ShardedPeer]:
         """Wait for a node that may be tried. If none comes in time, raise `error`, or ConnectError if it is None."""
         while (way := self._balancer.choose(key, now := monotonic())) is None:
             if (then := self._balancer.next_time) >= deadline:
@@ -285,14 +291,14 @@ class OrbitClient(ActorAccess):
         way = await self._next(key, deadline)
         while True:
             try:
-                return await ask(way.endpoint.url, deadline - sent)
+                return await ask(way.peer.shard_for(key).url, deadline - sent)
             except OrbitError as error:
                 way = await self._elsewhere(key, way, error, (began, sent, deadline))
                 sent = monotonic()
 
     # ------------------------------------------------------------ homes
 
-    def _passed_on(self, reference: AddressableReference, way: Way[ActorPeer], node_id: str, url: str) -> None:
+    def _passed_on(self, reference: AddressableReference, way: Way[ShardedPeer], node_id: str, url: str) -> None:
         endpoint = self._balancer.passed_on(reference, way, url)
         if endpoint is None:
             return
@@ -304,7 +310,7 @@ class OrbitClient(ActorAccess):
         self._meetings.add(meeting)
         meeting.add_done_callback(self._meetings.discard)
 
-    async def _meet(self, url: str, home: Way[ActorPeer], node_id: str) -> None:
+    async def _meet(self, url: str, home: Way[ShardedPeer], node_id: str) -> None:
         """Let calls go directly to an actor's home, once it has said that it is the node that was named.
 
         From here, another node may answer at that address, or none. After some attempts the client forgets the address
@@ -336,6 +342,7 @@ class OrbitClient(ActorAccess):
         await asyncio.gather(*self._meetings, return_exceptions=True)
         if self._renewal is not None:
             await self._renewal.close()
+        await self._probes.close()
         await self._attendance.close()
         await asyncio.gather(*(way.peer.close() for way in self._balancer.ways))
         await self._pool.close()

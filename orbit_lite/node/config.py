@@ -11,7 +11,8 @@ from orbit_lite.actors import ActorConfig
 from orbit_lite.config import FLAG, NAMES, PATH, TEXT, Config, choice, flag, number, seconds, section, setting, whole
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import NodeId
-from orbit_lite.node.values import CONTACTS, HTTP_PORT, NODE_ID, PLACEMENT, SEEDS, advertised_url
+from orbit_lite.model.shards import MAX_SHARDS, node_of
+from orbit_lite.node.values import CONTACTS, HTTP_PORT, NODE_ID, PLACEMENT, SEEDS, SHARDS, advertised_url
 from orbit_lite.raft import RaftConfig
 from orbit_lite.rpc import PoolConfig, RetryConfig, ServerConfig, TransportConfig
 from orbit_lite.security import JoinToken
@@ -28,6 +29,7 @@ LOG_LEVELS = {
     "error": "error",
     "critical": "critical",
 }
+CARRIERS = {name: name for name in ("process", "thread", "interpreter")}
 LOG_FORMATS = {name: name for name in ("auto", "text", "json")}
 
 
@@ -54,6 +56,17 @@ class NodeConfig(Config):
     """Where durable state is kept. A node that has it and names no other node is a cluster of its own, with Raft on. A
     node that finds its log there goes on with it.
     None = a folder of the current directory named after the node, if there is any state."""
+
+    shards: int | str = setting(1, SHARDS, key="server.shards")
+    """Event loops that run this node's actors; "auto" = one for each core that the process may use."""
+
+    shard_port: int = whole(0, 0, 65536 - MAX_SHARDS, key="server.shard_port")
+    """Port of shard 1; the next shards take the next ports. 0 = any free ones. Callers that cannot reach these ports
+    use the main one."""
+
+    shard_carrier: str = setting("process", choice(CARRIERS), key="server.shard_carrier")
+    """What each further shard runs on: a process, a thread (for free-threaded Python), or an interpreter (Python
+    3.14)."""
 
     dev_mode: bool = flag(False, key="server.dev_mode")
     """For development: the log level is debug unless you set it."""
@@ -160,6 +173,8 @@ class NodeConfig(Config):
             raise ConfigurationError(f"bind={quote(self.bind)!r}: must be a host name or address, without a port")
         if not self.cluster_id.isascii() or not self.cluster_id.isprintable():
             raise ConfigurationError(f"cluster_id={quote(self.cluster_id)!r}: must be printable ASCII")
+        if self.node_id is not None and node_of(self.node_id) != self.node_id:
+            raise ConfigurationError(f"node_id={quote(self.node_id.key)!r}: only the ids of shards end in /shard-N")
         least = 2 * self.announce_interval
         if self.lease_duration < least:
             raise ConfigurationError(

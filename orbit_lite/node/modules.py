@@ -9,7 +9,7 @@ import traceback
 from orbit_lite.actors import actor_type_of
 from orbit_lite.errors import ConfigurationError, quote
 
-__all__ = ["load_actors"]
+__all__ = ["describe_failure", "load_actors"]
 
 
 def load_actors(module: str) -> list[type]:
@@ -26,14 +26,14 @@ def load_actors(module: str) -> list[type]:
         if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
             places = f"{sys.path[0] or 'the current folder'}, on PYTHONPATH and among installed packages"
             raise ConfigurationError(f"actor module {quote(module)!r} was not found: looked in {places}") from error
-        raise ConfigurationError(f"actor module {quote(module)!r} failed: {_describe(error)}") from error
+        raise ConfigurationError(f"actor module {quote(module)!r} failed: {describe_failure(error)}") from error
     classes = [value for value in vars(loaded).values() if actor_type_of(value) is not None]
     if not classes:
         raise ConfigurationError(f"actor module {module!r} has no actor: decorate a class with @actor(NAME)")
     return classes
 
 
-def _describe(error: BaseException) -> str:
+def describe_failure(error: BaseException) -> str:
     """Return the end of the traceback on one line: error, file, line number, code."""
     what = traceback.format_exception_only(error)[-1].strip()
     if isinstance(error, SyntaxError):

@@ -18,14 +18,15 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry
+from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
 from orbit_lite.actors.transactions.driver import LocalRun
 from orbit_lite.actors.transactions.running import current_run
 from orbit_lite.config import suggestion
 from orbit_lite.errors import ConfigurationError, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeCapabilities, NodeId, NodeInfo
+from orbit_lite.model.shards import shard_tags
 from orbit_lite.node.administration import Administration
 from orbit_lite.node.certificates import Certificates, with_cluster_file
 from orbit_lite.node.certification import Certification
@@ -39,7 +40,7 @@ from orbit_lite.node.listening import listen
 from orbit_lite.node.loading import Reload, reloadable
 from orbit_lite.node.modules import load_actors
 from orbit_lite.node.parts import DrainReport, Part, Parts
-from orbit_lite.node.process import process_samples
+from orbit_lite.node.process import process_samples, shard_count
 from orbit_lite.node.protection import Protection
 from orbit_lite.node.readiness import Facts, Verdict
 from orbit_lite.node.rebalancing import Rebalancer
@@ -64,6 +65,9 @@ from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.logs import change_level
 from orbit_lite.telemetry.tracing import untraced
 from orbit_lite.transactions import TwoPhaseCommit
+
+if TYPE_CHECKING:
+    from orbit_lite.node.shards.supervisor import Supervisor
 
 __all__ = ["OrbitNode"]
 
@@ -109,11 +113,14 @@ class OrbitNode(ActorAccess):
         # Milliseconds and a random part: two starts differ even if the clock was set back in between.
         self.incarnation = (time.time_ns() // 1_000_000 << 10) + secrets.randbits(10)
         self.started_at = time.monotonic()
-        self.registry = ActorRegistry()
+        self.certificates = Certificates(config, self.node_id)
+        #: The number of event loops that run the node's actors, and what runs all but this one.
+        self.shards = shard_count(config.shards)
+        supervisor = self.supervisor = self._make_supervisor(authenticate) if self.shards > 1 else None
+        self.registry = ActorRegistry(None if supervisor is None else supervisor.register)
         for cls in actors:
             self.registry.register(cls)
         self.health = HealthState()
-        self.certificates = Certificates(config, self.node_id)
         self.protection = Protection(config, self.certificates, authenticate)
         self.pool = make_pool(config, self.protection)
         self.transactions = OrbitTransactionService(
@@ -124,7 +131,7 @@ class OrbitNode(ActorAccess):
         self.directory: Directory = self._cluster.directory
         self._certification: Certification | None = None
         if self.certificates.has_authority:
-            self._certification = Certification(self, self._cluster.consensus, changed=self.protection.refresh)
+            self._certification = Certification(self, self._cluster.consensus, changed=self._take_certificates)
         self._hosting = Hosting(
             self.node_id,
             config,
@@ -133,7 +140,11 @@ class OrbitNode(ActorAccess):
             records=self._cluster.records,
             pool=self.pool,
             protection=self.protection,
+            count=self.shards,
+            system=ActorSystem if supervisor is None else supervisor.system,
         )
+        if supervisor is not None:
+            supervisor.extend(self._hosting, self.directory, self._cluster.records)
         self.peers, self.actors = self._hosting.peers, self._hosting.actors
         self.sender = GrpcTransactionMessageSender(self.node_id, self.directory, config.transport, pool=self.pool)
         self.server: Server | None = None
@@ -149,6 +160,16 @@ class OrbitNode(ActorAccess):
         self._health = NodeHealth(self.health, self._facts)
         self._refusal: OrbitError | None = None
         self._parts = self._list_parts()
+
+    def _make_supervisor(self, authenticate: Authenticate | None) -> Supervisor:
+        from orbit_lite.node.shards.supervisor import Supervisor  # noqa: PLC0415  (most nodes need none)
+
+        return Supervisor(self.shards, self.config, self.certificates, authenticate)
+
+    def _take_certificates(self) -> None:
+        self.protection.refresh()
+        if self.supervisor is not None:
+            self.supervisor.tell_renewal()
 
     def _list_parts(self) -> Parts:
         """List all parts in the order in which they start. A new part is one line here."""
@@ -170,6 +191,7 @@ class OrbitNode(ActorAccess):
             ),
             self._visibility.port,
             Part("transactions", services=[self.transactions], close=self.sender.close),
+            *(() if self.supervisor is None else (self.supervisor.part,)),
             Part("server", services=[admin], start=self._serve, drain=self._drain_server, close=self._close_server),
             *self._cluster.foundation,
             *(() if self._certification is None else (self._certification.part,)),
@@ -192,7 +214,8 @@ class OrbitNode(ActorAccess):
     def register(self, cls: _ActorClass, /, **given: Any) -> _ActorClass:
         """Host an actor class that `@actor` decorates; usable as a decorator itself. Peers learn of it at once.
 
-        given: what each instance is made with, as in `register(Account, mailer=mailer)`.
+        given: what each instance is made with, as in `register(Account, mailer=mailer)`. On a node with shards,
+        the class and each value that is not plain data must be defined at the top level of a module.
         """
         self.registry.register(cls, **given)
         if self.state is NodeState.ACTIVE:
@@ -220,7 +243,9 @@ class OrbitNode(ActorAccess):
     @property
     def info(self) -> NodeInfo:
         """The node's present description of itself."""
-        capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables)
+        capabilities = NodeCapabilities(
+            self.registry.types, self.config.actor_system.max_addressables, shard_tags(self._hosting.ports)
+        )
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
 
     @property
@@ -290,11 +315,19 @@ class OrbitNode(ActorAccess):
     def _facts(self) -> Facts:
         is_stopping = self.state in (NodeState.DRAINING, NodeState.STOPPED)
         facts = self._cluster.facts(is_starting=not self._is_open, is_stopping=is_stopping)
-        return dataclasses.replace(facts, is_late=True) if self._visibility.recent.is_late else facts
+        shards = () if self.supervisor is None else self.supervisor.problems
+        return dataclasses.replace(facts, is_late=self._visibility.recent.is_late, shards=shards)
 
     def samples(self) -> Iterator[Sample]:
         """Yield what all parts of the node have counted since its start, and figures of its process."""
-        return chain(process_samples(), self._parts.samples())
+        return self._of_all_shards(chain(process_samples(), self._parts.samples()))
+
+    def actor_samples(self) -> Iterator[Sample]:
+        """Yield at least what the actors have counted, which costs less than `samples`."""
+        return self._of_all_shards(self.actors.samples())
+
+    def _of_all_shards(self, own: Iterator[Sample]) -> Iterator[Sample]:
+        return own if self.supervisor is None else self.supervisor.merged(own)
 
     # ------------------------------------------------------------ start
 
@@ -339,6 +372,8 @@ class OrbitNode(ActorAccess):
         except BaseException:
             listener.close()
             raise
+        if self.supervisor is not None:
+            await self.server.start(sock=self.supervisor.listener, ssl=credentials)
         self.state = NodeState.ACTIVE
 
     def _open(self) -> None:
@@ -454,6 +489,8 @@ class OrbitNode(ActorAccess):
         # `join` has no effect on a node that has a cluster, and `orbit-lite serve` may have added a token to it.
         changes = reloadable(old, dataclasses.replace(said, node_id=said.node_id or old.node_id, join=old.join))
         change_level(new.log_level)
+        if self.supervisor is not None:
+            self.supervisor.tell_log_levels()
         self._cluster.membership.set_seeds(new.seed_nodes)
         self.config = dataclasses.replace(self.config, log_level=new.log_level, seed_nodes=new.seed_nodes)
         _log.info(

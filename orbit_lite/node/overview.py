@@ -10,8 +10,9 @@ from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from orbit_lite.errors import quote
-from orbit_lite.model import Json, NodeId, NodeStatus, NodeView, RecordedCall, TransactionView
+from orbit_lite.errors import ParseError, quote
+from orbit_lite.model import Json, NodeId, NodeInfo, NodeStatus, NodeView, RecordedCall, TransactionView
+from orbit_lite.model.shards import read_ports
 from orbit_lite.node.chronicle import Event
 from orbit_lite.services import NodeActivity
 from orbit_lite.telemetry.activity import KEPT_SECONDS, ActiveMethod, ActiveSecond, percentile, together
@@ -113,6 +114,7 @@ def _node(member: Member, state: ClusterState, span: range) -> Json:
         "is_self": view.is_self,
         "state": condition,
         "role": role,
+        "shards": _shards(view.node),
         "problems": [quote(problem, _LONGEST_PROBLEM) for problem in problems],
         "calls": _calls(member.seconds, span),
         "actors": 0 if activity is None or condition == "down" else sum(activity.actors.values()),
@@ -123,6 +125,13 @@ def _node(member: Member, state: ClusterState, span: range) -> Json:
         "page_port": 0 if activity is None else activity.page_port,
         "certificate_expires": None if activity is None else activity.certificate_expires or None,
     }
+
+
+def _shards(node: NodeInfo) -> int:
+    try:
+        return len(read_ports(node.capabilities.tags)) + 1
+    except ParseError:
+        return 1  # callers treat it so, and log why
 
 
 def _events(state: ClusterState) -> list[Json]:

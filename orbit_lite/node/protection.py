@@ -5,17 +5,17 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, Protocol
 
 from orbit_lite.errors import AuthenticationError, ConfigurationError
 from orbit_lite.model import Identity, NodeId, TransactionMessage
-from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, Peer, Server, ServerCall, ServerConfig
 from orbit_lite.rpc.server.serving import Guard as ServerGuard
 from orbit_lite.rpc.server.serving import Servable
+from orbit_lite.security import SecurityRecord
 from orbit_lite.security.bearer import Authenticate, TokenFile
-from orbit_lite.security.credentials import ClusterCredentials, expiry
+from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles, expiry
 from orbit_lite.security.guard import Guard
 from orbit_lite.security.permissions import Rules
 from orbit_lite.services.callers import AllowCall
@@ -36,11 +36,24 @@ def _refuse_all_but_probes(call: ServerCall[Any, Any]) -> None:
         raise AuthenticationError("this node wants TLS: write https://, and name your cluster file or certificates")
 
 
+class CertificateSource(Protocol):
+    """The node's `Certificates`, or what one of its other shards knows of them."""
+
+    node_id: NodeId
+    record: SecurityRecord
+
+    @property
+    def files(self) -> CredentialFiles | None: ...
+    @property
+    def hosts(self) -> tuple[str, ...]: ...
+    async def obtain(self) -> None: ...
+
+
 class Protection:
     """Holds a node's credentials and guard. authenticate: checks bearer tokens, instead of the token file."""
 
     def __init__(
-        self, config: NodeConfig, certificates: Certificates, authenticate: Authenticate | None = None
+        self, config: NodeConfig, certificates: CertificateSource, authenticate: Authenticate | None = None
     ) -> None:
         #: For all connections of the node; None = without TLS.
         self.credentials: ClusterCredentials | None = None
@@ -64,6 +77,7 @@ class Protection:
         self.credentials = ClusterCredentials(
             certificates.files, cluster, identities=security.identities, is_revoked=certificates.record.is_revoked
         )
+        self.credentials.local_name = certificates.hosts[0]
         if security.tokens is not None and authenticate is None:
             authenticate = self._tokens = TokenFile(security.tokens, cluster)
         self._guard = Guard(cluster, authenticate=authenticate, rules=Rules(security.allow))

@@ -45,6 +45,8 @@ class Facts:
     is_stopping: bool = False
     refusal: str = ""
     is_late: bool = False
+    shards: tuple[str, ...] = ()
+    """What is wrong with the node's other shards."""
     superseded: str = ""
     has_lease: bool = True
     consensus: ConsensusFacts | None = None
@@ -73,6 +75,7 @@ def judge(facts: Facts) -> Verdict:
         problems.append(f"no member takes the node in: {facts.refusal}")
     if facts.is_late:
         problems.append("the event loop is over a second late: a method blocks it, or the machine has too much to do")
+    problems += facts.shards
     consensus = facts.consensus or ConsensusFacts()
     if consensus.failure:
         # Then no other fact about consensus counts, and only a restart brings the node back into it.

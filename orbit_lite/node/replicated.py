@@ -15,10 +15,10 @@ from orbit_lite.node.ports import LocalNode
 from orbit_lite.node.readiness import Facts
 from orbit_lite.services import Announcement
 
-__all__ = ["ReplicatedMembership"]
+__all__ = ["GRACE", "ReplicatedMembership"]
 
 #: Last part of a node's lease, in which it ends its actors and runs no call any more.
-_GRACE = 0.1
+GRACE = 0.1
 #: Steps of the cluster's clock within a lease, and the longest of them in seconds.
 _TICKS = 8
 _LONGEST_TICK = 1.0
@@ -40,7 +40,7 @@ class ReplicatedMembership:
             placement=Placement(config.placement),
             seeds={**config.partners, **config.seed_nodes},
             expected_nodes=config.expected_nodes,
-            grace=lease * _GRACE,
+            grace=lease * GRACE,
         )
         self.foundation = (Part("directory", start=self._start, drain=self._leave, close=self._close),)
         self.presence = (Part("announcements", drain=self._retreat),)

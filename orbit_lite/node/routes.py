@@ -7,7 +7,7 @@ calls through it. `Routes` gives it that view. A node with one shard needs it, t
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
 from orbit_lite.errors import NodeNotFound, ParseError
@@ -43,6 +43,8 @@ class Routes:
     def __init__(self, shard: NodeId, count: int, directory: Located, pool: ConnectionPool) -> None:
         #: The Unix sockets of this node's shards, once it has started.
         self.sockets: Sequence[str] = ()
+        #: Called with all members after each change.
+        self.on_members: Callable[[Sequence[NodeInfo]], None] | None = None
         # The directory's own methods, which saves a call on the hot path.
         self.permit = directory.permit
         self.release = directory.release
@@ -65,8 +67,10 @@ class Routes:
 
     async def _follow(self) -> None:
         while True:
-            nodes = (view.node for view in self._directory.members() if view.node.capabilities.tags)
+            nodes = [view.node for view in self._directory.members()]
             self._sharded = {node.id: found for node in nodes if (found := self._read(node)) is not None}
+            if self.on_members is not None:
+                self.on_members(nodes)
             await self._directory.next_change()
 
     def _read(self, node: NodeInfo) -> _Sharded | None:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import replace
 
 from orbit_lite.config import WHOLE, Kind, optional, words
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Json, NodeId
+from orbit_lite.model.shards import MAX_SHARDS
 from orbit_lite.rpc import Endpoint
 from orbit_lite.security import JoinToken
 
@@ -19,6 +21,7 @@ __all__ = [
     "NODE_ID",
     "PLACEMENT",
     "SEEDS",
+    "SHARDS",
     "advertised_url",
     "derived_seed_id",
     "parse_seed",
@@ -136,11 +139,22 @@ def _read_port(value: object) -> int | str:
     return port
 
 
+def _read_shards(value: object) -> int | str:
+    if isinstance(value, str) and value.lower() == AUTO:
+        return AUTO
+    with suppress(ValueError):
+        count: int = WHOLE.read(value)
+        if 1 <= count <= MAX_SHARDS:
+            return count
+    raise ValueError(f'a number from 1 to {MAX_SHARDS}, or "{AUTO}"')
+
+
 def _bare(node_id: NodeId) -> str:
     return f"{node_id.namespace}:{node_id.key}"
 
 
 HTTP_PORT = optional(Kind(f'number, "{AUTO}"', _read_port, lambda value: value))
+SHARDS = Kind(f'number, "{AUTO}"', _read_shards, lambda value: value)
 NODE_ID = Kind("node id", _read_node_id, _bare)
 CONTACTS = Kind("list", _read_contacts, lambda value: [str(url) for url in value])
 SEEDS = Kind("list", _read_seeds, _show_seeds)

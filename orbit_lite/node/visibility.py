@@ -62,6 +62,7 @@ class Visible(Protocol):
     def two_phase(self) -> TwoPhaseCommit: ...
     def readiness(self) -> Verdict: ...
     def samples(self) -> Iterator[Sample]: ...
+    def actor_samples(self) -> Iterator[Sample]: ...
 
 
 class Visibility:
@@ -70,7 +71,7 @@ class Visibility:
     def __init__(
         self, node: Visible, records: RecordsAdministration, protection: Protection, recorder: Recorder
     ) -> None:
-        self.recent = Recent(node.actors.samples, self._standing)
+        self.recent = Recent(node.actor_samples, self._standing)
         self.directory, self.pool = node.directory, node.pool
         #: Of the admin page; empty: there is none.
         self.url = ""

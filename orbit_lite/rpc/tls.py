@@ -70,6 +70,8 @@ class TlsCredentials(Protocol):
     """Certificates that may change at any time."""
 
     sessions: Sessions
+    local_name: str
+    """The host name that the certificate of a server behind a Unix socket must have."""
 
     @property
     def is_required(self) -> bool:
@@ -96,6 +98,7 @@ class FixedCredentials:
     """A context of the user's own. None = what clients trust by default: the system's certificate authorities."""
 
     is_required = False
+    local_name = "localhost"
 
     def __init__(self, context: ssl.SSLContext | None) -> None:
         self.sessions = Sessions()

@@ -75,6 +75,7 @@ class ClusterCredentials:
     """TLS credentials for both sides; see `orbit_lite.rpc.tls.TlsCredentials`."""
 
     is_required = True
+    local_name = "localhost"
 
     def __init__(
         self,

@@ -73,7 +73,7 @@ class NodeAdministration(Protocol):
         """Return the active actors of one type or of all; limit None: the node's own."""
         ...
 
-    def view(self, reference: AddressableReference) -> ActorView | None:
+    async def view(self, reference: AddressableReference) -> ActorView | None:
         """Return an actor if it is active on this node."""
         ...
 
@@ -161,7 +161,7 @@ class NodeAdminService(lite.NodeAdminBase):
         """Return the active actors of one type or of all."""
         request = list_actors_request
         if (reference := optional(fields(request), "reference", AddressableReferenceConverter.from_proto)) is not None:
-            view = self._administration.view(reference)
+            view = await self._administration.view(reference)
             return lite.ListActorsResponse([] if view is None else [actor_to_proto(view)], int(view is not None))
         listing = await self._administration.actors(request.addressable_type or None, request.limit or None)
         return lite.ListActorsResponse([actor_to_proto(view) for view in listing.actors], listing.total)

@@ -48,6 +48,13 @@ HELP: Mapping[str, str] = {
     "orbit_security_denials_total": "Calls that were refused, by what the caller lacked.",
     "process_cpu_seconds_total": "CPU time of the process.",
     "process_resident_memory_bytes": "Memory of the process.",
+    # shards
+    "orbit_shard_up": "1 while a shard of this node takes calls and reports to shard 0.",
+    "orbit_shard_restarts_total": "Attempts to replace a shard that died or hung.",
+    "orbit_shard_cpu_seconds_total": "CPU time of a shard's event loop.",
+    "orbit_shard_actors": "Actors that are active in a shard.",
+    "orbit_shard_calls_total": "Calls to the actors of a shard.",
+    "orbit_shard_crossed_calls_total": "Calls that a shard has passed to another shard of its node.",
     # actors
     "orbit_actor_active": "Actors that are active on this node, by type.",
     "orbit_actor_mailbox_depth": "Calls that wait in the mailboxes of all actors of this node.",

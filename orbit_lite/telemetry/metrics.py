@@ -12,6 +12,7 @@ import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from operator import add
 from types import MappingProxyType
 
 __all__ = [
@@ -23,6 +24,7 @@ __all__ = [
     "Buckets",
     "CallStats",
     "Histogram",
+    "HistogramData",
     "MethodStats",
     "Sample",
 ]
@@ -61,6 +63,10 @@ STEPS = Buckets(
 )
 #: Sizes of messages, in bytes.
 SIZES = Buckets([64 << 2 * step for step in range(10)])
+_ALL_BUCKETS = (CALLS, STEPS, SIZES)
+
+#: A histogram as plain data: which of these buckets it has, its sum, its largest number, and the counts that are not 0.
+HistogramData = tuple[int, float, float, Mapping[int, int]]
 
 
 class Histogram:
@@ -101,6 +107,27 @@ class Histogram:
         if new:
             self._largest = max(self._largest, new[-1])
         new.clear()
+
+    def dump(self) -> HistogramData:
+        """Return the histogram as plain data, for `load` in another shard."""
+        counts = {bucket: count for bucket, count in enumerate(self.counts) if count}
+        return _ALL_BUCKETS.index(self._buckets), self._total, self._largest, counts
+
+    @classmethod
+    def load(cls, data: HistogramData) -> Histogram:
+        """Return the histogram that `dump` has described."""
+        histogram = cls(_ALL_BUCKETS[data[0]])
+        _, histogram._total, histogram._largest, counts = data
+        for bucket, count in counts.items():
+            histogram._counts[bucket] = count
+        return histogram
+
+    def __add__(self, other: Histogram) -> Histogram:
+        """Return a histogram with the numbers of both, which must have the same buckets."""
+        both = Histogram(self._buckets)
+        both._counts = list(map(add, self.counts, other.counts))
+        both._total, both._largest = self._total + other._total, max(self._largest, other._largest)
+        return both
 
     def cumulative(self) -> Iterator[tuple[float, int]]:
         """Yield each bound that monitoring systems get, with how many numbers did not exceed it."""

@@ -29,6 +29,7 @@ from benchmarks.processes import Contender, SideFailed
 from benchmarks.raft import raft
 from benchmarks.run import FLOOR, OURS, Run, interpreter
 from benchmarks.scaling import scaling
+from benchmarks.shards import shards
 from benchmarks.startup import startup
 from benchmarks.stream import stream
 from benchmarks.telemetry import telemetry
@@ -47,6 +48,7 @@ SCENARIOS = {
     "layers": layers,
     "raft": raft,
     "actors": actors,
+    "shards": shards,
     "durable": durable,
     "transactions": transactions,
     "records": records,

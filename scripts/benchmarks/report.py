@@ -32,6 +32,14 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     "telemetry": (("calls_per_s", "calls/s", 0), ("cpu_us", "CPU µs, both sides", 1)),
     "commands": (("ms", "ms", 0),),
     "page": (("percent", "% of a core", 2), ("kb", "KB", 0), ("paint_ms", "first paint, ms", 0)),
+    "shards": (
+        ("calls_per_s", "calls/s", 0),
+        ("client_us", "caller CPU µs", 1),
+        ("server_us", "node CPU µs", 1),
+        ("parallel", "node CPU / busiest shard's", 2),
+        ("crossed", "crossed, %", 2),
+        ("mib", "MiB", 0),
+    ),
     "startup": (("ms", "ms", 0),),
     "layers": (
         ("tiny_client", "tiny, client", 2),
@@ -69,7 +77,7 @@ CALLS = (
 )
 PEER = {"codec": "protobuf upb", "raft": "etcd", "actors": "ray", "durable": "a put", "transactions": "PostgreSQL"}
 #: Scenarios without a peer.
-ALONE = {"commands", "page", "layers", "records", "telemetry"}
+ALONE = {"commands", "page", "layers", "records", "shards", "telemetry"}
 MOST_WARNINGS = 8
 #: A run counts as disturbed if other processes use more cores; kernel threads and the progress line need some.
 FOREIGN = 0.15

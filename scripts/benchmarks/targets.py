@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
+from benchmarks import shards
 from benchmarks.operating import PAGE
 from benchmarks.results import Results, Spread, ratio_of
 from benchmarks.run import FLOOR, OURS, REFERENCE
@@ -77,14 +78,27 @@ def thousands(scenario: str, case: str) -> Callable[[Results], Spread | None]:
     return figure
 
 
-def against(scenario: str, case: str, other: str) -> Callable[[Results], Spread | None]:
-    """Return a figure: our calls per second in one case, divided by those in another one."""
+def against(scenario: str, case: str, other: str, metric: str = "calls_per_s") -> Callable[[Results], Spread | None]:
+    """Return a figure: our metric in one case, divided by that in another one."""
 
     def figure(results: Results) -> Spread | None:
-        ours, theirs = (results.get(scenario, name, OURS, "calls_per_s") for name in (case, other))
+        ours, theirs = (results.get(scenario, name, OURS, metric) for name in (case, other))
         return ratio_of(ours, theirs)
 
     return figure
+
+
+def _shard_targets() -> Iterator[Target]:
+    count, (many, one) = shards.MANY, map(str, shards.SHORT)
+    cost = against("shards", many, one, "server_us")
+    yield Target(f"node's CPU of an actor call, {count} shards against 1", cost, 1.05, 1.0, more=False)
+    speed = against("shards", str(shards.LONG[0]), str(shards.LONG[1]))
+    yield Target(f"calls/s of a long method, {count} shards against 1", speed, 0.8 * count, 0.95 * count)
+    share = value("shards", many, "parallel")
+    yield Target(f"CPU of {count} shards against the busiest one's, short method", share, 0.8 * count, 0.95 * count)
+    for case in (shards.SHORT[0], shards.PEER[0]):
+        crossed = value("shards", str(case), "crossed")
+        yield Target(f"calls of a {case.caller} that cross shards", crossed, 0, 0, more=False, unit="%")
 
 
 def growth(kind: str) -> Callable[[Results], Spread | None]:
@@ -146,6 +160,7 @@ def targets(pypy: str) -> Iterator[Target]:
     beside = times("actors", "at the node that is asked, 16 in flight", theirs="ray")
     yield Target("actor calls, 16 in flight, against Ray", beside, 20, 35)
     yield from durable_targets()
+    yield from _shard_targets()
     metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))
     yield Target("tiny unary with metrics, against without", metrics, 0.97)
     yield Target("tiny unary with metrics and 1 % of traces, against without", traces, 0.95)

@@ -103,7 +103,7 @@ class Node:
         self.asked.append((addressable_type, limit))
         return ActorListing((ACTOR,), 12)
 
-    def view(self, reference: AddressableReference) -> ActorView | None:
+    async def view(self, reference: AddressableReference) -> ActorView | None:
         return ACTOR if reference == ACTOR.reference else None
 
     async def actor(self, reference: AddressableReference) -> ActorReport:

@@ -54,6 +54,8 @@ class Locks:
         ask: Callable[[TransactionContext, bool], Coroutine[Any, Any, State | None]],
         spawn: Callable[[Coroutine[Any, Any, None], str], object],
     ) -> None:
+        #: Called with the id of each transaction that begins to hold actors here.
+        self.on_first_lock: Callable[[str], None] | None = None
         self._records = records
         self._ask = ask
         self._spawn = spawn
@@ -80,6 +82,8 @@ class Locks:
         if (holding := attempts.get(attempt)) is None:
             patience = min(_MOST, max(_LEAST, self._usual * _PATIENCE))
             holding = attempts[attempt] = _Holding(next(self._numbers), asyncio.get_running_loop().time(), patience)
+            if self.on_first_lock is not None:
+                self.on_first_lock(attempt.id)
         holding.cells[cell] = None
         if self._timer is None:
             self._look_later()

@@ -23,6 +23,7 @@ from orbit_lite.errors import IoError, ParseError, quote
 __all__ = ["demo"]
 
 _MOST_NODES = 20
+_MOST_SHARDS = 16
 _FEWEST_TO_KILL = 3  # the smallest cluster that keeps a majority without its leader
 _MOST_BYTES = 64 << 20  # the input is kept in memory
 
@@ -49,6 +50,7 @@ class _Amount(_AmountType):
     "-i", "--input", "source", metavar="FILE", help="CSV of from, to, amount, note; - is stdin. Default: a sample."
 )
 @click.option("--nodes", type=WholeNumber(1, _MOST_NODES), default=3, show_default=True, help="Number of nodes.")
+@click.option("--shards", type=WholeNumber(1, _MOST_SHARDS), default=1, show_default=True, help="Cores of each node.")
 @click.option("--opening", type=_Amount(), default="1000.00", show_default=True, help="First balance of each account.")
 @click.option("--kill/--no-kill", default=None, help="Kill two nodes while transfers run.  [default: with 3 or more]")
 @click.option(
@@ -63,6 +65,7 @@ def demo(
     *,
     source: str | None,
     nodes: int,
+    shards: int,
     opening: int,
     kill: bool | None,
     keep: bool | None,
@@ -99,10 +102,18 @@ def demo(
         _let_sigterm_cancel()
         progress = Progress(quiet=as_json)
         with tempfile.TemporaryDirectory(prefix="orbit-demo-", ignore_cleanup_errors=True) as folder:
-            async with Cluster(nodes, "orbit_lite.cli.demo.bank", Path(folder), log_level=log_level) as cluster:
+            async with Cluster(
+                nodes,
+                "orbit_lite.cli.demo.bank",
+                Path(folder),
+                log_level=log_level,
+                settings={"ORBIT_SHARDS": str(shards)},
+            ) as cluster:
                 leader = await cluster.leader()
                 how = "without TLS, since this machine has no `openssl`" if cluster.cluster_file is None else "with TLS"
                 progress.say(f"{nodes} nodes run {how}, {leader.name} leads")
+                if shards > 1:
+                    progress.say(f"Each node has {shards} shards")
                 progress.say(f"Watch them: {cluster.safest(leader).page}")
                 result = await cluster.guard(play(sheet, cluster, progress, opening=opening, kill=is_killing))
                 report = Report(name, sheet, opening, result)

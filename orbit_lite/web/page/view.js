@@ -106,14 +106,17 @@ function orbit(state) {
       draw(group, "line");
       draw(group, "circle", { class: "body" });
       draw(group, "text");
+      draw(group, "circle", { class: "shards" });
     }
     group.setAttribute("class", `${kind(node)} ${node.role}`);
-    const [link, body, label] = group.children;
+    const [link, body, label, ring] = group.children;
     const [toX, toY] = places.get(state.leader) ?? [x, y];
     for (const [name, value] of Object.entries({ x1: x, y1: y, x2: toX, y2: toY })) link.setAttribute(name, value);
     body.setAttribute("cx", x);
     body.setAttribute("cy", y);
     body.setAttribute("r", nodes.length > 12 ? 5 : 7 + 5 * Math.sqrt(latest(node.calls) / most));
+    const around = node.shards > 1 ? Number(body.getAttribute("r")) + 2.5 : 0;  // one arc for each shard
+    for (const [name, value] of Object.entries({ cx: x, cy: y, r: around, pathLength: 6 * node.shards })) ring.setAttribute(name, value);
     label.textContent = nodes.length > 12 ? "" : node.name.slice(0, 16);
     const isTop = Math.abs(x) < 1;
     label.setAttribute("x", isTop ? 0 : x + Math.sign(x) * 18);
@@ -150,6 +153,7 @@ function updateNode(row, node) {
     name.replaceChildren(address ? Object.assign(element("a", "", node.name), { href: address }) : node.name);
   }
   const notes = [node.state === "up" ? "" : node.state, node.role === "leader" ? "leads" : "", node.is_self ? "this page" : ""];
+  if (node.shards > 1) notes.push(`${node.shards} shards`);
   note.textContent = notes.filter(Boolean).join(", ");
   sparkline(row.querySelector("svg"), node.calls);
   const isDown = node.state === "down";

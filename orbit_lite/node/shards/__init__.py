@@ -1,0 +1,9 @@
+"""A node on several cores: N event loops that exchange only bytes. A node with one shard never imports this package.
+
+Shard 0 is the `OrbitNode` itself, with Raft, the directory, the records and everything for operators. The other shards
+only run actors. Calls between shards are ordinary gRPC calls over Unix sockets, see `node.routes`.
+
+    shard 0                                        each other shard
+    supervisor   starts, replaces ── carriers ──►  shard     runs the actors
+    proxy        serves the ports ◄─── link ────►  remote    Directory and Records, through shard 0
+"""

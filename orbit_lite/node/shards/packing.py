@@ -1,0 +1,111 @@
+"""Values as JSON, for the link between the shards of a node.
+
+Both ends run the same version, so the library's own dataclasses need no schema. Unlike pickle, unpacking imports
+nothing, and makes only containers and the library's own dataclasses, enums and errors.
+
+JSON's scalars stand for themselves. Any other value is an array that begins with the name of its type.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import sys
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Mapping
+from functools import cache
+from pathlib import Path
+from typing import Any, Final
+
+from orbit_lite.errors import Executed, OrbitError, SerializationError, Status, kind_of, quote
+
+__all__ = ["pack", "unpack"]
+
+_SCALARS: Final = frozenset({type(None), bool, int, float, str})
+_COLLECTIONS: Final = {kind.__name__: kind for kind in (list, tuple, set, frozenset)}
+_LIBRARY: Final = "orbit_lite."
+
+
+def pack(value: Any) -> Any:
+    """Return the value in a form that `json.dumps` takes. Raises SerializationError for a type that cannot travel."""
+    kind: Any = type(value)
+    if kind in _SCALARS:
+        return value
+    name, parts_of = _packer(kind)
+    return [name, *[part if type(part) in _SCALARS else pack(part) for part in parts_of(value)]]
+
+
+def unpack(packed: Any) -> Any:
+    """Return the value that `pack` got. Raises SerializationError for the name of any other type."""
+    if type(packed) is not list:
+        return packed
+    return _maker(packed[0])([unpack(part) if type(part) is list else part for part in packed[1:]])
+
+
+@cache
+def _packer(kind: type) -> tuple[str, Callable[[Any], Any]]:
+    """Return the name of a type, and the function that returns the parts of its values."""
+    if kind in _COLLECTIONS.values():
+        return kind.__name__, iter
+    if kind.__module__.startswith(_LIBRARY):
+        name = f"{kind.__module__}:{kind.__name__}"
+        if issubclass(kind, enum.Enum):
+            return name, lambda member: (member.value,)
+        if dataclasses.is_dataclass(kind):
+            fields = _fields(kind)
+            return name, lambda value: [getattr(value, field) for field in fields]
+    for name, (base, parts_of, _) in _OTHERS.items():
+        if issubclass(kind, base):
+            return name, parts_of
+    raise SerializationError(f"a {kind.__name__} cannot be sent to another shard")
+
+
+@cache
+def _maker(name: str) -> Callable[[list[Any]], Any]:
+    """Return the function that makes a value of the named type from its parts."""
+    if name in _COLLECTIONS:
+        return _COLLECTIONS[name]
+    if name in _OTHERS:
+        return _OTHERS[name][2]
+    module, _, attribute = name.partition(":")
+    kind = getattr(sys.modules.get(module), attribute, None)
+    if isinstance(kind, type) and kind.__module__.startswith(_LIBRARY):
+        if issubclass(kind, enum.Enum):
+            return lambda parts: kind(*parts)
+        if dataclasses.is_dataclass(kind):
+            fields = _fields(kind)
+            return lambda parts: kind(**dict(zip(fields, parts, strict=True)))
+    raise SerializationError(f"{quote(name)} is no type that shards send")
+
+
+def _fields(kind: Any) -> list[str]:
+    return [field.name for field in dataclasses.fields(kind) if field.init]
+
+
+def _error_parts(error: OrbitError) -> tuple[object, ...]:
+    return error.orb_code, error.message, error.code.value, error.executed.value, error.retryable, error.particulars
+
+
+def _error(parts: list[Any]) -> OrbitError:
+    orb_code, message, code, executed, retryable, particulars = parts
+    kind = kind_of(orb_code) or OrbitError
+    error = kind.__new__(kind)
+    OrbitError.__init__(
+        error, message, code=Status(code), executed=Executed(executed), retryable=retryable, metadata=particulars
+    )
+    error.orb_code = orb_code
+    error.complete()
+    return error
+
+
+#: Name → the type, the parts of a value, and the value of such parts.
+_OTHERS: Final[Mapping[str, tuple[type, Callable[[Any], Any], Callable[[list[Any]], Any]]]] = {
+    "dict": (
+        Mapping,
+        lambda value: [part for item in value.items() for part in item],
+        lambda parts: dict(zip(parts[::2], parts[1::2], strict=True)),
+    ),
+    "bytes": (bytes, lambda value: (b64encode(value).decode(),), lambda parts: b64decode(parts[0])),
+    "path": (Path, lambda value: (str(value),), lambda parts: Path(parts[0])),
+    "error": (OrbitError, _error_parts, _error),
+}

@@ -1,0 +1,172 @@
+"""Serves the node's Directory and Records to another shard; `remote` is the other end.
+
+It uses nothing but the two ports, so shards work with every kind of directory and store. A proxy outlives the shard's
+process: it releases the epochs of a dead shard, so that no actor runs in two processes under one epoch.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+from time import monotonic
+from typing import Final
+
+from orbit_lite.actors.tenancy import Tenancy
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import AddressableReference, Directory, NodeId, Records, TransactionEnd
+from orbit_lite.model.shards import shard_of, split_shard
+from orbit_lite.node.shards.link import Link
+
+__all__ = ["Proxy"]
+
+_log = logging.getLogger("orbit_lite.shards")
+
+#: Grants that one tick checks, and homes that are released at a time.
+_CHECKED_AT_ONCE: Final = 500
+_RELEASED_AT_ONCE: Final = 64
+
+
+class Proxy:
+    """shard: the one that it serves, of `count`. silence: most seconds that the shard may run actors after a `tick`."""
+
+    def __init__(self, shard: NodeId, count: int, directory: Directory, records: Records, *, silence: float) -> None:
+        self._node_id, self._index = split_shard(shard)
+        self._count = count
+        self._directory = directory
+        self._records = records
+        self._silence = silence
+        self._tenancy = Tenancy(self._node_id, directory)
+        self._link: Link | None = None
+        self._granted: dict[AddressableReference, int] = {}
+        self._unchecked: list[AddressableReference] = []
+        self._checked_permit: int | None = None
+        self._watched: set[str] = set()
+        self._told: dict[str, float] = {}
+        self._ticked = -math.inf
+        self._clock_offset = 0.0  # from the loop's clock to the monotonic one; they may differ, as with uvloop
+        records.on_transaction(self._transaction_ended, self._watched)
+
+    def attach(self, link: Link) -> None:
+        """Begin to serve a shard that has just started."""
+        directory, records = self._directory, self._records
+        link.serve(self.locate, self.release, self.give_back, directory.refresh, directory.resolve_node)
+        link.serve(records.claim, records.commit, records.begin, records.settle)
+        link.serve(records.recall, records.answer, records.recorded, self.check_life, self.watch, self.watch_only)
+        link.before_flush = self._tell_state
+        self._link, self._told = link, {}
+        self.tick()
+
+    def detach(self) -> None:
+        """Give up the homes of a shard that has certainly ended; `release_lost` must follow."""
+        for reference, epoch in self._granted.items():
+            if epoch:
+                self._tenancy.give_up(reference, epoch)
+        self._link = None
+        self._granted.clear()
+        self._watched.clear()
+
+    async def release_lost(self) -> None:
+        """Release the homes that were given up. After a failure, the next call or the actor's next use retries."""
+        lost = self._tenancy.given_up
+        for start in range(0, len(lost), _RELEASED_AT_ONCE):
+            if not all(await asyncio.gather(*map(self._try_release, lost[start : start + _RELEASED_AT_ONCE]))):
+                return
+
+    async def _try_release(self, reference: AddressableReference) -> bool:
+        try:
+            await self._tenancy.release(reference)
+        except OrbitError as error:
+            _log.debug("= a home of shard %d is released later: %s", self._index, error)
+            return False
+        return True
+
+    def _tell(self, name: str, *arguments: object) -> None:
+        if self._link is not None:
+            self._link.tell(name, *arguments)
+
+    # ------------------------------------------------------------ keeping the shard up to date
+
+    def tick(self) -> None:
+        """Extend the shard's lease, and check some of its grants. Call it many times in each lease."""
+        self._ticked = monotonic()
+        self._clock_offset = self._ticked - asyncio.get_running_loop().time()
+        if not self._unchecked:
+            self._note_permit()
+        self._check([self._unchecked.pop() for _ in range(min(len(self._unchecked), _CHECKED_AT_ONCE))])
+        self._tell_state()
+
+    def check_all(self) -> None:
+        """Revoke all grants that have ended. The node calls it whenever it ends actors that it may no longer run."""
+        self._note_permit()
+        unchecked, self._unchecked = self._unchecked, []
+        self._check(unchecked)
+
+    def _note_permit(self) -> None:
+        permit = self._directory.permit()
+        if permit is None or permit != self._checked_permit:
+            self._checked_permit, self._unchecked = permit, list(self._granted)
+
+    def _check(self, references: Iterable[AddressableReference]) -> None:
+        granted, epoch_of = self._granted, self._tenancy.epoch_of
+        if ended := [one for one in references if one in granted and granted[one] != epoch_of(one)]:
+            self.give_back(ended)
+
+    def _tell_state(self) -> None:
+        lease = min(self._directory.lease_ends + self._clock_offset, self._ticked + self._silence)
+        for name, value in (("set_lease", lease), ("set_index", self._records.index)):
+            if self._told.get(name) != value:
+                self._told[name] = value
+                self._tell(name, value)
+
+    def _transaction_ended(self, end: TransactionEnd) -> None:
+        if end.changes is not None:
+            self._watched.discard(end.transaction)
+            end = replace(end, changes=[change for change in end.changes if self._is_its(change.actor)])
+        self._tell("transaction_ended", end)
+
+    def _is_its(self, reference: AddressableReference) -> bool:
+        return shard_of(reference, self._count) == self._index
+
+    # ------------------------------------------------------------ what the shard calls
+
+    async def locate(self, reference: AddressableReference) -> NodeId:
+        """Return the actor's node, and grant its epoch if the shard may run it. Raises OrbitError.
+
+        The grant is a message of its own, so that it keeps its place in the order of grants and revocations.
+        """
+        home = await self._tenancy.home_of(reference, was_forwarded=False)
+        if home != self._node_id or not self._is_its(reference):
+            self._tell("set_home", reference, home)
+        elif (epoch := self._tenancy.epoch_of(reference)) is not None:
+            self._granted[reference] = epoch
+            self._tell("grant", reference, epoch)
+        return home
+
+    async def release(self, reference: AddressableReference, epoch: int) -> None:
+        """See `Homes`."""
+        if self._granted.get(reference) == epoch:
+            self.give_back([reference])
+        self._tenancy.give_up(reference, epoch)
+        await self._tenancy.release(reference)
+
+    def give_back(self, references: Collection[AddressableReference]) -> None:
+        """End the grants of these actors."""
+        for reference in references:
+            self._granted.pop(reference, None)
+        self._tell("revoke", references)
+
+    def check_life(self, actor: AddressableReference, epoch: int) -> None:
+        """Tell the shard if this life of the actor has ended."""
+        if not self._records.is_alive(actor, epoch):
+            self._tell("life_ended", actor, epoch)
+
+    def watch(self, transaction: str) -> None:
+        """Tell the shard when this transaction ends."""
+        self._watched.add(transaction)
+
+    def watch_only(self, transactions: set[str]) -> None:
+        """Stop watching all other transactions."""
+        self._watched &= transactions

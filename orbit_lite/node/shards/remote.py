@@ -1,0 +1,204 @@
+"""The Directory and the Records of a shard other than 0. `proxy` serves them at the other end of the link.
+
+A call to an active actor sends nothing to shard 0: the shard keeps the epochs that it was granted, and the time until
+which they count. It compares that time with the machine's monotonic clock itself, so its actors stop when the node's
+lease ends, even if shard 0 is frozen.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from time import monotonic
+from typing import Final, cast
+
+from orbit_lite.model import (
+    AddressableReference,
+    ChangeSet,
+    Life,
+    NodeId,
+    NodeInfo,
+    NodeView,
+    Outcome,
+    RecordedCall,
+    TransactionEnd,
+)
+from orbit_lite.node.shards.link import Link
+from orbit_lite.raft.driver import unix_ms
+
+__all__ = ["RemoteDirectory", "RemoteRecords"]
+
+#: Most homes of other shards' actors that are cached, and most lives that are remembered as ended.
+_MOST_HOMES: Final = 100_000
+_MOST_ENDED: Final = 10_000
+
+
+class RemoteDirectory:
+    """The node's directory, as one shard sees it; see `routes.Located`."""
+
+    def __init__(self, node_id: NodeId, link: Link) -> None:
+        #: Monotonic time until which this shard may run its actors.
+        self.lease_ends = -math.inf
+        self._node_id = node_id
+        self._link = link
+        self._permit = 0
+        self._epochs: dict[AddressableReference, int] = {}
+        self._unused: set[AddressableReference] = set()
+        self._homes: dict[AddressableReference, NodeId] = {}
+        self._members: dict[NodeId, NodeInfo] = {}
+        self._news = asyncio.Event()
+        link.serve(self.set_lease, self.grant, self.revoke, self.set_home, self.set_members)
+
+    # ------------------------------------------------------------ what shard 0 tells
+
+    def set_lease(self, ends: float) -> None:
+        """Run actors until this monotonic time."""
+        self.lease_ends = ends
+
+    def grant(self, reference: AddressableReference, epoch: int) -> None:
+        """Run the actor under this epoch."""
+        if self._epochs.get(reference, epoch) != epoch:
+            self._permit += 1
+        self._epochs[reference] = epoch
+        self._homes.pop(reference, None)
+
+    def revoke(self, references: Collection[AddressableReference]) -> None:
+        """Stop running these actors."""
+        self._permit += 1
+        for reference in references:
+            self._epochs.pop(reference, None)
+
+    def set_home(self, reference: AddressableReference, home: NodeId) -> None:
+        """Cache the node of an actor that runs elsewhere."""
+        if len(self._homes) >= _MOST_HOMES:
+            self._homes.clear()
+        self._homes[reference] = home
+
+    def set_members(self, changed: Mapping[NodeId, NodeInfo], gone: Collection[NodeId]) -> None:
+        """Take a change of the members. Their actors may have moved."""
+        self._members.update(changed)
+        for node_id in gone:
+            del self._members[node_id]
+        self._homes.clear()
+        news, self._news = self._news, asyncio.Event()
+        news.set()
+
+    def trim(self, active: Collection[AddressableReference]) -> None:
+        """Drop cached homes, and grants of epoch 0 that stay unused between two trims: nobody releases those."""
+        self._homes.clear()
+        epochs = self._epochs if len(self._epochs) > len(active) else {}
+        unused = {reference for reference, epoch in epochs.items() if not epoch and reference not in active}
+        old, self._unused = unused & self._unused, unused - self._unused
+        if old:
+            self.revoke(old)
+            self._link.tell("give_back", old)
+
+    # ------------------------------------------------------------ Located
+
+    def permit(self) -> int | None:
+        return self._permit if monotonic() < self.lease_ends else None
+
+    def epoch_of(self, reference: AddressableReference) -> int | None:
+        return self._epochs.get(reference) if monotonic() < self.lease_ends else None
+
+    def known_home(self, reference: AddressableReference) -> NodeId | None:
+        return self._node_id if reference in self._epochs else self._homes.get(reference)
+
+    async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
+        return self.known_home(addressable) or await self._link.ask("locate", addressable)
+
+    async def release(self, reference: AddressableReference, epoch: int) -> None:
+        await self._link.ask("release", reference, epoch)
+
+    def awaited(self, addressable_type: str) -> str | None:
+        return None if self.permit() is not None else "the node has no lease; `orbit-lite status` says why"
+
+    async def refresh(self, reference: AddressableReference | None = None) -> None:
+        if reference is None:
+            await self._link.ask("refresh")
+            self._homes.clear()
+        else:
+            await self._link.ask("refresh", reference)
+            self._homes.pop(reference, None)
+
+    async def resolve_node(self, node_id: NodeId) -> str:
+        member = self._members.get(node_id)
+        return member.url if member is not None and member.url else await self._link.ask("resolve_node", node_id)
+
+    def members(self) -> Sequence[NodeView]:
+        return [NodeView(node=node, reachable=True) for node in self._members.values()]
+
+    async def next_change(self) -> None:
+        await self._news.wait()
+
+
+class RemoteRecords:
+    """The node's Records, as one shard sees them. Shard 0 joins the commits of all shards to its log entries."""
+
+    def __init__(self, link: Link, *, reports_commits: bool) -> None:
+        self.index = 0
+        self.reports_commits = reports_commits
+        self._link = link
+        self._listeners: list[tuple[Callable[[TransactionEnd], None], Collection[str]]] = []
+        self._ended: dict[AddressableReference, int] = {}
+        link.serve(self.set_index, self.transaction_ended, self.life_ended)
+
+    def set_index(self, index: int) -> None:
+        """Take the index of shard 0's records."""
+        self.index = index
+
+    def transaction_ended(self, end: TransactionEnd) -> None:
+        """Take the end of a transaction that was watched."""
+        for listener, wanted in self._listeners:
+            if end.transaction in wanted:
+                listener(end)
+
+    def life_ended(self, actor: AddressableReference, epoch: int) -> None:
+        """Take the answer to an earlier `is_alive`."""
+        if len(self._ended) >= _MOST_ENDED:
+            self._ended.clear()
+        self._ended[actor] = epoch
+
+    def watch(self, transaction: str) -> None:
+        """Ask for the end of a transaction. If its commit overtakes this message, `Locks` finds out by asking."""
+        self._link.tell("watch", transaction)
+
+    def trim(self) -> None:
+        """Stop watching the transactions that were rolled back."""
+        self._link.tell("watch_only", {transaction for _, wanted in self._listeners for transaction in wanted})
+
+    # ------------------------------------------------------------ Records
+
+    def now(self) -> int:
+        return unix_ms()
+
+    def on_transaction(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
+        self._listeners.append((listener, wanted))
+
+    def is_alive(self, actor: AddressableReference, epoch: int) -> bool:
+        if self._ended.get(actor) == epoch:
+            return False
+        self._link.tell("check_life", actor, epoch)
+        return True
+
+    def commit(self, changes: ChangeSet) -> Awaitable[None]:
+        return self._link.ask("commit", changes)
+
+    async def claim(self, actor: AddressableReference) -> Life:
+        return cast(Life, await self._link.ask("claim", actor))
+
+    async def begin(self, transaction: str) -> Outcome | int:
+        return cast(Outcome | int, await self._link.ask("begin", transaction))
+
+    async def recall(self, transaction: str) -> Outcome | None:
+        return cast(Outcome | None, await self._link.ask("recall", transaction))
+
+    async def answer(self, actor: AddressableReference, call: str) -> str | None:
+        return cast(str | None, await self._link.ask("answer", actor, call))
+
+    async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
+        return cast(Sequence[RecordedCall], await self._link.ask("recorded", actor))
+
+    async def settle(self, transaction: str) -> Outcome:
+        return cast(Outcome, await self._link.ask("settle", transaction))

@@ -1,0 +1,249 @@
+"""The program of a shard other than 0: it runs actors until its link to shard 0 ends."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import logging
+import math
+import os
+import shutil
+import socket
+import sys
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, cast
+
+from orbit_lite.actors import ActorRegistry
+from orbit_lite.model import NodeId, TransactionView
+from orbit_lite.model.shards import node_of
+from orbit_lite.node.config import NodeConfig
+from orbit_lite.node.hosting import Hosting, make_pool
+from orbit_lite.node.parts import Part, Parts
+from orbit_lite.node.process import process_samples
+from orbit_lite.node.protection import Protection
+from orbit_lite.node.replicated import GRACE
+from orbit_lite.node.shards.link import Link
+from orbit_lite.node.shards.logs import Forwarder, set_levels
+from orbit_lite.node.shards.program import Registration, load
+from orbit_lite.node.shards.remote import RemoteDirectory, RemoteRecords
+from orbit_lite.node.shards.reports import Report, plain
+from orbit_lite.node.shards.system import ShardActors
+from orbit_lite.security import SecurityRecord
+from orbit_lite.security.credentials import CredentialFiles
+from orbit_lite.telemetry import Sample
+
+__all__ = ["Plan", "run", "run_process"]
+
+_log = logging.getLogger("orbit_lite.shards")
+
+#: Seconds between two checks whether the parent process is still there, and whether the lease has changed.
+_POLL: Final = 0.1
+#: A report leaves so many seconds before each full second, when shard 0 notes the node's activity.
+_EARLY: Final = 0.1
+#: Reports between two trims of the directory's caches.
+_TRIM: Final = 10
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """All that a shard needs to start.
+
+    sockets: the Unix endpoints of all shards. ports: the TCP ports from shard 1 on. files, hosts: of the node's
+    certificate. authenticate: as `program.export` returns it. argv, thresholds, levels: the settings of shard
+    0's interpreter, garbage collector and loggers.
+    """
+
+    shard: NodeId
+    config: NodeConfig
+    sockets: Sequence[str]
+    ports: Sequence[int]
+    files: CredentialFiles | None
+    hosts: tuple[str, ...]
+    authenticate: object
+    reports_commits: bool
+    argv: Sequence[str]
+    thresholds: Sequence[int]
+    levels: Mapping[str, int]
+
+
+@dataclass(slots=True)
+class _Certificates:
+    """The node's certificates, which shard 0 obtains and renews; see `CertificateSource`."""
+
+    node_id: NodeId
+    files: CredentialFiles | None
+    hosts: tuple[str, ...]
+    record: SecurityRecord = field(default_factory=SecurityRecord)
+
+    async def obtain(self) -> None:
+        """Do nothing: the files are there."""
+
+
+class Shard:
+    """One shard. listeners: its Unix socket and its TCP port. Shard 0 calls the public methods over the link."""
+
+    def __init__(self, plan: Plan, link: Link, listeners: Sequence[socket.socket]) -> None:
+        config, node_id = plan.config, node_of(plan.shard)
+        self._config = config
+        self._link = link
+        self._listeners = listeners
+        self._lag = 0.0
+        self._certificates = _Certificates(node_id, plan.files, plan.hosts)
+        protection = self._protection = Protection(config, self._certificates, load(plan.authenticate))
+        pool = make_pool(config, protection)
+        self._directory = RemoteDirectory(node_id, link)
+        self._records = RemoteRecords(link, reports_commits=plan.reports_commits)
+        hosting = self._hosting = Hosting(
+            plan.shard,
+            config,
+            registry=ActorRegistry(),
+            directory=self._directory,
+            records=self._records,
+            pool=pool,
+            protection=protection,
+            count=len(plan.sockets),
+            system=ShardActors,
+        )
+        hosting.ports.extend(plan.ports)
+        hosting.routes.sockets = plan.sockets
+        actors = self._actors = cast(ShardActors, hosting.actors)
+        actors.transactions.locks.on_first_lock = self._records.watch
+        self._parts = Parts(
+            Part("protection", start=protection.start, close=protection.close, samples=protection.samples),
+            Part("connections", start=pool.start_background_tasks, close=pool.close, samples=pool.samples),
+            Part("server", close=self._close_server),
+            *hosting.parts,
+        )
+        self._server = hosting.make_server(self._parts.services)
+        link.serve(self.register, self.set_certificates, self.serve, self.quiesce, self.finish, hosting.peers.forget)
+        link.serve(actors.hold, actors.let_in, actors.give_way, actors.move_out, actors.make_room, actors.leave)
+        link.serve(actors.references, actors.move, actors.drain)
+        link.serve(actors.snapshot, actors.view, self.transactions, self.report, self.work)
+
+    def register(self, registration: Registration) -> None:
+        """Host an actor class. Raises ConfigurationError."""
+        given = {name: load(value) for name, value in registration.given.items()}
+        self._actors.registry.register(load(registration.cls), **given)
+
+    def set_certificates(self, record: bytes) -> None:
+        """Take what the cluster knows about certificates, and the node's present files."""
+        self._certificates.record.restore(record)
+        self._protection.refresh()
+
+    async def serve(self) -> None:
+        """Begin to take calls. Raises OrbitError."""
+        await self._parts.start()
+        for listener in self._listeners:
+            await self._server.start(sock=listener, ssl=self._protection.credentials)
+
+    async def work(self) -> None:
+        """Report each second and enforce the lease, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._keep_reporting(), name="reports")
+            tasks.create_task(self._enforce_lease(), name="lease")
+
+    async def _keep_reporting(self) -> None:
+        while True:
+            for _ in range(_TRIM):
+                self.report()
+                self._records.trim()
+                wait = 1.0 - (time.time() + _EARLY) % 1.0
+                due = time.monotonic() + wait
+                await asyncio.sleep(wait)
+                self._lag = max(0.0, time.monotonic() - due)
+            self._directory.trim(self._actors.active)
+
+    async def _enforce_lease(self) -> None:
+        """End the actors when the lease is over. Shard 0 asks for that, too, unless it is frozen."""
+        while True:
+            left = self._directory.lease_ends - time.monotonic()
+            if -math.inf < left <= 0:
+                grace = max(0.0, left + self._config.lease_duration * GRACE)
+                if ended := await self._actors.give_way(grace):
+                    _log.warning("%d actors ended here: the node's lease is over", ended)
+            await asyncio.sleep(left if 0 < left < _POLL else _POLL)
+
+    def report(self) -> None:
+        """Send shard 0 the present counts."""
+        samples = [*self._parts.samples(), Sample("orbit_loop_lag_seconds", self._lag)]
+        if self._config.shard_carrier == "process":
+            samples += process_samples()
+        self._link.tell("reported", Report(self._actors.count_by_type(), self._hosting.in_flight, plain(samples)))
+
+    def transactions(self) -> list[TransactionView]:
+        """Return the attempts that this shard coordinates, and those that hold its actors."""
+        return list(self._actors.transactions.views())
+
+    async def quiesce(self, timeout: float) -> int:
+        """See `ShardActors.quiesce`."""
+        _, ended = await asyncio.gather(self._hosting.drain_calls(timeout), self._actors.quiesce(timeout))
+        return ended
+
+    async def finish(self, timeout: float) -> None:
+        """Send the last replies and the last report."""
+        await self._server.drain(timeout)
+        self.report()
+
+    async def _close_server(self) -> None:
+        self._server.close()
+        await self._server.wait_closed()
+
+    async def close(self) -> None:
+        """End at once. Actors that are still active may run elsewhere by now, so they save nothing."""
+        self._directory.set_lease(-math.inf)
+        await self._actors.give_way()
+        await self._parts.close()
+
+
+async def _run(control: socket.socket, listeners: Sequence[socket.socket]) -> None:
+    link = Link("shard 0")
+    async with contextlib.AsyncExitStack() as ending:
+
+        def build(plan: Plan) -> None:
+            if plan.config.shard_carrier != "thread":
+                forwarder = Forwarder(link)
+                logging.root.addHandler(forwarder)
+                ending.callback(logging.root.removeHandler, forwarder)
+                set_levels(plan.levels)
+                sys.argv = list(plan.argv)
+                if plan.thresholds:
+                    gc.set_threshold(*plan.thresholds)
+            ending.push_async_callback(Shard(plan, link, listeners).close)
+
+        link.serve(build, set_levels)
+        await link.open(control)
+        try:
+            await link.lost.wait()
+        finally:
+            await link.close()
+
+
+def run(control: int, unix: int, tcp: int) -> None:
+    """Run a shard in this thread. It owns the descriptors: of its link, and of its two listening sockets."""
+    with contextlib.ExitStack() as owned:
+        sockets = [owned.enter_context(socket.socket(fileno=descriptor)) for descriptor in (control, unix, tcp)]
+        for sock in sockets:
+            sock.set_inheritable(False)
+        asyncio.run(_run(sockets[0], sockets[1:]))
+
+
+def run_process(parent: int, control: int, unix: int, tcp: int) -> None:
+    """Run a shard in this process, which ends with its parent, even while a method blocks the event loop."""
+    with socket.socket(fileno=os.dup(unix)) as sock:
+        folder = os.path.dirname(sock.getsockname())
+
+    def watch() -> None:
+        while os.getppid() == parent:
+            time.sleep(_POLL)
+        shutil.rmtree(folder, ignore_errors=True)  # its siblings try the same
+        os._exit(1)
+
+    watcher = threading.Thread(target=watch, name="parent watch", daemon=True)
+    watcher.start()
+    run(control, unix, tcp)
+    if os.getppid() != parent:
+        watcher.join()

@@ -1,0 +1,180 @@
+"""The place of one shard in its node: it starts the shard, watches it, and replaces it when it dies or hangs.
+
+The slot owns the shard's listening sockets. So a replacement has the same addresses, and connections wait in the
+kernel's queue meanwhile instead of being refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import socket
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from time import monotonic
+from typing import Any, Final
+
+from orbit_lite.backoff import Backoff, Redial
+from orbit_lite.errors import ConnectionLost, IoError, OrbitError
+from orbit_lite.node.shards.carriers import Carrier
+from orbit_lite.node.shards.link import Link
+from orbit_lite.node.shards.logs import replay
+from orbit_lite.node.shards.proxy import Proxy
+from orbit_lite.node.shards.reports import Report, counters, merge
+from orbit_lite.telemetry import Sample
+
+__all__ = ["Slot"]
+
+_log = logging.getLogger("orbit_lite.shards")
+
+#: The distance between two starts. It grows while shards die young.
+_RESTART: Final = Backoff(1.0, 30.0, growth=2.0)
+#: Seconds for a shard to import the user's program, and to end after its link is closed.
+_START_TIMEOUT: Final = 120.0
+_STOP_TIMEOUT: Final = 5.0
+#: Seconds without a report after which the node is not ready. A shard that is replaced sooner fails no probe.
+_UNREADY: Final = 5.0
+_POLL: Final = 0.01
+
+
+class Slot:
+    """Shard number `index`. Call `start`, then `keep_running` and `tick`, and `stop` in the end.
+
+    carry: starts the shard. set_up: prepares a shard that has started, and calls `attach`. patience: seconds without a
+    report after which the shard is replaced.
+    """
+
+    def __init__(
+        self,
+        index: int,
+        listeners: Sequence[socket.socket],
+        proxy: Proxy,
+        *,
+        carry: Callable[[str, Sequence[int]], Carrier],
+        set_up: Callable[[Slot, Link], Awaitable[None]],
+        patience: float,
+    ) -> None:
+        self.index = index
+        self.proxy = proxy
+        #: None while the shard takes no commands.
+        self.link: Link | None = None
+        self.carrier: Carrier | None = None
+        self.report = Report()
+        self._listeners = listeners
+        self._carry = carry
+        self._set_up = set_up
+        self._patience = max(patience, _UNREADY)
+        self._opened: Link | None = None
+        self._is_serving = False
+        self._silence = 0.0
+        self._restarts = 0
+        self._failure = ""
+        self._inherited: list[Sample] = []  # what its predecessors have counted
+
+    async def start(self) -> None:
+        """Start the shard, and return when it takes calls. Raises OrbitError; `stop` must follow in any case."""
+        link = self._opened = Link(f"shard {self.index}")
+        link.serve(self.reported, self.log)
+        try:
+            ours, theirs = socket.socketpair()
+            with theirs:
+                await link.open(ours)
+                descriptors = [sock.fileno() for sock in (theirs, *self._listeners)]
+                self.carrier = self._carry(f"orbit-lite shard {self.index}", descriptors)
+            async with asyncio.timeout(_START_TIMEOUT):
+                await self._set_up(self, link)
+                await link.ask("serve")
+        except ConnectionLost as error:
+            raise IoError(f"shard {self.index} has ended while it started: see its output on stderr") from error
+        except OSError as error:  # a timeout is one, too
+            raise IoError(f"shard {self.index} cannot start: {str(error) or 'it does not answer'}") from error
+        link.ask("work").add_done_callback(lambda _: link.abort())
+        self._is_serving, self._silence = True, 0.0
+
+    def attach(self, link: Link) -> None:
+        """Send the shard all commands and changes from now on."""
+        self.link = link
+        self.proxy.attach(link)
+
+    async def keep_running(self) -> None:
+        """Replace the shard whenever it ends, until cancelled."""
+        restarts = Redial(_RESTART)
+        while self._opened is not None:
+            stable = restarts.opened(monotonic(), random.random())
+            if self._is_serving:
+                await self._opened.lost.wait()
+                self._failure = "it does not end"
+                self._failure = await self._end(0.0)
+                _log.error("shard %d has ended (%s), and is replaced", self.index, self._failure)
+            restarts.ended(monotonic(), stable, well=False)
+            await asyncio.sleep(restarts.next_dial - monotonic())
+            self._restarts += 1
+            try:
+                await self.start()
+            except OrbitError as error:
+                self._failure = error.message
+                _log.error("shard %d was not replaced, which is retried: %s", self.index, error)
+                await self._end(0.0)
+
+    async def stop(self) -> None:
+        """End the shard, by force if it takes too long."""
+        try:
+            async with asyncio.timeout(2 * _STOP_TIMEOUT):
+                await self._end(_STOP_TIMEOUT if self._is_serving else 0.0)
+        except TimeoutError:
+            self.carrier = None
+            _log.error("shard %d does not end: a method blocks its thread", self.index)
+
+    async def _end(self, grace: float) -> str:
+        """End the shard, by force after `grace` seconds. Return how it ended, once none of its code can run."""
+        self.link, self._is_serving = None, False
+        if self._opened is not None:
+            await self._opened.close()
+        ending, deadline = "", monotonic() + grace
+        while self.carrier is not None and not (ending := self.carrier.ending()):
+            if monotonic() >= deadline:
+                self.carrier.kill()
+            await asyncio.sleep(_POLL)
+        self.proxy.detach()
+        self._inherited = counters(merge([*self._inherited, *self.report.samples()]))
+        self.carrier, self.report = None, Report()
+        return ending
+
+    def tick(self, seconds: float) -> None:
+        """Check the shard. Its silence is counted in ticks, so that a pause of shard 0 is not held against it."""
+        self._silence += seconds
+        if self.link is None or self.carrier is None:
+            return
+        self.proxy.tick()
+        if self._is_serving and self._silence > self._patience:
+            _log.error("shard %d has not answered for %.0f s: a method blocks it", self.index, self._silence)
+            self.link.abort()
+        elif self.carrier.ending():  # a process that it has forked keeps the link open
+            self.link.abort()
+
+    @property
+    def problem(self) -> str:
+        """Why the shard keeps the node from being ready; "" if it does not."""
+        if self._silence < _UNREADY:
+            return ""
+        if self._is_serving:
+            return f"shard {self.index} does not answer: a method blocks it, or the machine has too much to do"
+        return f"shard {self.index} is down: {self._failure}"
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield what the shard and its predecessors have counted. A series may come twice."""
+        yield from self._inherited
+        yield from self.report.samples()
+        labels = {"shard": str(self.index)}
+        yield Sample("orbit_shard_up", int(self._is_serving and not self.problem), labels)
+        yield Sample("orbit_shard_restarts_total", self._restarts, labels)
+
+    # ------------------------------------------------------------ what the shard calls
+
+    def reported(self, report: Report) -> None:
+        """Take the shard's present counts."""
+        self.report, self._silence = report, 0.0
+
+    def log(self, fields: dict[str, Any], error: str) -> None:
+        """Log an event of the shard."""
+        replay(self.index, fields, error)

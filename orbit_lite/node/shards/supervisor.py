@@ -1,0 +1,299 @@
+"""The shards from 1 on, as shard 0 runs them: their sockets, what they are told, and what they report."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import gc
+import logging
+import socket
+import sys
+import tempfile
+from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
+from typing import Any, Final, cast
+
+from orbit_lite.errors import ConfigurationError, ConnectionLost, IoError
+from orbit_lite.model import Directory, NodeId, NodeInfo, Records
+from orbit_lite.model.shards import shard_id
+from orbit_lite.node.certificates import Certificates
+from orbit_lite.node.config import NodeConfig
+from orbit_lite.node.hosting import Hosting
+from orbit_lite.node.listening import listen
+from orbit_lite.node.parts import Part
+from orbit_lite.node.shards.carriers import carrier_of
+from orbit_lite.node.shards.link import Link
+from orbit_lite.node.shards.logs import levels
+from orbit_lite.node.shards.program import Registration, export, registration_of
+from orbit_lite.node.shards.proxy import Proxy
+from orbit_lite.node.shards.reports import Report, merge
+from orbit_lite.node.shards.shard import Plan
+from orbit_lite.node.shards.slot import Slot
+from orbit_lite.node.shards.system import NodeActors
+from orbit_lite.security.bearer import Authenticate
+from orbit_lite.telemetry import Sample
+from orbit_lite.telemetry.logs import report_failure
+
+__all__ = ["Supervisor"]
+
+_log = logging.getLogger("orbit_lite.shards")
+
+#: Ticks within a lease, and the longest of them in seconds.
+_TICKS, _LONGEST_TICK = 20, 0.25
+#: Share of a lease for which a shard runs its actors without a word from shard 0.
+_SILENCE: Final = 0.8
+#: Seconds for a shard to answer an operator's question, and between two attempts to release a dead shard's homes.
+_PATIENCE: Final = 1.0
+_ISSUED_INTERVAL: Final = 10.0
+#: The settings that a shard gets, besides the sections. The others may hold secrets which it does not need.
+_SETTINGS: Final = (
+    "cluster_id",
+    "announce_interval",
+    "lease_duration",
+    "drain_timeout",
+    "trace_ratio",
+    "shard_carrier",
+)
+#: Most bytes of a temporary folder's path that leave room for ours: a socket's path has about 100.
+_LONGEST_FOLDER: Final = 64
+
+
+class Supervisor:
+    """Runs the other shards of a node with `count` shards. Give it the actors of shard 0 by `extend`.
+
+    Raises ConfigurationError if shards cannot run here.
+    """
+
+    #: The class of shard 0's actor system.
+    system = NodeActors
+
+    def __init__(
+        self,
+        count: int,
+        config: NodeConfig,
+        certificates: Certificates,
+        authenticate: Authenticate | None,
+    ) -> None:
+        self.slots: list[Slot] = []
+        self._ids = [shard_id(certificates.node_id, index) for index in range(count)]
+        self._config = config
+        self._certificates = certificates
+        self._authenticate = export(authenticate, "authenticate")
+        self._carry = carrier_of(config.shard_carrier)
+        self._registrations: list[Registration] = []
+        self._refusals: dict[int, str] = {}
+        self._members: dict[NodeId, NodeInfo] = {}
+        self._is_held = False
+        self._sockets: list[str] = []
+        self._owned = contextlib.ExitStack()
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def extend(self, hosting: Hosting, directory: Directory, records: Records) -> None:
+        """Let the actor system of shard 0 speak for all shards, which use this directory and these records."""
+        self._directory, self._records, self._ports = directory, records, hosting.ports
+        cast(NodeActors, hosting.actors).others = self
+        hosting.routes.sockets = self._sockets
+        hosting.routes.on_members = self._tell_members
+        hosting.peers.on_forget = lambda node_id: self._tell("forget", node_id)
+        self._certificates.record.listen(self._tell_certificates)
+
+    @property
+    def part(self) -> Part:
+        """The part that runs the shards. It starts before the node tells anybody of their ports."""
+        return Part("shards", start=self._start, drain=self._drain, close=self._close)
+
+    # ------------------------------------------------------------ start and end
+
+    async def _start(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        try:
+            #: The Unix socket of shard 0, for the node's server.
+            self.listener, *others = self._listen_privately()
+        except OSError as error:
+            raise IoError(f"cannot make the sockets of the shards: {error}; set TMPDIR to a writable folder") from error
+        self.slots = [self._make_slot(index, unix) for index, unix in enumerate(others, 1)]
+        for result in await asyncio.gather(*(slot.start() for slot in self.slots), return_exceptions=True):
+            if result is not None:
+                raise result
+        for refusal in self._refusals.values():
+            raise ConfigurationError(refusal)
+        for work in (
+            self._tick(),
+            self._release_lost(),
+            self._follow_issued(),
+            *(slot.keep_running() for slot in self.slots),
+        ):
+            self._tasks.append(asyncio.create_task(work, name="supervise shards"))
+            self._tasks[-1].add_done_callback(report_failure)
+
+    def _listen_privately(self) -> Iterator[socket.socket]:
+        """Yield a Unix socket for each shard, in a new folder that only this user can enter."""
+        parent = None if len(tempfile.gettempdirb()) <= _LONGEST_FOLDER else "/tmp"  # noqa: S108  # the name is random
+        folder = self._owned.enter_context(tempfile.TemporaryDirectory(prefix="orbit-shards-", dir=parent))
+        for index in range(len(self._ids)):
+            self._sockets.append(f"unix:{folder}/{index}")
+            yield self._owned.enter_context(socket.create_server(f"{folder}/{index}", family=socket.AF_UNIX))
+
+    def _make_slot(self, index: int, unix: socket.socket) -> Slot:
+        config, lease = self._config, self._config.lease_duration
+        port = config.shard_port and config.shard_port + index - 1
+        tcp = self._owned.enter_context(listen(config.bind, port, option="--shard-port"))
+        self._ports.append(tcp.getsockname()[1])
+        proxy = Proxy(self._ids[index], len(self._ids), self._directory, self._records, silence=lease * _SILENCE)
+        return Slot(index, (unix, tcp), proxy, carry=self._carry, set_up=self._set_up, patience=lease)
+
+    async def _set_up(self, slot: Slot, link: Link) -> None:
+        await link.ask("build", self._plan(slot.index))
+        # Without an `await` from here on, so that the shard misses no change.
+        slot.attach(link)
+        link.tell("set_members", self._members, ())
+        link.tell("set_certificates", self._certificates.record.snapshot())
+        if self._is_held:
+            link.tell("hold")
+        self._refusals.pop(slot.index, None)
+        for registration in self._registrations:
+            self._register(slot, registration)
+
+    def _plan(self, index: int) -> Plan:
+        sections = (field.name for field in dataclasses.fields(NodeConfig) if "section" in field.metadata)
+        files = self._certificates.files
+        return Plan(
+            shard=self._ids[index],
+            config=NodeConfig(**{name: getattr(self._config, name) for name in (*_SETTINGS, *sections)}),
+            sockets=self._sockets,
+            ports=self._ports,
+            files=files,
+            hosts=() if files is None else self._certificates.hosts,
+            authenticate=self._authenticate,
+            reports_commits=self._records.reports_commits,
+            argv=sys.argv,
+            thresholds=gc.get_threshold() if sys.implementation.name == "cpython" else (),
+            levels=levels(),
+        )
+
+    async def _drain(self, limit: float) -> None:
+        await self._ask("finish", limit, timeout=limit + _PATIENCE)
+        await self._stop_shards()
+
+    async def _stop_shards(self) -> None:
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        await asyncio.gather(*(slot.stop() for slot in self.slots))
+
+    async def _close(self) -> None:
+        with self._owned:
+            await self._stop_shards()
+
+    # ------------------------------------------------------------ keeping the shards up to date
+
+    async def _tick(self) -> None:
+        interval = min(_LONGEST_TICK, self._config.lease_duration / _TICKS)
+        while True:
+            for slot in self.slots:
+                slot.tick(interval)
+            await asyncio.sleep(interval)
+
+    def _tell_members(self, nodes: Sequence[NodeInfo]) -> None:
+        before, self._members = self._members, {node.id: dataclasses.replace(node, lease=None) for node in nodes}
+        changed = {node_id: node for node_id, node in self._members.items() if before.get(node_id) != node}
+        self._tell("set_members", changed, before.keys() - self._members.keys())
+
+    async def _release_lost(self) -> None:
+        while True:
+            await asyncio.sleep(_PATIENCE)
+            for slot in self.slots:
+                await slot.proxy.release_lost()
+
+    async def _follow_issued(self) -> None:
+        """Tell the shards of newly issued certificates, for which the record calls no listener."""
+        told = b""
+        while True:
+            await asyncio.sleep(_ISSUED_INTERVAL)
+            if (record := self._certificates.record.snapshot()) != told:
+                self._tell("set_certificates", told := record)
+
+    def register(self, cls: type, given: Mapping[str, object]) -> None:
+        """Let all shards host an actor class.
+
+        Raises ConfigurationError if the class cannot be sent. If a running shard cannot import it, the node logs why,
+        and is not ready.
+        """
+        self._registrations.append(registration := registration_of(cls, given))
+        for slot in self.slots:
+            self._register(slot, registration)
+
+    def _register(self, slot: Slot, registration: Registration) -> None:
+        def check(answer: asyncio.Future[None]) -> None:
+            if isinstance(error := answer.exception(), ConfigurationError):
+                self._refusals.setdefault(slot.index, error.message)
+                if self._tasks:  # else `start` raises it
+                    _log.error("shard %d cannot host an actor class: %s", slot.index, error)
+
+        if slot.link is not None:
+            slot.link.ask("register", registration).add_done_callback(check)
+            slot.link.flush()  # before any call of such an actor
+
+    def tell_renewal(self) -> None:
+        """Tell the shards that the node's certificate file has changed. Any thread may call it."""
+        self._loop.call_soon_threadsafe(self._tell_certificates)
+
+    def _tell_certificates(self) -> None:
+        self._tell("set_certificates", self._certificates.record.snapshot())
+
+    def tell_log_levels(self) -> None:
+        """Tell the shards the present levels of the loggers."""
+        self._tell("set_levels", levels())
+
+    def set_held(self, is_held: bool) -> None:
+        """Let new calls wait in all shards, or let them in; see `ActorSystem.hold`."""
+        self._is_held = is_held
+        self._check_grants()
+        self._tell("hold" if is_held else "let_in")
+
+    def command(self, name: str, *arguments: object) -> Awaitable[list[Any]]:
+        """Call a method that ends actors in all shards. Return the results of those that do not die meanwhile."""
+        self._check_grants()
+        return self._ask(name, *arguments, timeout=None)  # a shard that hangs is ended
+
+    def _check_grants(self) -> None:
+        for slot in self.slots:
+            slot.proxy.check_all()
+
+    def _tell(self, name: str, *arguments: object) -> None:
+        for slot in self.slots:
+            if slot.link is not None:
+                slot.link.tell(name, *arguments)
+
+    async def _ask(self, name: str, *arguments: object, timeout: float | None) -> list[Any]:
+        answers = [slot.link.ask(name, *arguments) for slot in self.slots if slot.link is not None]
+        try:
+            if answers:
+                await asyncio.wait(answers, timeout=timeout)
+            return [one.result() for one in answers if one.done() and not isinstance(one.exception(), ConnectionLost)]
+        finally:
+            for answer in answers:
+                answer.cancel()
+
+    # ------------------------------------------------------------ for operators
+
+    async def query(self, name: str, *arguments: object) -> list[Any]:
+        """Return the answers of the shards that answer within a second."""
+        return await self._ask(name, *arguments, timeout=_PATIENCE)
+
+    @property
+    def reports(self) -> Sequence[Report]:
+        """The last report of each shard."""
+        return [slot.report for slot in self.slots]
+
+    @property
+    def problems(self) -> tuple[str, ...]:
+        """Why the shards keep the node from being ready."""
+        return (*(slot.problem for slot in self.slots if slot.problem), *dict.fromkeys(self._refusals.values()))
+
+    def merged(self, own: Iterable[Sample]) -> Iterator[Sample]:
+        """Yield the samples of the whole node. own: those of shard 0."""
+        up = Sample("orbit_shard_up", 1, {"shard": "0"})
+        return merge(chain(own, [up], *(slot.samples() for slot in self.slots)))

@@ -1,0 +1,149 @@
+"""The actor systems of a node with shards. The one of shard 0 speaks for all.
+
+So the code that ends actors when homes change, and the code that counts them, need not know of shards.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Awaitable, Collection, Coroutine, Iterator, Sequence
+from dataclasses import astuple
+from itertools import chain
+from typing import Any, Final, Protocol, TypeVar
+
+from orbit_lite.actors import ActorSystem
+from orbit_lite.actors.calls import ActorCall, current_call
+from orbit_lite.actors.transactions.running import current_run
+from orbit_lite.actors.views import ActorsDrained
+from orbit_lite.model import AddressableReference, Json, NodeId
+from orbit_lite.model.shards import node_of, split_shard
+from orbit_lite.node.shards.reports import Report
+from orbit_lite.telemetry import Sample
+
+__all__ = ["NodeActors", "ShardActors"]
+
+_T = TypeVar("_T")
+
+#: Most rounds in which all shards deactivate their actors: hooks may activate those of other shards anew.
+_LAST_ROUNDS: Final = 10
+
+
+class ShardActors(ActorSystem):
+    """The actors of one shard among several."""
+
+    _crossed = 0
+
+    @property
+    def active(self) -> Collection[AddressableReference]:
+        """The actors that are active in this shard."""
+        return self._cells.keys()
+
+    def invoke(
+        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+    ) -> Coroutine[Any, Any, Json]:
+        """See `ActorSystem`. A draining shard serves whatever its siblings send, so they refuse new work themselves."""
+        if self._is_draining and current_run.get() is None and ((call := current_call.get()) is None or call.is_over):
+            return self._invoke_elsewhere(reference, method, args, timeout)
+        return super().invoke(reference, method, args, timeout=timeout)
+
+    async def _invoke_elsewhere(
+        self, reference: AddressableReference, method: str, args: Sequence[Json], timeout: float | None
+    ) -> Json:
+        if (home := self._tenancy.known_home(reference)) is not None and node_of(home) == node_of(self.node_id):
+            raise self._draining()
+        return await super().invoke(reference, method, args, timeout=timeout)
+
+    def _hand_on(self, call: ActorCall, node_id: NodeId) -> float:
+        self._crossed += node_of(node_id) == node_of(self.node_id)
+        return super()._hand_on(call, node_id)
+
+    async def quiesce(self, timeout: float) -> int:
+        """Refuse new calls, and wait at most `timeout` seconds for the others. Return how many have ended.
+
+        The actors stay active, because running methods of other shards may still call them.
+        """
+        self._is_draining, before = True, self._in_flight.ended
+        await self._in_flight.quiet(timeout)
+        return self._in_flight.ended - before
+
+    def samples(self) -> Iterator[Sample]:
+        """See `ActorSystem`. Adds the figures that tell the shards apart."""
+        yield from super().samples()
+        labels = {"shard": str(split_shard(self.node_id)[1])}
+        yield Sample("orbit_shard_cpu_seconds_total", time.thread_time(), labels)
+        yield Sample("orbit_shard_actors", len(self._cells), labels)
+        yield Sample("orbit_shard_calls_total", self.stats.calls, labels)
+        yield Sample("orbit_shard_crossed_calls_total", self._crossed, labels)
+
+
+class OtherShards(Protocol):
+    """The shards from 1 on: a `Supervisor`."""
+
+    @property
+    def reports(self) -> Sequence[Report]: ...
+
+    def set_held(self, is_held: bool) -> None: ...
+
+    def command(self, name: str, *arguments: object) -> Awaitable[list[Any]]: ...
+
+
+class NodeActors(ShardActors):
+    """The actors of shard 0. These methods of `ActorSystem` cover all shards; counts are up to a second old."""
+
+    others: OtherShards
+
+    async def _everywhere(self, here: Awaitable[_T], name: str, *arguments: object) -> list[_T]:
+        theirs, ours = await asyncio.gather(self.others.command(name, *arguments), here)
+        return [ours, *theirs]
+
+    def hold(self) -> None:
+        super().hold()
+        self.others.set_held(True)
+
+    def let_in(self) -> None:
+        self.others.set_held(False)
+        super().let_in()
+
+    async def give_way(self, limit: float = 0.0) -> int:
+        return sum(await self._everywhere(super().give_way(limit), "give_way", limit))
+
+    async def move_out(self) -> int:
+        return sum(await self._everywhere(super().move_out(), "move_out"))
+
+    async def references(self, addressable_type: str) -> list[AddressableReference]:
+        return list(
+            chain(*await self._everywhere(super().references(addressable_type), "references", addressable_type))
+        )
+
+    async def move(self, references: Sequence[AddressableReference]) -> int:
+        return sum(await self._everywhere(super().move(references), "move", references))
+
+    async def make_room(self) -> int:
+        return sum(await self._everywhere(super().make_room(), "make_room"))
+
+    async def leave(self, timeout: float) -> None:
+        await self._everywhere(super().leave(timeout), "leave", timeout)
+
+    async def drain(self, timeout: float) -> ActorsDrained:
+        done = [ActorsDrained(sum(await self._everywhere(self.quiesce(timeout), "quiesce", timeout)))]
+        for _ in range(_LAST_ROUNDS):
+            done += (last := await self._everywhere(super().drain(0.0), "drain", 0.0))
+            if not any(one.deactivated for one in last):
+                break
+        return ActorsDrained(*map(sum, zip(*map(astuple, done), strict=True)))
+
+    @property
+    def in_flight(self) -> int:
+        return super().in_flight + sum(report.in_flight for report in self.others.reports)
+
+    def count(self, addressable_type: str | None = None) -> int:
+        counts = self.count_by_type()
+        return sum(counts.values()) if addressable_type is None else counts.get(addressable_type, 0)
+
+    def count_by_type(self) -> dict[str, int]:
+        counts = Counter(super().count_by_type())
+        for report in self.others.reports:
+            counts.update(report.actors)
+        return dict(counts)

@@ -1,0 +1,105 @@
+"""Actor calls at a node with one shard, and with one for each core of the server's half of the machine, at least two.
+
+The short method shows what a call costs. The long one needs so little load that all cores are free for the node, so it
+shows the speed-up even on a machine with two. ORBIT_SHARD_CARRIER chooses the carrier.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from benchmarks.processes import Contender, Process, available, halves
+from benchmarks.run import OURS, Run, Step
+
+SCENARIO = "shards"
+_OF_NODE, _OF_CLIENTS = halves(available())
+MANY = max(2, len(_OF_NODE))
+
+
+class Case(NamedTuple):
+    """work: a key of `shards_side.WORKS`. caller: "client" or "peer". in_flight: of all callers together."""
+
+    work: str
+    caller: str
+    shards: int
+    in_flight: int
+
+    def __str__(self) -> str:
+        return f"{self.work}, from a {self.caller}, shards={self.shards}, {self.in_flight} in flight"
+
+
+def pair(work: str, caller: str = "client") -> tuple[Case, Case]:
+    """Return the case with many shards and the one with one, under the same load."""
+    return Case(work, caller, MANY, 32 * MANY), Case(work, caller, 1, 32 * MANY)
+
+
+SHORT, LONG, DURABLE, PEER = pair("short"), pair("long"), pair("durable"), pair("short", "peer")
+
+
+def shards(run: Run) -> Iterator[Step]:
+    for contender in run.of_kind(OURS):
+        state = State(run, contender)
+        yield "shards: start", state.start
+        for cases in (SHORT, PEER[:1], LONG, DURABLE):
+            for repeat in range(run.repeats):
+                for case in reversed(cases) if repeat % 2 else cases:
+                    yield f"shards: {case}, {contender.name}", partial(state.measure, case, repeat == 0)
+        yield "shards: end", state.end
+
+
+class State:
+    """The processes of one contender: a node for each number of shards, and a caller for each core of the load."""
+
+    def __init__(self, run: Run, contender: Contender) -> None:
+        self._run = run
+        self._contender = contender
+        self._nodes: dict[int, Process] = {}
+        self._urls: dict[int, str] = {}
+        self._callers: list[Process] = []
+
+    def start(self) -> None:
+        self._run.closing.append(self.end)
+        make = partial(Process, self._contender.python, "benchmarks.shards_side")
+        self._callers = [make("caller", cpus=_OF_CLIENTS) for _ in _OF_CLIENTS or [0]]
+        self._nodes = {count: make("node") for count in (1, MANY)}
+        self._urls = {count: node.ask("start", shards=count) for count, node in self._nodes.items()}
+
+    def measure(self, case: Case, is_first: bool) -> None:
+        node = self._nodes[case.shards]
+        if _OF_NODE:
+            for thread in node.ask("threads"):
+                with suppress(ProcessLookupError):
+                    os.sched_setaffinity(thread, available() if case.work == "long" else _OF_NODE)
+        if is_first:
+            self._load(case, self._run.warm_up(self._contender))
+        before = node.ask("usage")
+        loads = self._load(case, self._run.seconds)
+        after = node.ask("usage")
+        calls = sum(load["calls"] for load in loads)
+        cpu = after["cpu"] - before["cpu"]
+        others = [new - old for new, old in zip(after["other_shards"], before["other_shards"], strict=True)]
+        found = {
+            "calls_per_s": sum(load["calls_per_s"] for load in loads),
+            "client_us": sum(load["client_us"] * load["calls"] for load in loads) / calls,
+            "server_us": cpu / calls * 1e6,
+            "parallel": cpu / max([cpu - sum(others), *others]),
+            "crossed": (after["crossed"] - before["crossed"]) / calls * 100,
+            "mib": after["rss"] / 2**20,
+        }
+        self._run.results.add(SCENARIO, str(case), self._contender.name, found)
+
+    def _load(self, case: Case, seconds: float) -> list[dict[str, float]]:
+        in_flight = max(1, case.in_flight // len(self._callers))
+        order = {"url": self._urls[case.shards], "work": case.work, "caller": case.caller, "in_flight": in_flight}
+        with ThreadPoolExecutor(len(self._callers)) as pool:
+            return list(pool.map(lambda caller: caller.ask("run", seconds=seconds, **order), self._callers))
+
+    def end(self) -> None:
+        for process in (*self._callers, *self._nodes.values()):
+            process.end()
+        self._callers, self._nodes = [], {}

@@ -1,0 +1,44 @@
+"""What travels between shards."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from orbit_lite import NodeConfig
+from orbit_lite.errors import AddressableNotFound, SerializationError
+from orbit_lite.node.shards.packing import pack, unpack
+
+SCALARS = st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | st.text() | st.binary()
+VALUES = st.recursive(SCALARS, lambda parts: st.lists(parts) | st.tuples(parts) | st.dictionaries(SCALARS, parts))
+
+
+def sent(value: object) -> Any:
+    return unpack(json.loads(json.dumps(pack(value))))
+
+
+@given(VALUES)
+def test_plain_data_arrives_as_it_left_even_if_it_looks_packed(value: object) -> None:
+    assert sent([value, pack(value)]) == [value, pack(value)]
+
+
+def test_the_configuration_arrives_as_it_left() -> None:
+    assert sent(NodeConfig()) == NodeConfig()
+
+
+def test_an_error_keeps_its_class_and_what_decides_a_retry() -> None:
+    error = AddressableNotFound("Account:a", retryable=True)
+    found = sent(error)
+    assert (type(found), str(found), found.executed, found.retryable) == (type(error), str(error), error.executed, True)
+
+
+@pytest.mark.parametrize(
+    "name", ["os:system", "subprocess:Popen", "orbit_lite.node:OrbitNode", "orbit_lite.config:Path"]
+)
+def test_unpacking_makes_nothing_but_the_librarys_values(name: str) -> None:
+    with pytest.raises(SerializationError):
+        unpack([name, "true"])

@@ -1,0 +1,459 @@
+"""Nodes with shards, as their users see them. Shards are threads here, which start fast, unless a test kills one."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+import signal
+import socket
+import ssl
+import stat
+import sys
+import threading
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from itertools import count, product
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
+from orbit_lite.cli.demo.bank import Account
+from orbit_lite.converters.actors import write_call
+from orbit_lite.directory import Placement
+from orbit_lite.errors import (
+    AuthenticationError,
+    ConfigurationError,
+    DrainingError,
+    InvocationFailed,
+    IoError,
+    LeaseExpired,
+    OrbitError,
+)
+from orbit_lite.model import AddressableReference, InvocationRequest, NodeId
+from orbit_lite.model.shards import read_ports, shard_of, shard_tags
+from orbit_lite.node.certification import CERTIFICATES
+from orbit_lite.rpc import Channel, current_call, current_deadline
+from orbit_lite.security import JoinToken
+from orbit_lite.security.config import SecurityConfig
+from orbit_lite.security.enrolment import join
+from orbit_lite.security.entries import Revoke, encode
+from orbit_lite.services import AdminClient
+from orbit_lite.services.actor_peer import ActorPeer
+from orbit_lite.services.stream import InvocationStream
+from orbit_lite.telemetry.families import HELP
+
+pytestmark = pytest.mark.skipif(os.name != "posix", reason="shards need Unix sockets")
+
+ENTERED, GO_ON, CUT = threading.Event(), threading.Event(), threading.Event()
+ENDED: list[str] = []
+
+
+@pytest.fixture(autouse=True)
+def _importable(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shards import this module by its name."""
+    monkeypatch.syspath_prepend(Path(__file__).parents[3])
+    for state in (ENTERED, GO_ON, CUT, ENDED):
+        state.clear()
+
+
+@actor("Probe")
+class Probe:
+    context: ActorContext
+
+    def __init__(self, greeting: str = "") -> None:
+        self.greeting = greeting
+        self.calls = 0
+
+    async def on_deactivate(self) -> None:
+        ENDED.append(str(self.context.key))
+
+    async def where(self) -> str:
+        return f"{self.greeting}{self.context.node_id.key}/{self.context.shard}"
+
+    async def bump(self) -> int:
+        self.calls += 1
+        return self.calls
+
+    async def epoch(self) -> int:
+        return self.context.epoch or 0
+
+    async def caller(self) -> tuple[str, float]:
+        call, deadline = current_call(), current_deadline()
+        assert call is not None
+        assert deadline is not None
+        return str(call.identity), deadline.remaining()
+
+    async def bump_later(self, other: str) -> int:
+        ENTERED.set()
+        try:
+            await until(GO_ON.is_set)
+        except asyncio.CancelledError:
+            CUT.set()
+            raise
+        return await self.context.actor(Probe, other).bump()
+
+    async def chain(self, keys: list[str]) -> None:
+        if keys:
+            await self.context.actor(Probe, keys[0]).chain(keys[1:])
+
+    async def shards(self) -> AsyncIterator[int]:
+        yield self.context.shard
+
+    async def complain(self) -> None:
+        logging.getLogger("app").warning("%d complaints", 3, exc_info=ValueError("the reason"))
+
+
+@dataclass
+class Balance:
+    cents: int = 0
+
+
+@actor("Purse")
+class Purse:
+    context: ActorContext
+    state: Balance
+
+    async def add(self, cents: int) -> int:
+        if self.state.cents + cents < 0:
+            raise InvocationFailed.because("insufficient funds")
+        self.state.cents += cents
+        return self.state.cents
+
+    async def hand_on(self, other: str, cents: int) -> None:
+        await self.context.actor(Purse, other).add(cents)
+
+    async def pay(self, through: str, other: str, cents: int) -> None:
+        async def both() -> None:
+            await self.context.actor(Purse, through).hand_on(other, cents)
+            await self.add(-cents)
+
+        await self.context.transact(both)
+
+    async def promise(self, other: str, cents: int) -> None:
+        self.context.later("add", cents, to=self.context.actor("Purse", other))
+
+    async def die_while_holding(self, other: str) -> None:
+        async def hold() -> None:
+            await self.context.actor(Purse, other).add(1000)
+            os.kill(os.getpid(), signal.SIGKILL)
+
+        await self.context.transact(hold)
+
+
+def sharded(name: str = "a", **settings: Any) -> OrbitNode:
+    usual: dict[str, Any] = {"actors": [Probe, Purse], "shards": 2, "shard_carrier": "thread"}
+    return OrbitNode(node_id=name, port=0, **usual | settings)
+
+
+def key(kind: type, shard: int, node: str = "a", *, skip: int = 0) -> str:
+    """Return the key of an actor in this one of two shards, and on this node if both a and b host its type."""
+    references = (AddressableReference.of(kind.__name__, str(number)) for number in count(skip * 1000))
+    hosts = NodeId("a"), NodeId("b")
+    return next(
+        str(one.key) for one in references if (shard_of(one, 2), Placement().place(one, hosts)) == (shard, NodeId(node))
+    )
+
+
+async def until(condition: Callable[[], object]) -> None:
+    while not condition():  # noqa: ASYNC110  # other threads and processes make it true
+        await asyncio.sleep(0.005)
+
+
+async def total(node: OrbitNode, name: str) -> float:
+    assert node.supervisor is not None
+    await node.supervisor.command("report")
+    values: list[Any] = [one.value for sample in node.samples() for one in sample.numbers() if one.name == name]
+    return float(sum(values))
+
+
+async def crossings(node: OrbitNode, call: Callable[[], Awaitable[object]]) -> float:
+    before = await total(node, "orbit_shard_crossed_calls_total")
+    await call()
+    return await total(node, "orbit_shard_crossed_calls_total") - before
+
+
+def slot_of(node: OrbitNode) -> Any:
+    assert node.supervisor is not None
+    return node.supervisor.slots[0]
+
+
+@asynccontextmanager
+async def cluster(folder: Path) -> AsyncIterator[tuple[OrbitNode, OrbitNode]]:
+    async with (
+        sharded(data_dir=folder / "a", new_cluster=True) as a,
+        sharded("b", data_dir=folder / "b", join=[a.url]) as b,
+    ):
+        await until(lambda: all(len(node.directory.hosts_of("Purse")) == 2 for node in (a, b)))
+        yield a, b
+
+
+@pytest.fixture
+def _firewall(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nobody answers at the ports that nodes name for their shards."""
+    for module in ("node.node", "services.shards"):
+        monkeypatch.setattr(f"orbit_lite.{module}.shard_tags", lambda ports: shard_tags([1] * len(ports)))
+
+
+# ---------------------------------------------------------------- calls
+
+
+@pytest.mark.parametrize("carrier", ["process", "thread", "interpreter"])
+async def test_an_actor_runs_in_the_shard_that_its_name_hashes_to(carrier: str) -> None:
+    if carrier == "interpreter" and sys.version_info < (3, 14):
+        with pytest.raises(ConfigurationError, match=r"needs CPython 3\.14"):
+            sharded(shard_carrier=carrier)
+        return
+    async with sharded(shard_carrier=carrier, actors=[Account]) as node:
+        for name in "abcdefgh":
+            assert await node.actor(Account, name).credit(5) == 5
+            reference = AddressableReference.of("Account", name)
+            assert (node.actors.view(reference) is not None) == (shard_of(reference, 2) == 0)
+        assert await total(node, "orbit_shard_actors") == 8
+
+
+async def test_a_client_and_a_peer_dial_the_right_shard_even_for_new_actors() -> None:
+    async with (
+        sharded() as node,
+        OrbitClient(node.url) as client,
+        OrbitNode(port=0, seed_nodes={node.node_id: node.url}) as peer,
+    ):
+        await peer.wait_for_members(2)
+        for number, caller in enumerate((client, peer), 1):
+            while await crossings(node, caller.actor(Probe, key(Probe, 1)).where):
+                pass
+            for shard in (0, 1):
+                new = caller.actor(Probe, key(Probe, shard, skip=number))
+                assert await crossings(node, new.where) == 0
+                assert [value async for value in new.shards()] == [shard]
+
+
+@pytest.mark.usefixtures("_firewall")
+async def test_a_client_uses_the_main_port_if_it_cannot_reach_a_shard(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "orbit_lite.shards")
+    async with sharded() as node, OrbitClient(node.url) as client:
+        probe = client.actor(Probe, key(Probe, 1))
+        while "use the node's main port" not in caplog.text:
+            assert await probe.where() == "a/1"
+        assert await crossings(node, probe.where) == 1
+
+
+async def test_a_client_follows_a_node_that_restarts_with_other_shards() -> None:
+    async with sharded() as node, OrbitClient(node.url) as client:
+        probe = client.actor(Probe, key(Probe, 1))
+        while await crossings(node, probe.where):
+            pass
+        await node.stop()
+        async with OrbitNode(node_id="a", port=node.port, actors=[Probe]):
+            assert await probe.where() == "a/0"
+
+
+async def test_the_stream_of_orbit_rs_reaches_every_shard() -> None:
+    async with sharded() as node, Channel.from_url(node.url) as channel:
+        stream = InvocationStream(channel)
+        request = InvocationRequest(AddressableReference.of("Probe", key(Probe, 1)), "where", "[]")
+        assert json.loads(await stream.invoke(request, timeout=30)) == "a/1"
+        await stream.close()
+
+
+async def test_a_circle_of_calls_through_two_shards_is_found() -> None:
+    async with sharded() as node:
+        with pytest.raises(InvocationFailed, match="DeadlockError"):
+            await node.actor(Probe, key(Probe, 1)).chain([key(Probe, 0), key(Probe, 1)])
+
+
+async def test_a_class_that_is_registered_later_runs_in_every_shard_with_what_it_was_given() -> None:
+    async with sharded(actors=[]) as node:
+        node.register(Probe, greeting="hello ")
+        assert await node.actor(Probe, key(Probe, 1)).where() == "hello a/1"
+
+
+async def test_an_actor_ends_in_its_shard_when_it_moves_to_a_new_node() -> None:
+    async with sharded() as a:
+        probe = a.actor(Probe, name := key(Probe, 1, "b"))
+        assert await probe.where() == "a/1"
+        async with sharded("b", seed_nodes={a.node_id: a.url}):
+            await until(lambda: name in ENDED)
+            assert await probe.where() == "b/1"
+
+
+# ---------------------------------------------------------------- durable actors
+
+
+@pytest.mark.parametrize("ports", ["open", "blocked"])
+async def test_transactions_and_recorded_calls_span_shards_and_nodes(
+    tmp_path: Path, ports: str, request: pytest.FixtureRequest
+) -> None:
+    if ports == "blocked":
+        request.getfixturevalue("_firewall")
+    names = payer, through, payee = key(Purse, 1), key(Purse, 1, "b"), key(Purse, 0, "b")
+    async with cluster(tmp_path) as (a, b):
+        assert [view.node.id.key for view in a.directory.members()] == ["a", "b"]
+        await b.actor(Purse, payer).add(10)
+        await b.actor(Purse, payer).pay(through, payee, 7)
+        with pytest.raises(InvocationFailed, match="insufficient funds"):
+            await b.actor(Purse, payer).pay(through, payee, 7)
+        await a.actor(Purse, payer).promise(through, 1)
+        while not await a.actor(Purse, through).add(0):
+            pass
+
+        async def balances() -> list[int]:
+            return [await a.actor(Purse, name).add(0) for name in names]
+
+        assert await a.transact(balances) == [3, 1, 7]
+        assert await total(b, "orbit_actor_claims_total") == 2, "a commit ends its locks, and no actor's life"
+
+
+async def test_state_survives_a_change_of_the_number_of_shards(tmp_path: Path) -> None:
+    for cents, shards in enumerate((2, 1, 3), 1):
+        async with sharded(data_dir=tmp_path, shards=shards) as node:
+            assert await node.actor(Purse, key(Purse, 1)).add(1) == cents
+
+
+# ---------------------------------------------------------------- failures
+
+
+async def test_a_dead_shard_is_replaced_and_its_locks_end(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async with sharded(data_dir=tmp_path, shard_carrier="process") as node, Channel.from_url(node.url) as channel:
+        here, there = (node.actor(Probe, key(Probe, shard)) for shard in (0, 1))
+        await here.bump()
+        await node.actor(Purse, key(Purse, 1)).add(5)
+        await there.complain()
+        epoch, calls = await there.epoch(), await total(node, "orbit_shard_calls_total")
+        fatal = write_call(AddressableReference.of("Purse", key(Purse, 1)), "die_while_holding", f'["{key(Purse, 0)}"]')
+        with pytest.raises(OrbitError):
+            await ActorPeer(channel).invoke(fatal, timeout=30)  # which retries nothing
+        assert await here.bump() == 2
+        assert [await node.actor(Purse, key(Purse, shard)).add(0) for shard in (0, 1)] == [0, 5]
+        assert await there.epoch() > epoch
+        assert await total(node, "orbit_shard_restarts_total") == 1
+        assert await total(node, "orbit_shard_calls_total") >= calls + 4, "counters go on"
+    assert "shard 1 has ended (signal 9), and is replaced" in caplog.text
+    assert ("app", logging.WARNING, "3 complaints") in caplog.record_tuples
+    assert "ValueError: the reason" in caplog.text
+
+
+async def test_a_shard_that_hangs_makes_the_node_unready_and_is_replaced_after_a_lease() -> None:
+    async with sharded() as node:
+        slot_of(node).tick(6.0)
+        assert node.readiness().problems[0].startswith("shard 1 does not answer")
+        assert node.readiness().is_live
+        slot_of(node).tick(node.config.lease_duration)
+        await until(lambda: node.readiness().is_ready)
+        assert await total(node, "orbit_shard_restarts_total") == 1
+
+
+async def test_a_shard_stops_its_actors_by_its_own_clock_while_shard_0_is_frozen(tmp_path: Path) -> None:
+    async with sharded(data_dir=tmp_path) as node:
+        call = asyncio.ensure_future(node.actor(Probe, key(Probe, 1)).bump_later("x"))
+        await until(ENTERED.is_set)
+        slot_of(node).link.before_flush = None
+        slot_of(node).link.tell("set_lease", time.monotonic() + 0.05)
+        slot_of(node).link.flush()
+        assert CUT.wait(30), "this blocks shard 0"
+        with pytest.raises(LeaseExpired):
+            await call
+
+
+@pytest.mark.parametrize("shard", [0, 1])
+async def test_a_drain_lets_running_methods_call_other_shards_and_refuses_new_calls(shard: int) -> None:
+    async with sharded() as node, OrbitClient(node.url, request_timeout=30) as client:
+        first, second = key(Probe, shard), key(Probe, 1 - shard)
+        await node.actor(Probe, second).bump()
+        call = asyncio.ensure_future(client.actor(Probe, first).bump_later(second))
+        await until(ENTERED.is_set)
+        drain = asyncio.create_task(node.drain())
+        await until(lambda: "draining" in repr(node.actors))
+        await total(node, "")  # the other shard has heard of it, too
+        with pytest.raises(DrainingError):
+            await node.actor(Probe, second).bump()
+        GO_ON.set()
+        assert await call == 2
+        assert (await drain).completed
+        assert sorted(ENDED) == sorted([first, second])
+
+
+# ---------------------------------------------------------------- security
+
+
+async def test_a_call_keeps_identity_deadline_and_rules_on_every_way(authority: Any, tmp_path: Path) -> None:
+    """The node's certificate is of a foreign authority, so even the Unix sockets check its host name."""
+    issued, tokens = authority.issue(dns="127.0.0.1"), tmp_path / "tokens"
+    tokens.touch(0o600)
+    tokens.write_text("shop client 0123456789abcdefghij\naudit client jihgfedcba9876543210\n")
+    rules: dict[str, Any] = {
+        "allow": [{"actor": "Probe", "names": ["shop"]}],
+        "identities": {"spiffe://test/someone": "orbit://default/a?roles=node"},
+    }
+    security = SecurityConfig(
+        certificate=issued.certificate, key=issued.key, roots=issued.roots, tokens=tokens, **rules
+    )
+    trusting = ssl.create_default_context(cafile=str(authority.roots))
+    async with sharded(security=security) as node:
+        for port, shard in product((node.port, *read_ports(node.info.capabilities.tags)), (0, 1)):
+            url = f"https://127.0.0.1:{port}"
+            async with OrbitClient(url, ssl=trusting, token="0123456789abcdefghij", request_timeout=20) as client:
+                name, left = await client.actor(Probe, key(Probe, shard)).caller()
+                assert (name, left < 25) == ("shop (client)", True)
+            for token in ("jihgfedcba9876543210", None):
+                async with OrbitClient(url, ssl=trusting, token=token) as client:
+                    with pytest.raises(AuthenticationError):
+                        await client.actor(Probe, key(Probe, shard)).caller()
+
+
+@pytest.mark.usefixtures("authority")  # skips where nothing signs
+async def test_every_shard_refuses_a_revoked_certificate(tmp_path: Path) -> None:
+    async with sharded(data_dir=tmp_path, new_cluster=True, secure=True) as node:
+        token = JoinToken.parse((await node.invite("client")).partition("@")[0])
+        (await join(token, [node.url], "ann", ())).write(file := tmp_path / "ann.pem")
+        url = f"https://127.0.0.1:{read_ports(node.info.capabilities.tags)[0]}"
+        async with OrbitClient(url, cluster_file=file) as client:
+            assert await client.actor(Probe, key(Probe, 1)).where() == "a/1"
+        await node.consensus.propose(CERTIFICATES, encode(Revoke("ann", int(time.time()))))
+        await total(node, "")
+        async with OrbitClient(url, cluster_file=file) as client:
+            with pytest.raises(AuthenticationError, match="revoked"):
+                await client.actor(Probe, key(Probe, 1)).where()
+
+
+async def test_only_nodes_may_have_a_request_relayed_to_a_shard() -> None:
+    async with sharded() as node, Channel.from_url(node.url, metadata={"orbit-shard": "1"}) as channel:
+        with pytest.raises(OrbitError, match="only nodes"):
+            await channel.unary_unary("/orbit.lite.Transactions/Invoke", b"", bytes)
+
+
+async def test_the_unix_sockets_are_private_and_go_with_the_node() -> None:
+    async with sharded() as node:
+        assert node.supervisor is not None
+        folder = Path(node.supervisor.listener.getsockname()).parent
+        assert stat.S_IMODE(folder.stat().st_mode) == 0o700
+    assert not folder.exists()
+
+
+# ---------------------------------------------------------------- operators
+
+
+async def test_status_actors_and_metrics_cover_all_shards(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit_lite.node.shards.supervisor._PATIENCE", 30.0)
+    async with sharded() as node, Channel.from_url(node.url) as channel:
+        references = [AddressableReference.of("Probe", key(Probe, shard)) for shard in (0, 1)]
+        for reference in references:
+            await node.actor(Probe, reference.key).bump()
+        admin = AdminClient(channel)
+        assert (await admin.status()).active_actors == 2
+        assert [view.reference for view in (await admin.actors()).actors] == references
+        assert await admin.view(references[1]) is not None
+        assert await total(node, "orbit_actor_call_duration_seconds_count") == 2
+        samples = list(node.samples())
+        assert len({sample.series for sample in samples}) == len(samples)
+        assert {sample.name for sample in samples} <= HELP.keys()
+
+
+async def test_a_shard_port_that_is_taken_names_its_option() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(IoError, match="--shard-port"):
+        await sharded(shard_port=taken.getsockname()[1]).start()
