@@ -19,6 +19,7 @@ from orbit_lite.errors import ConfigurationError, Status, quote
 __all__ = [
     "Config",
     "Kind",
+    "SecretUrl",
     "choice",
     "flag",
     "names",
@@ -75,11 +76,26 @@ class Config:
         """Raise ConfigurationError, beginning with `field=value`, if the fields contradict each other."""
 
 
+class SecretUrl(str):
+    """A URL that may have a password, which its `repr` hides."""
+
+    __slots__ = ()
+
+    @property
+    def shown(self) -> str:
+        """The URL with *** for its password, even if it is malformed."""
+        text = re.sub(r"(?is)(password\s*=).*?(?=&\w+=|\Z)", r"\1***", self)
+        return re.sub(r"(?s)(?<!http)(?<!https)(://[^:/]*:).*@", r"\1***@", text)  # seeds are ID@http://…
+
+    def __repr__(self) -> str:
+        return repr(self.shown)
+
+
 def shown(value: object) -> str:
     """Return a value as TOML and people write it, for a message."""
     if isinstance(value, bool):
         return str(value).lower()
-    return repr(quote(value)) if isinstance(value, str) else quote(repr(value))
+    return repr(quote(SecretUrl(value).shown)) if isinstance(value, str) else quote(SecretUrl(repr(value)).shown)
 
 
 def suggestion(word: str, known: Iterable[str]) -> str:

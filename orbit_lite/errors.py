@@ -45,6 +45,7 @@ __all__ = [
     "OverloadedError",
     "ParseError",
     "SerializationError",
+    "StateUnavailable",
     "StateUnknown",
     "Status",
     "StorageError",
@@ -311,6 +312,14 @@ class StateUnknown(ClusterError):
     code = Status.UNAVAILABLE
     orb_code = "ORB-1309"
     executed = Executed.MAYBE
+
+
+class StateUnavailable(ClusterError):
+    """The database with the state of actors cannot be used now."""
+
+    code = Status.UNAVAILABLE
+    orb_code = "ORB-1330"
+    retryable = True
 
 
 class TransactionAborted(ClusterError):

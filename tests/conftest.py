@@ -9,6 +9,7 @@ import secrets
 import signal
 import sys
 import time
+import uuid
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass
 from functools import cache
@@ -21,6 +22,7 @@ from hypothesis import HealthCheck, settings
 
 from orbit_lite.security.certificates import Subject
 from orbit_lite.security.signing import can_sign, sign
+from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 
 # Examples take as long as the machine is busy, so no deadline and no complaint about slow generation:
 # the time limit of a test is pytest's.
@@ -194,3 +196,19 @@ def spans() -> Iterator[Any]:
     memory.clear()
     yield memory
     memory.clear()
+
+
+@pytest.fixture(scope="session")
+def postgres() -> Iterator[LocalPostgres]:
+    """A real server, which the tests of one process share."""
+    pytest.importorskip("pg8000")
+    if find_postgres() is None:
+        pytest.skip("PostgreSQL is not installed")
+    with LocalPostgres(fsync="off") as server:
+        yield server
+
+
+@pytest.fixture
+def database_url(postgres: LocalPostgres) -> str:
+    """The `state` for a cluster with a schema of its own."""
+    return f"{postgres.url}?schema=test_{uuid.uuid4().hex}"

@@ -69,6 +69,7 @@ _OPTIONS = (
     click.option("--shards", metavar="N|auto", help="Cores on which actors run; auto: all. Default: 1."),
     click.option("--shard-port", metavar="PORT", help="First of the further shards' ports. Default: any free ones."),
     click.option("--data-dir", metavar="DIR", help="Folder for the node's state. Default: NODE-ID.orbit."),
+    click.option("--state", metavar="URL", help="Keep the state of actors in a database: postgresql://USER@HOST/NAME."),
     click.option("-l", "--log-level", metavar="LEVEL", help="debug, info, warning, error or critical."),
     click.option(
         "--log-format", type=click.Choice(["auto", "text", "json"]), help="auto: text on a terminal, else JSON."

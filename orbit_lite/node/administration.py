@@ -7,6 +7,7 @@ transactions hold, it asks the other nodes.
 from __future__ import annotations
 
 import asyncio
+import logging
 import platform
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -43,6 +44,8 @@ if TYPE_CHECKING:
     from orbit_lite.node.shards.supervisor import Supervisor
 
 __all__ = ["Administration"]
+
+_log = logging.getLogger("orbit_lite.node")
 
 #: Actors that are listed if the caller does not say how many, and the most that one answer holds.
 DEFAULT_LIMIT = 100
@@ -172,27 +175,32 @@ class Administration:
         return TransactionListing(tuple(chosen[: _limited(limit)]), silent)
 
     async def resolve(self, id: str, *, is_commit: bool, operator: str, reason: str) -> TransactionView:
-        if not self._node.config.raft:
+        config = self._node.config
+        if not config.raft and config.state is None:
             raise ConfigurationError("this node has no log to keep the decision in: start it with data_dir")
-        two_phase, name = self._node.two_phase, quote(id)
+        two_phase, name = self._node.two_phase if config.raft else None, quote(id)
         listing = await self.transactions(id, None, in_doubt=False, resolved=False, here=False)
         if not listing.transactions:
             raise ClusterError(
                 f"nothing is known of a transaction {name!r}; `orbit-lite tx list` shows those that wait"
             )
         view = listing.transactions[0]
-        if view.is_in_doubt:
+        if two_phase is not None and view.is_in_doubt:
             await two_phase.resolve(id, is_commit=is_commit, operator=operator, reason=reason)
-        elif not view.is_open or id in two_phase.machine.begun:
+        elif not view.is_open or (two_phase is not None and id in two_phase.machine.begun):
             raise ClusterError(f"nobody has to decide: transaction {name} is {view.state}")
         elif is_commit:
             raise ClusterError(f"only its function can commit transaction {name}; --abort frees its actors")
         else:
-            await two_phase.write_down(id, is_commit=False, operator=operator, reason=reason)
+            if two_phase is None:
+                _log.warning("%s aborts transaction %s: %s", quote(operator), name, quote(reason))
+            else:
+                await two_phase.write_down(id, is_commit=False, operator=operator, reason=reason)
             if (await self._node.actors.outcome(id)).is_committed:
                 raise ClusterError(f"transaction {name} has committed in the meantime")
         state = "committed" if is_commit else "aborted"
-        return replace(view, state=state, waiting=0, is_in_doubt=False, resolution=two_phase.machine.resolved.get(id))
+        resolution = None if two_phase is None else two_phase.machine.resolved.get(id)
+        return replace(view, state=state, waiting=0, is_in_doubt=False, resolution=resolution)
 
     def _outside(self) -> Iterator[TransactionView]:
         """Yield the open transactions with participants outside the cluster."""

@@ -9,6 +9,8 @@ No other code asks what was chosen.
 
 from __future__ import annotations
 
+from importlib.util import find_spec
+
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory
 from orbit_lite.node.announced import AnnouncedMembership
@@ -79,4 +81,10 @@ def _membership(node: LocalNode, raft: NodeConsensus | None) -> Membership:
 
 
 def _storage(node: LocalNode, raft: NodeConsensus | None, directory: Directory) -> Storage:
-    return MemoryStorage(node, directory) if raft is None else RaftStorage(node, raft)
+    if node.config.state is None:
+        return MemoryStorage(node, directory) if raft is None else RaftStorage(node, raft)
+    if find_spec("pg8000") is None:
+        raise ConfigurationError("`state` needs a driver for PostgreSQL: pip install 'orbit-lite[postgres]'")
+    from orbit_lite.node.database import PostgresStorage  # noqa: PLC0415  (it needs the extra)
+
+    return PostgresStorage(node, raft, directory, node.config.state)

@@ -12,7 +12,7 @@ from orbit_lite.config import FLAG, NAMES, PATH, TEXT, Config, choice, flag, num
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import NodeId
 from orbit_lite.model.shards import MAX_SHARDS, node_of
-from orbit_lite.node.values import CONTACTS, HTTP_PORT, NODE_ID, PLACEMENT, SEEDS, SHARDS, advertised_url
+from orbit_lite.node.values import CONTACTS, DATABASE, HTTP_PORT, NODE_ID, PLACEMENT, SEEDS, SHARDS, advertised_url
 from orbit_lite.raft import RaftConfig
 from orbit_lite.rpc import PoolConfig, RetryConfig, ServerConfig, TransportConfig
 from orbit_lite.security import JoinToken
@@ -106,6 +106,10 @@ class NodeConfig(Config):
 
     partners: Mapping[NodeId, str] = setting(dict, SEEDS, key="cluster.partners")
     """Nodes of other clusters, with their endpoints, that take part in transactions with this one; see `placement`."""
+
+    state: str | None = setting(None, DATABASE, key="cluster.state")
+    """Database for the state of durable actors, as `postgresql://USER@HOST/DATABASE`; the same on all nodes. Records in
+    the Raft log move there, for good. None = the Raft log, or memory without one."""
 
     announce_interval: float = seconds(5.0, 0.1, 3600.0, key="cluster.announce_interval")
     """Time between two announcements to one node."""

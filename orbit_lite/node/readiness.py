@@ -38,7 +38,8 @@ class Facts:
 
     refusal: why no member of the cluster takes it in; "" = one does, or there is none. consensus: None for a node
     without consensus. is_late: the event loop has been late for some time. superseded: why it no longer hosts actors;
-    "" = it still does. has_lease: its directory lets it run actors now.
+    "" = it still does. has_lease: its directory lets it run actors now. records: why it cannot use the records of
+    durable actors; "" = it can.
     """
 
     is_starting: bool = False
@@ -49,6 +50,7 @@ class Facts:
     """What is wrong with the node's other shards."""
     superseded: str = ""
     has_lease: bool = True
+    records: str = ""
     consensus: ConsensusFacts | None = None
 
 
@@ -96,4 +98,6 @@ def judge(facts: Facts) -> Verdict:
         problems.append(f"{problem} ({consensus.waits})" if consensus.waits else problem)
     elif not facts.has_lease:
         problems.append("the cluster has no word from this node: it may not run actors until its lease is renewed")
+    if facts.records:
+        problems.append(f"the state of actors is unavailable: {facts.records}")
     return Verdict(tuple(problems))

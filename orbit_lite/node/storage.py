@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
+from dataclasses import replace
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory
@@ -19,6 +20,7 @@ from orbit_lite.records import (
     RecordsAdministration,
     RecordsMachine,
 )
+from orbit_lite.records.journal import MOVED
 
 __all__ = ["MemoryStorage", "RaftStorage", "delivering"]
 
@@ -71,11 +73,14 @@ class RaftStorage:
         )
         self.kept = RecordsAdministration(records, machine)
         self.foundation = (Part("records", drain=records.drain, close=records.close, samples=self.kept.samples),)
-        self.presence = (delivering(Deliveries(records, machine, leads=raft.consensus.is_leader), node),)
+        deliveries = Deliveries(
+            records, machine, leads=lambda: raft.consensus.is_leader() and not machine.state.head.moved_to
+        )
+        self.presence = (delivering(deliveries, node),)
 
     def facts(self, facts: Facts) -> Facts:
         """See `Storage`."""
-        return facts
+        return replace(facts, records=MOVED) if self._machine.state.head.moved_to else facts
 
     def _clock(self) -> int:
         """Return the time by which results expire. It goes on from that of the last entry, and nobody can set it."""

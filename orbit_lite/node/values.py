@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
-from orbit_lite.config import WHOLE, Kind, optional, words
+from orbit_lite.config import WHOLE, Kind, SecretUrl, optional, words
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Json, NodeId
 from orbit_lite.model.shards import MAX_SHARDS
@@ -17,6 +17,7 @@ from orbit_lite.security import JoinToken
 __all__ = [
     "AUTO",
     "CONTACTS",
+    "DATABASE",
     "HTTP_PORT",
     "NODE_ID",
     "PLACEMENT",
@@ -149,12 +150,21 @@ def _read_shards(value: object) -> int | str:
     raise ValueError(f'a number from 1 to {MAX_SHARDS}, or "{AUTO}"')
 
 
+def _read_database(value: object) -> SecretUrl:
+    from orbit_lite.records.postgres.address import Address  # noqa: PLC0415  (only for nodes that have one)
+
+    url = SecretUrl(value)
+    Address.parse(url, {})
+    return url
+
+
 def _bare(node_id: NodeId) -> str:
     return f"{node_id.namespace}:{node_id.key}"
 
 
 HTTP_PORT = optional(Kind(f'number, "{AUTO}"', _read_port, lambda value: value))
 SHARDS = Kind(f'number, "{AUTO}"', _read_shards, lambda value: value)
+DATABASE = Kind("URL", _read_database, lambda url: url.shown)
 NODE_ID = Kind("node id", _read_node_id, _bare)
 CONTACTS = Kind("list", _read_contacts, lambda value: [str(url) for url in value])
 SEEDS = Kind("list", _read_seeds, _show_seeds)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import platform
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Protocol
 
@@ -39,6 +41,7 @@ _USUAL_PORT = 8080
 _MOST_METHODS = 50
 _MOST_RECORDED = 8
 _MOST_ERRORS = 5
+_PATIENCE = 0.5  # seconds
 #: Begins the log lines of errors in the flight recorder.
 _ERROR = "error: "
 
@@ -215,6 +218,10 @@ class Visibility:
         )
         if has_log and not node.consensus.is_running:
             return state  # its disk may have failed, which holds the rest
+        calls = []
+        with suppress(OrbitError, TimeoutError):  # the page must go on, and say that the database is down
+            async with asyncio.timeout(_PATIENCE):
+                calls = await self._records.recorded(_MOST_RECORDED)
         recorded, parked = self._records.count_recorded()
         return replace(
             state,
@@ -222,7 +229,7 @@ class Visibility:
             leader=node.consensus.get_leader() if has_log else None,
             term=node.consensus.get_current_term() if has_log else 0,
             transactions=[view for view in node.two_phase.views() if view.is_in_doubt] if has_log else (),
-            recorded=[(str(actor), call) for actor, call in await self._records.recorded(_MOST_RECORDED)],
+            recorded=[(str(actor), call) for actor, call in calls],
             recorded_count=recorded,
             parked_count=parked,
         )

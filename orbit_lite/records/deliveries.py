@@ -1,4 +1,4 @@
-"""Makes the calls that actors have recorded, when they are due. The node that leads the cluster does this.
+"""Makes the calls that actors have recorded, when they are due. With Raft, the leader does this.
 
 Only the next calls are in memory. A call is made at least once. Where its receiver is durable it counts
 once, because it disappears in the entry that commits the receiver's answer. A call that fails is tried again after
@@ -92,7 +92,7 @@ class Deliveries:
             self._news.clear()
             try:
                 pause = await self._begin_due(calls)
-            except OrbitError as error:  # the file cannot be read, perhaps for a while
+            except OrbitError as error:  # the store cannot be read, perhaps for a while
                 _log.error("recorded calls wait: %s", error)
                 pause = self._longest_pause
             with contextlib.suppress(TimeoutError):

@@ -6,11 +6,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from orbit_lite.actors.held import PREPARE, held_state
 from orbit_lite.actors.ports import ActorCaller
+from orbit_lite.converters.records import actor_to_text
 from orbit_lite.errors import ChangeRefused, InvocationFailed
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Json, Life, TransactionOperation
 from orbit_lite.records.journal import Journal
@@ -22,11 +23,21 @@ _LOOK, _LONGEST_LOOK = 0.05, 1.0
 
 
 class HoldingJournal(Journal):
-    """is_in_doubt: returns whether the transaction of this name, by which an actor is held, is open in the log."""
+    """is_in_doubt: returns whether the transaction of this name, by which an actor is held, is open in the log.
 
-    def __init__(self, *args: Any, is_in_doubt: Callable[[str], bool], **options: Any) -> None:
+    catch_up: waits until this node has applied that log; None: a claim goes through the same log, and does so itself.
+    """
+
+    def __init__(
+        self,
+        *args: Any,
+        is_in_doubt: Callable[[str], bool],
+        catch_up: Callable[[], Awaitable[None]] | None = None,
+        **options: Any,
+    ) -> None:
         super().__init__(*args, **options)
         self._is_in_doubt = is_in_doubt
+        self._catch_up = catch_up
         #: Transactions whose operations an actor refused, so that it has nothing to undo.
         self.refused: set[tuple[AddressableReference, str]] = set()
 
@@ -37,13 +48,22 @@ class HoldingJournal(Journal):
             held = held_state(life.state)
             if held is None:
                 return life
+            if self._catch_up is not None:
+                await self._catch_up()
             if not self._is_in_doubt(held.transaction):
                 # The call that holds the actor came after its transaction had ended, which therefore has aborted.
                 await self._replace(actor, life, held.before)
-            pause = _LOOK
-            while self._is_in_doubt(held.transaction) and await self.recall(held.transaction) is None:
-                await asyncio.sleep(pause)
-                pause = min(2 * pause, _LONGEST_LOOK)
+            await self._wait(actor, life, held.transaction)
+
+    async def _wait(self, actor: AddressableReference, life: Life, transaction: str) -> None:
+        """Wait until the transaction has ended, or the actor's record has changed."""
+        name, pause = actor_to_text(actor), _LOOK
+        while self._is_in_doubt(transaction):
+            record = await self._store.read(lambda state: state.record(name))
+            if record is None or record[1] != life.version:
+                return
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LONGEST_LOOK)
 
     async def release(self, actor: AddressableReference, transaction: str, *, is_commit: bool) -> None:
         """Give an actor the state with or without the transaction's operations, if the transaction holds it."""

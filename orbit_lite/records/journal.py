@@ -17,7 +17,15 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeVar
 
 from orbit_lite.converters.records import actor_to_text, call_from_proto, change_to_proto
-from orbit_lite.errors import ChangeRefused, DrainingError, Executed, OrbitError, ParseError, StateUnknown
+from orbit_lite.errors import (
+    ChangeRefused,
+    DrainingError,
+    Executed,
+    OrbitError,
+    ParseError,
+    StateUnavailable,
+    StateUnknown,
+)
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Life, Outcome, RecordedCall, TransactionEnd
 from orbit_lite.raft.driver import unix_ms
 from orbit_lite.records.machine import ACTORS
@@ -28,13 +36,14 @@ from orbit_lite.telemetry.logs import report_failure
 from orbit_lite.telemetry.tracing import Moment, joint, moment
 from orbit_proto.orbit import lite
 
-__all__ = ["Journal", "Log"]
+__all__ = ["MOVED", "Journal", "Log"]
 
 _T = TypeVar("_T")
 
 #: Seconds after which an entry that may have got lost is given up, and the pause before each further attempt.
 _PATIENCE: Final = 30.0
 _PAUSE: Final = 0.05
+MOVED: Final = "the cluster has moved its records to a database: restart this node with the same `state` as the others"
 #: Most bytes of a claim, an abort or an update.
 _LONGEST_QUESTION: Final = 16 * 1024
 
@@ -290,6 +299,8 @@ class Journal:
                 try:
                     with joint("entry", [since for commit in entry.commits for since in commit.moments]):
                         reply = await self._decide(b"".join(entry.parts))
+                    if reply.is_moved:
+                        raise StateUnavailable(MOVED)
                     self._refused += len(reply.refused)
                     self._committed += len(entry.commits) - len(reply.refused)
                     entry.settle(reply)

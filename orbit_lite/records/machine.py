@@ -18,7 +18,7 @@ from orbit_lite.model import Life, TransactionEnd
 from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.records.opening import DRAFT, distrust, open_tables
 from orbit_lite.records.ports import Counts
-from orbit_lite.records.state import RecordsState, Result, StoredCall
+from orbit_lite.records.state import Recent, RecordsState, Result, StoredCall
 from orbit_lite.records.tables import Damaged, SqliteTables, dump_head, index_of
 from orbit_lite.storage.database import is_damage
 from orbit_proto.orbit import lite
@@ -197,6 +197,18 @@ class RecordsMachine:
             with suppress(PermissionError):
                 copy.unlink()
         return index, _pieces_of(file)
+
+    def export(self) -> Iterator[Recent]:
+        """Yield all rows in batches, once the records are sealed. Not for the event loop. Raises as `apply` does."""
+        self.flush()
+        tables = self._tables if self._folder is None else SqliteTables(self._tables.path)
+        try:
+            yield from tables.export(self.state.oldest_span)
+        except (Damaged, sqlite3.Error) as error:
+            self._fail(error)
+        finally:
+            if tables is not self._tables:
+                tables.close()
 
     def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
         """See LargeStateMachine."""

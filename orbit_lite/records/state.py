@@ -70,7 +70,8 @@ class Head:
     index: of the last entry applied. now_ms: the cluster's clock. horizon: results of entries up to this one may be
     forgotten. spans: number → index of the span's last entry. last_number: of the recorded calls. authors: who wrote
     entries lately → number and span of the last one, and the reply. records, calls, parked: how many records and
-    recorded calls there are, and how many of the calls nobody makes any more.
+    recorded calls there are, and how many of the calls nobody makes any more. moved_to: the id of the database that
+    has the records now; they do not change here any more.
     """
 
     index: int = 0
@@ -82,6 +83,7 @@ class Head:
     records: int = 0
     calls: int = 0
     parked: int = 0
+    moved_to: str = ""
 
 
 class Recent:
@@ -272,9 +274,13 @@ class RecordsState:
             raise ParseError("it has fields that this version does not know: all replicas must understand an entry")
         head = self.head
         self._advance(index, entry.now_ms)
+        if not entry.number and not head.moved_to and not (entry.move.only_if_empty and (head.records or head.calls)):
+            head.moved_to = entry.move.store
         last, _, reply = head.authors.get(entry.journal, (0, 0, b""))
         if entry.number <= last:
             return reply if entry.number == last else b""
+        if head.moved_to:
+            return bytes(lite.RecordsReply(is_moved=True))
         refused = [
             lite.RefusedCommit(position, problem)
             for position, commit in enumerate(entry.commits)

@@ -17,7 +17,7 @@ import base64
 import json
 import sqlite3
 import weakref
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import chain, islice
 from pathlib import Path
@@ -162,6 +162,27 @@ class SqliteTables:
         query = "SELECT actor FROM records WHERE actor >= ? AND actor < ? AND version > 0 ORDER BY actor LIMIT ?"
         return [actor for (actor,) in self._reader.execute(query, (start, end, limit)).fetchall()]
 
+    def export(self, oldest_span: int) -> Iterator[Recent]:
+        """Yield all rows in batches, of the results those from this span on. Nothing may change meanwhile."""
+        query = "SELECT span, call, actor, entry, result FROM results WHERE span >= ? ORDER BY span DESC"
+        execute = self._reader.execute
+        for rows in _batches(execute(query, (oldest_span,))):  # the last result of an id comes first, and counts
+            batch = Recent()
+            batch.results = {(call, actor): (span, entry, text) for span, call, actor, entry, text in reversed(rows)}
+            yield batch
+        for rows in _batches(execute("SELECT actor, state FROM records")):
+            batch = Recent()
+            batch.records = {actor: self.record(actor) for actor, _ in rows}  # which checks it
+            yield batch
+        for rows in _batches(execute("SELECT actor, answers FROM repeated")):
+            batch = Recent()
+            batch.repeated = {actor: json.loads(answers) for actor, answers in rows}
+            yield batch
+        for rows in _batches(execute("SELECT number, actor, call FROM calls")):
+            batch = Recent()
+            batch.calls = {number: (actor, lite.RecordedCall.FromString(call)) for number, actor, call in rows}
+            yield batch
+
     # ------------------------------------------------------------ writing
 
     def write(self, recent: Recent, head: str, *, forget_before: int) -> None:
@@ -260,6 +281,19 @@ class SqliteTables:
         return head
 
 
+def _batches(rows: Iterable[Any]) -> Iterator[list[Any]]:
+    """Yield lists of about a megabyte. Only the last value of a row may be large."""
+    batch, size = [], 0
+    for row in rows:
+        batch.append(row)
+        size += 200 + len(row[-1] or "")
+        if size >= 1 << 20:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
+
+
 def _connect(path: Path | None) -> sqlite3.Connection:
     return sqlite3.connect(
         ":memory:" if path is None else path,
@@ -317,6 +351,7 @@ def dump_head(head: Head, owner: str) -> str:
         "records": head.records,
         "calls": head.calls,
         "parked": head.parked,
+        "moved_to": head.moved_to,
     }
     return json.dumps(document, separators=(",", ":"))
 
@@ -332,4 +367,5 @@ def _load_head(document: Any) -> Head:
         document["records"],
         document["calls"],
         document["parked"],
+        document.get("moved_to", ""),
     )

@@ -142,8 +142,8 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-1309": Explanation(
         "StateUnknown",
-        "The cluster did not say whether it saved the change, because it lost its leader or its majority meanwhile.",
-        "`orbit-lite raft status` shows whether there is a leader again.",
+        "The cluster did not say whether it saved the change, because it lost its leader, majority or database.",
+        "`orbit-lite doctor` shows whether they are back.",
         "Repeat the call under the same id: it counts once, and gives the first result.",
     ),
     "ORB-1310": Explanation(

@@ -67,6 +67,9 @@ HELP: Mapping[str, str] = {
     "orbit_actor_commits_total": "Changes of actors that this node has committed.",
     "orbit_actor_commits_refused_total": "Changes of actors that were refused, since the actor lives elsewhere by now.",
     "orbit_actor_claims_total": "Actors that this node has taken over.",
+    "orbit_actor_database_up": "1 while this node can use the database that `state` names.",
+    "orbit_actor_database_writes_total": "Batches of commits and claims that this node wrote to the database.",
+    "orbit_actor_database_conflicts_total": "Batches that were decided again, because another node changed their rows.",
     # transactions
     "orbit_tx_wounded_total": "Aborted attempts that had to make room for an older transaction.",
     "orbit_tx_committed_total": "Transactions that were committed.",

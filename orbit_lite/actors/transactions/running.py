@@ -21,7 +21,7 @@ from orbit_lite.actors.arguments import parse_result, render_json
 from orbit_lite.actors.forms import Form, form_of
 from orbit_lite.actors.methods import refusal
 from orbit_lite.backoff import Backoff
-from orbit_lite.errors import OrbitError, Status, TransactionAborted, TransactionInDoubt
+from orbit_lite.errors import OrbitError, StateUnavailable, Status, TransactionAborted, TransactionInDoubt
 from orbit_lite.model import AddressableReference, Json, Outcome
 
 __all__ = ["Joined", "Run", "current_run", "join_run", "refuse_stream", "run_transaction"]
@@ -128,7 +128,7 @@ async def run_transaction(
     since: int | None = None
     attempts = 0
     while True:
-        run = await begin(since)
+        run = await _begin(begin, since, deadline)
         if isinstance(run, Outcome):
             return cast(_Result, _read(run.result, form))
         try:
@@ -149,6 +149,19 @@ async def run_transaction(
         finally:
             await run.abandon()
         await asyncio.sleep(pause)
+
+
+async def _begin(
+    begin: Callable[[int | None], Awaitable[Run | Outcome]], since: int | None, deadline: float
+) -> Run | Outcome:
+    """Begin an attempt. Wait for a database that must tell whether the id has committed."""
+    while True:
+        try:
+            return await begin(since)
+        except StateUnavailable:
+            if asyncio.get_running_loop().time() + _PAUSE.longest >= deadline:
+                raise
+        await asyncio.sleep(_PAUSE.longest)
 
 
 async def _last_word(error: Exception, settle: Callable[[], Awaitable[Outcome]] | None, form: Form | None) -> Any:

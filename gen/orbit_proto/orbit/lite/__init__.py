@@ -196,6 +196,18 @@ class RecordsEntry(orbit_lite.codec.Message):
     claims: List[str] = betterproto.string_field(5)
     aborts: List[str] = betterproto.string_field(6)
     updates: List["RecordedCallUpdate"] = betterproto.message_field(7)
+    move: "RecordsMove" = betterproto.message_field(8)
+
+
+@dataclass(eq=False, repr=False)
+class RecordsMove(orbit_lite.codec.Message):
+    """
+    Seals the records, because they move to the database with this id: later entries have no effect. It is alone in its
+     entry. only_if_empty: not if there are records or recorded calls.
+    """
+
+    store: str = betterproto.string_field(1)
+    only_if_empty: bool = betterproto.bool_field(2)
 
 
 @dataclass(eq=False, repr=False)
@@ -266,12 +278,13 @@ class RecordedCallUpdate(orbit_lite.codec.Message):
 class RecordsReply(orbit_lite.codec.Message):
     """
     epoch: of the lives that the claims have begun: the entry's index. refused: commits without effect. outcomes: for each
-     abort.
+     abort. is_moved: the entry had no effect, see RecordsMove.
     """
 
     epoch: int = betterproto.uint64_field(1)
     refused: List["RefusedCommit"] = betterproto.message_field(2)
     outcomes: List["TransactionOutcome"] = betterproto.message_field(3)
+    is_moved: bool = betterproto.bool_field(4)
 
 
 @dataclass(eq=False, repr=False)

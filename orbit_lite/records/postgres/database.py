@@ -1,0 +1,120 @@
+"""One node's way to its cluster's tables: a connection that writes, one that reads, and the database's clock."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+import time
+import uuid
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Any, Final, TypeAlias
+
+from orbit_lite.errors import ConfigurationError, OrbitError, StateUnavailable
+from orbit_lite.records.postgres.address import Address
+from orbit_lite.records.postgres.connection import Conflict, Connection, Run
+from orbit_lite.records.postgres.excerpt import Lookup
+from orbit_lite.records.postgres.schema import NOW_MS, Row, create, identify, schema_of
+
+__all__ = ["Database"]
+
+_log = logging.getLogger("orbit_lite.records")
+
+_Found: TypeAlias = dict[Lookup, list[Row]]
+
+#: Attempts to create the tables. Each one that fails has lost a step to another node.
+_ATTEMPTS: Final = 30
+
+
+class Database:
+    """timeout: seconds of silence after which a connection counts as broken. Call `close` at the end."""
+
+    def __init__(self, address: Address, cluster_id: str, *, timeout: float = 10.0) -> None:
+        #: Tells these records from all others. Empty until the first connection, unless the node knows which it needs.
+        self.identity = ""
+        self._address = address
+        self._schema = address.schema or schema_of(cluster_id)
+        self.writer, self.reader = self.connect(timeout), self.connect(timeout)
+        self._offset_ms: int | None = None
+        self._batch: tuple[set[Lookup], asyncio.Task[_Found]] | None = None  # it has not begun
+        self._loading: set[asyncio.Task[_Found]] = set()
+        self._turn = asyncio.Lock()
+
+    def connect(self, timeout: float) -> Connection:
+        """Return a further connection, which the caller closes."""
+        return Connection(self._address, self._schema, self._check, timeout)
+
+    def _check(self, run: Run) -> None:
+        """Create the tables at the first contact. Later, refuse a database that has others or none."""
+        drawn = str(uuid.uuid4())
+        for _ in range(_ATTEMPTS):
+            if (found := identify(run, self._schema)) or self.identity:
+                break
+            with suppress(Conflict):
+                create(run, self._schema, drawn)
+        else:
+            raise StateUnavailable(f"other nodes are still creating {self}")
+        if found == drawn:
+            _log.warning("created the tables for the state of actors in %s", self)
+        self.identity = self.identity or found
+        if found != self.identity:
+            raise ConfigurationError(
+                f"{self} does not hold this cluster's records ({self.identity}): set `state` to the database that "
+                "does, or restore a dump of it there"
+            )
+
+    @property
+    def now_ms(self) -> int:
+        """The database's clock, or a little less; 0 before `read_clock`."""
+        return 0 if self._offset_ms is None else time.monotonic_ns() // 1_000_000 + self._offset_ms
+
+    async def read_clock(self, columns: str = "1") -> list[Any]:
+        """Set `now_ms`, and return these columns of the table `store`. Raises OrbitError."""
+        [(now_ms, *values)] = await self.reader.run(f"SELECT {NOW_MS}, {columns} FROM $schema.store")
+        self._offset_ms = now_ms - time.monotonic_ns() // 1_000_000
+        return values
+
+    async def load(self, lookups: Collection[Lookup]) -> _Found:
+        """Return rows as they are at some time after the call. Callers that wait share queries. Raises OrbitError."""
+        if self._batch is None:
+            wanted = set[Lookup]()
+            task = asyncio.create_task(self._load(wanted), name="read records", context=contextvars.Context())
+            task.add_done_callback(self._loaded)
+            self._loading.add(task)
+            self._batch = wanted, task
+        wanted, task = self._batch
+        wanted.update(lookups)
+        await asyncio.wait([task])  # it goes on if this caller leaves
+        if isinstance(error := task.exception(), OrbitError):
+            raise type(error)(error.message) from error  # a read has changed nothing, however it failed
+        return {lookup: task.result()[lookup] for lookup in lookups}
+
+    def _loaded(self, task: asyncio.Task[_Found]) -> None:
+        self._loading.discard(task)
+        if not task.cancelled():
+            task.exception()  # marks it as retrieved: all callers may have left
+
+    async def _load(self, lookups: set[Lookup]) -> _Found:
+        async with self._turn:
+            self._batch = None
+            found: _Found = {lookup: [] for lookup in lookups}
+            by_query: dict[str, list[object]] = {}
+            for query, key in lookups:
+                if isinstance(key, tuple):
+                    found[query, key] = await self.reader.run(query, **dict(zip("abc", key, strict=False)))
+                else:
+                    by_query.setdefault(query, []).append(key)
+            for query, keys in by_query.items():
+                for key, *row in await self.reader.run(query, keys=keys):
+                    found[query, key].append(row)
+            return found
+
+    async def close(self) -> None:
+        """Close both connections. What waits for them fails."""
+        self.writer.close()
+        self.reader.close()
+        await asyncio.gather(*self._loading, return_exceptions=True)
+
+    def __str__(self) -> str:
+        return f"schema {self._schema} of the database at {self._address}"

@@ -1,0 +1,198 @@
+"""The tables of one cluster, and the one statement that writes an entry into them.
+
+The SQL is what CockroachDB and YugabyteDB document, too: no procedures, LISTEN or advisory locks. Texts are UTF-8 in
+BYTEA, because keys may contain NUL, and must not depend on the encoding or the collation of the database.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any, Final, Literal, TypeAlias
+
+from orbit_lite.errors import ConfigurationError
+
+__all__ = [
+    "ANSWERS",
+    "CALLS",
+    "JOURNALS",
+    "MAX_SKEW_MS",
+    "NOW_MS",
+    "RECORDS",
+    "REPEATED",
+    "TRANSACTIONS",
+    "Row",
+    "Table",
+    "Writes",
+    "create",
+    "entry_statement",
+    "identify",
+    "import_statement",
+    "schema_of",
+]
+
+_VERSION: Final = 1
+#: The database's clock.
+NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::BIGINT"
+#: An entry counts only if it was decided at most so far from the database's clock.
+MAX_SKEW_MS: Final = 30_000
+_NUMBER, _BYTES = "BIGINT", "BYTEA"
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Table:
+    """columns: with their types, the key first. checked: so many of them tell whether a row has changed."""
+
+    name: str
+    columns: Mapping[str, str]
+    checked: int = 0
+
+    def select(self, by: str = "id") -> str:
+        """Return the query for the rows whose column is among `:keys`. That column comes first, then the row."""
+        columns = ", ".join(self.columns)
+        return f"SELECT {by}, {columns} FROM $schema.{self.name} WHERE {by} = ANY(:keys::{self.columns[by]}[])"
+
+
+RECORDS: Final = Table(
+    "records", {"id": _BYTES, "epoch": _NUMBER, "version": _NUMBER, "state": _BYTES, "actor": _BYTES}, 3
+)
+TRANSACTIONS: Final = Table("transactions", {"id": _BYTES, "entry": _NUMBER, "span": _NUMBER, "result": _BYTES}, 2)
+CALLS: Final = Table(
+    "calls",
+    {
+        "id": _NUMBER,
+        "entry": _NUMBER,
+        "actor_id": _BYTES,
+        "name_id": _BYTES,
+        "at_ms": _NUMBER,
+        "actor": _BYTES,
+        "body": _BYTES,
+    },
+    2,
+)
+#: These two change only together with their actor's record, whose check covers them.
+ANSWERS: Final = Table("answers", TRANSACTIONS.columns)
+REPEATED: Final = Table("repeated", {"id": _BYTES, "span": _NUMBER, "answers": _BYTES})
+#: The last entry of each node.
+JOURNALS: Final = Table("journals", {"id": _BYTES, "number": _NUMBER, "span": _NUMBER, "reply": _BYTES})
+
+Row: TypeAlias = Sequence[Any]
+#: check: lock the rows, which must be as they were read. insert: the rows must be new. put: new or not.
+_Step: TypeAlias = tuple[Literal["check", "insert", "put", "delete"], Table]
+Writes: TypeAlias = dict[_Step, list[Row]]
+
+
+def schema_of(cluster_id: str) -> str:
+    """Return the name of the schema with a cluster's tables."""
+    is_plain = re.fullmatch(r"[A-Za-z0-9_-]{1,57}", cluster_id)
+    return f"orbit_{cluster_id if is_plain else hashlib.sha256(cluster_id.encode()).hexdigest()[:32]}"
+
+
+def _definition(table: Table, further: str = "") -> str:
+    columns = ", ".join(f"{name} {kind}" for name, kind in table.columns.items())
+    return f"CREATE TABLE IF NOT EXISTS $schema.{table.name} ({columns}, {further}PRIMARY KEY (id))"
+
+
+def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
+    """Create what is missing. Each step can be repeated, and the last one says that all are done."""
+    # Even with IF NOT EXISTS this needs a right that the owner of a schema may lack.
+    if not run(f"SELECT 1 FROM pg_namespace WHERE nspname = '{schema}'"):
+        run("CREATE SCHEMA IF NOT EXISTS $schema")
+    index = "CREATE INDEX IF NOT EXISTS {0}_{1} ON $schema.{0} ({1} ASC)".format
+    for statement in (
+        *map(_definition, (RECORDS, TRANSACTIONS, ANSWERS, REPEATED, JOURNALS)),
+        _definition(CALLS, "leased_for BIGINT NOT NULL DEFAULT 0, leased_ms BIGINT NOT NULL DEFAULT 0, "),
+        *(index(table.name, "span") for table in (TRANSACTIONS, ANSWERS, REPEATED)),
+        *(index(CALLS.name, column) for column in ("actor_id", "name_id")),
+        "CREATE INDEX IF NOT EXISTS calls_due ON $schema.calls (at_ms ASC, id ASC)",
+        # A step has numbers for all calls that fit into an entry. Those below the start are for imported calls.
+        f"CREATE SEQUENCE IF NOT EXISTS $schema.call_numbers INCREMENT BY {1 << 17} START WITH {1 << 48}",
+        "CREATE TABLE IF NOT EXISTS $schema.store (id BIGINT PRIMARY KEY, version BIGINT, uuid TEXT, is_open BOOLEAN,"
+        " importer TEXT, records BIGINT, calls BIGINT, parked BIGINT, count_ms BIGINT, expire_ms BIGINT)",
+        f"INSERT INTO $schema.store VALUES (1, {_VERSION}, '{identity}', false, '', 0, 0, 0, 0, 0)"
+        " ON CONFLICT DO NOTHING",
+    ):
+        run(statement)
+
+
+def identify(run: Callable[[str], list[Any]], schema: str) -> str:
+    """Return the id that the tables got when they were created; empty: they are not all there.
+
+    Raises ConfigurationError for tables of a newer version.
+    """
+    if run(f"SELECT 1 FROM pg_tables WHERE schemaname = '{schema}' AND tablename = 'store'"):
+        for version, identity in run("SELECT version, uuid FROM $schema.store"):
+            if version > _VERSION:
+                raise ConfigurationError(
+                    f"schema {schema} has version {version}, and this program knows up to {_VERSION}: use a newer one"
+                )
+            return str(identity)
+    return ""
+
+
+# ---------------------------------------------------------------- writing
+
+
+def entry_statement(writes: Writes) -> tuple[str, dict[str, object]]:
+    """Return the statement that makes all writes or none, and its values. It returns a row if it made them.
+
+    It also needs `:now_ms`, and the row for `JOURNALS` by the names of its columns.
+    """
+    return _entry_text(tuple(writes)), _values(writes)
+
+
+def import_statement(table: Table, rows: list[Row]) -> tuple[str, dict[str, object]]:
+    """Return the statement that adds missing rows to a store that is not open. It returns a row if that is so."""
+    gate = "accepted AS (SELECT 1 FROM $schema.store WHERE NOT is_open FOR UPDATE)"
+    insert = f"{_text('insert', table)} ON CONFLICT DO NOTHING RETURNING 1"
+    return f"WITH {gate}, added AS ({insert}) SELECT 1 FROM accepted", _values({("insert", table): rows})
+
+
+def _values(writes: Writes) -> dict[str, object]:
+    return {
+        f"{verb}_{table.name}_{column}": values
+        for (verb, table), rows in writes.items()
+        for column, values in zip(table.columns, zip(*rows, strict=True), strict=False)
+    }
+
+
+@lru_cache(256)
+def _entry_text(steps: tuple[_Step, ...]) -> str:
+    checks = [(f"check_{table.name}", table) for verb, table in steps if verb == "check"]
+    unchanged = "".join(
+        f" AND (SELECT count(*) FROM {name}) = cardinality(:{name}_id::{table.columns['id']}[])"
+        for name, table in checks
+    )
+    accepted = (
+        "INSERT INTO $schema.journals AS known SELECT :id::BYTEA, :number::BIGINT, :span::BIGINT, :reply::BYTEA"
+        f" WHERE abs({NOW_MS} - :now_ms::BIGINT) < {MAX_SKEW_MS}{unchanged}"
+        f" {_replacing(JOURNALS)} WHERE known.number < excluded.number RETURNING 1"
+    )
+    parts = [
+        *(f"{name} AS ({_text('check', table)})" for name, table in checks),
+        f"accepted AS ({accepted})",
+        *(f"{verb}_{table.name} AS ({_text(verb, table)} RETURNING 1)" for verb, table in steps if verb != "check"),
+    ]
+    return f"WITH {', '.join(parts)} SELECT 1 FROM accepted"
+
+
+def _text(verb: str, table: Table) -> str:
+    names = list(table.columns)[: {"check": table.checked, "delete": 1}.get(verb)]
+    columns, target = ", ".join(names), f"$schema.{table.name}"
+    arrays = ", ".join(f":{verb}_{table.name}_{name}::{table.columns[name]}[]" for name in names)
+    given, if_accepted = f"unnest({arrays}) AS given ({columns})", "EXISTS (SELECT 1 FROM accepted)"
+    if verb == "check":  # all nodes lock in the same order
+        return f"SELECT 1 FROM {given} JOIN {target} AS kept USING ({columns}) ORDER BY given.id FOR UPDATE OF kept"
+    if verb == "delete":
+        return f"DELETE FROM {target} WHERE id = ANY({arrays}) AND {if_accepted}"
+    insert = f"INSERT INTO {target} ({columns}) SELECT * FROM {given} WHERE {if_accepted}"
+    return insert if verb == "insert" else f"{insert} {_replacing(table)}"
+
+
+def _replacing(table: Table) -> str:
+    return "ON CONFLICT (id) DO UPDATE SET " + ", ".join(
+        f"{name} = excluded.{name}" for name in list(table.columns)[1:]
+    )

@@ -1,0 +1,132 @@
+"""A real PostgreSQL server in a temporary folder, which tests can kill and freeze."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Self
+
+from orbit_lite.errors import ConfigurationError, IoError
+
+__all__ = ["LocalPostgres", "find_postgres"]
+
+_START = 50.0  # seconds until it must answer
+_PAUSE = 0.02  # seconds
+#: The superuser of the database, and the account that runs the server in place of root, which it refuses.
+_USER = "postgres"
+
+
+def find_postgres() -> Path | None:
+    """Return the folder with the server's programs: by PATH, or the newest where Debian has them."""
+    if (found := shutil.which("postgres")) is not None:
+        return Path(found).resolve().parent
+    folders = [program.parent for program in Path("/usr/lib/postgresql").glob("*/bin/postgres")]
+    return max(folders, key=lambda folder: float(folder.parent.name), default=None)
+
+
+class LocalPostgres:
+    """A running server that trusts everybody on this machine. Use `with`, or call `close`. Its methods block.
+
+    settings: of postgresql.conf. url: for a node's `state`. folder: has its Unix socket, `data` and `log`.
+    Raises ConfigurationError if PostgreSQL is not installed, IoError if it does not start.
+    """
+
+    def __init__(self, **settings: str) -> None:
+        if (programs := find_postgres()) is None:
+            raise ConfigurationError("no program postgres on PATH or where Debian has it: `apt install postgresql`")
+        self._programs = programs
+        self._user = _USER if os.geteuid() == 0 else None
+        self._child: subprocess.Popen[bytes] | None = None
+        self._reserved = socket.socket()  # keeps the port while the server is down
+        self._reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        self._reserved.bind(("0.0.0.0", 0))  # noqa: S104  # it never listens
+        self.port: int = self._reserved.getsockname()[1]
+        self.url = f"postgresql://{_USER}@127.0.0.1:{self.port}/postgres"
+        self.folder = Path(tempfile.mkdtemp(prefix="postgres-"))
+        self._settings = {"listen_addresses": "127.0.0.1", "port": str(self.port), **settings}
+        try:
+            if self._user is not None:
+                shutil.chown(self.folder, self._user)
+            self._run("initdb", "--auth=trust", f"--username={_USER}", "--no-sync", "data")
+            self.start()
+        except BaseException:
+            self.close()
+            raise
+
+    def _run(self, program: str, *arguments: str) -> str:
+        command = [str(self._programs / program), *arguments]
+        done = subprocess.run(command, check=False, capture_output=True, text=True, user=self._user, cwd=self.folder)
+        if done.returncode:
+            raise IoError(f"{program} failed: {done.stderr}")
+        return done.stdout.strip()
+
+    def sql(self, text: str) -> str:
+        """Run SQL as the superuser, and return the rows as psql prints them. Raises IoError."""
+        return self._run("psql", "-XqAt", "-h", str(self.folder), "-p", str(self.port), "-U", _USER, "-c", text)
+
+    def start(self) -> None:
+        """Start the server, and wait until it answers."""
+        command = [str(self._programs / "postgres"), "-D", "data", "-k", str(self.folder)]
+        command += [f"--{name}={value}" for name, value in self._settings.items()]
+        deadline, log = time.monotonic() + _START, self.folder / "log"
+        while time.monotonic() < deadline:
+            if self._child is None or self._child.poll() is not None:  # it ends while processes of the last one live
+                with log.open("ab") as out:
+                    self._child = subprocess.Popen(command, stdout=out, stderr=out, user=self._user, cwd=self.folder)
+            time.sleep(_PAUSE)
+            with suppress(IoError):
+                self.sql("SELECT 1")
+                return
+        raise IoError(f"postgres does not answer: {log.read_text(encoding='utf-8', errors='replace')[-500:]}")
+
+    def pids(self) -> list[int]:
+        """Return the server's processes, the first one first. It has one for each connection."""
+        if self._child is None:
+            return []
+        listed = subprocess.run(["ps", "-A", "-o", "pid=", "-o", "ppid="], check=True, capture_output=True)  # noqa: S607
+        pairs = [line.split() for line in listed.stdout.splitlines()]
+        return [self._child.pid, *(int(pid) for pid, parent in pairs if int(parent) == self._child.pid)]
+
+    def _signal(self, number: int) -> None:
+        if self._child is not None:
+            self._child.send_signal(signal.SIGSTOP)  # so that it starts no further process
+        for pid in reversed(self.pids()):
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    def pause(self) -> None:
+        """Freeze the server: its connections stay open, and nothing answers."""
+        self._signal(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """Let a frozen server go on."""
+        self._signal(signal.SIGCONT)
+
+    def kill(self) -> None:
+        """End the server as kill -9 does. `start` lets it recover."""
+        self._signal(signal.SIGKILL)
+        if self._child is not None:
+            self._child.wait()
+        self._child = None
+
+    def close(self) -> None:
+        """End the server, and delete its folder."""
+        if self._child is not None:
+            self._child.send_signal(signal.SIGQUIT)  # at once, but it frees its shared memory
+            self._child.send_signal(signal.SIGCONT)
+            self._child.wait()
+        self._reserved.close()
+        shutil.rmtree(self.folder)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

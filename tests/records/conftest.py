@@ -1,0 +1,38 @@
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack
+from itertools import count
+from typing import TypeAlias
+
+import pytest
+
+from orbit_lite.records import Journal
+from orbit_lite.records.postgres.address import Address
+from orbit_lite.records.postgres.database import Database
+from orbit_lite.records.postgres.moving import open_store
+from orbit_lite.records.postgres.store import PostgresStore
+
+Connect: TypeAlias = Callable[..., Awaitable[tuple[Journal, PostgresStore]]]
+
+
+@pytest.fixture
+async def connect(database_url: str) -> AsyncIterator[Connect]:
+    """Return a function that connects one more node to the test's database."""
+    numbers = count()
+    async with AsyncExitStack() as ends:
+
+        async def connect(
+            url: str = database_url, *, cluster: str = "default", timeout: float = 30.0, opens: bool = True
+        ) -> tuple[Journal, PostgresStore]:
+            database = Database(Address.parse(url, {}), cluster, timeout=timeout)
+            ends.push_async_callback(database.close)
+            store = PostgresStore(database)
+            if opens:
+                await open_store(database)
+            store.waits = ""
+            journal = Journal(store, store, name=f"node/{next(numbers)}", clock=lambda: 0)
+            ends.push_async_callback(journal.close)
+            return journal, store
+
+        yield connect

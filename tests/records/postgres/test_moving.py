@@ -1,0 +1,51 @@
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import pytest
+
+from orbit_lite.errors import ChangeRefused, StateUnavailable
+from orbit_lite.model import AddressableReference, Change, ChangeSet, Life
+from orbit_lite.records import Journal, LoneLog, RecordsMachine
+from orbit_lite.records.postgres.moving import _copy, move_records, open_store
+from orbit_lite.records.state import Recent
+
+if TYPE_CHECKING:
+    from tests.records.conftest import Connect
+
+ALICE = AddressableReference.of("Account", "alice")
+
+
+class Dying(RecordsMachine):
+    dies = True
+
+    def export(self) -> Iterator[Recent]:
+        for batch in super().export():
+            yield batch
+            if self.dies:
+                raise StateUnavailable("killed")
+
+
+async def test_nobody_uses_records_that_are_moved_in_part_and_a_late_copy_changes_nothing(connect: Connect) -> None:
+    machine = Dying()
+    log = LoneLog(machine)
+    old, (new, store) = Journal(log, machine, name="old", clock=lambda: 0), await connect(opens=False)
+    epoch = (await old.claim(ALICE)).epoch
+    await old.commit(ChangeSet([Change(ALICE, epoch, 0, 1, b"1", {"c1": "7"}, {"c2": "8"})]))
+    with pytest.raises(StateUnavailable, match="killed"):
+        await move_records(store.database, log, machine, "group")
+    with pytest.raises(StateUnavailable, match="not finished copying"):
+        await open_store(store.database)
+    with pytest.raises(ChangeRefused, match="has moved its records"):
+        await old.commit(ChangeSet([Change(ALICE, epoch, 1, 2, b"2")]))
+
+    machine.dies = False
+    await move_records(store.database, log, machine, "group")
+    life = await new.claim(ALICE)
+    assert life == Life(life.epoch, 1, b"1", {"c2": "8"})
+    assert await new.answer(ALICE, "c1") == "7"
+
+    await new.commit(ChangeSet([Change(ALICE, life.epoch, 1, 2, None)]))
+    await _copy(store.database, machine)
+    assert (await new.claim(ALICE)).state is None

@@ -1,0 +1,199 @@
+"""What only a database can do to a node, and what nodes without a leader must arrange. The server is real."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from orbit_lite.errors import ChangeRefused, ConfigurationError, StateUnknown
+from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, TransactionEnd
+from orbit_lite.records import Journal
+from orbit_lite.records.ports import Counts
+from orbit_lite.records.postgres.upkeep import Upkeep
+from orbit_lite.testing.postgres import LocalPostgres
+
+if TYPE_CHECKING:
+    from tests.records.conftest import Connect
+
+ALICE = AddressableReference.of("Account", "alice")
+
+
+async def change(journal: Journal, **more: Any) -> ChangeSet:
+    life = await journal.claim(ALICE)
+    return ChangeSet([Change(ALICE, life.epoch, life.version, life.version + 1, b"fateful", **more)])
+
+
+class Proxy:
+    """Breaks the connection at the first statement that writes the state "fateful", and keeps the statement."""
+
+    def __init__(self, port: int) -> None:
+        self.port = port
+        self.caught, self.forward, self.ran, self.cut = (asyncio.Event() for _ in range(4))
+        self.tasks: list[asyncio.Task[None]] = []
+
+    def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.tasks.append(asyncio.create_task(self.serve(reader, writer)))
+
+    async def serve(self, from_node: asyncio.StreamReader, to_node: asyncio.StreamWriter) -> None:
+        from_server, to_server = await asyncio.open_connection("127.0.0.1", self.port)
+
+        async def answer() -> None:
+            while data := await from_server.read(1 << 16):
+                to_node.write(data)
+
+        async def cut() -> None:
+            await self.cut.wait()
+            to_node.close()
+
+        self.tasks.append(answers := asyncio.create_task(answer()))
+        with closing(to_node), closing(to_server):
+            while data := await from_node.read(1 << 16):
+                if b"fateful".hex().encode() in data and not self.caught.is_set():
+                    self.caught.set()
+                    answers.cancel()
+                    self.tasks.append(asyncio.create_task(cut()))
+                    await asyncio.wait([answers])
+                    await self.forward.wait()
+                    to_server.write(data)
+                    await from_server.readuntil(b"Z\0\0\0\5I")  # ReadyForQuery
+                    self.ran.set()
+                    await self.cut.wait()
+                    return
+                to_server.write(data)
+
+
+@pytest.mark.parametrize("lost", ["reply", "statement"])
+async def test_a_commit_whose_connection_breaks_counts_once(
+    connect: Connect, postgres: LocalPostgres, database_url: str, lost: str
+) -> None:
+    proxy = Proxy(postgres.port)
+    server = await asyncio.start_server(proxy.accept, "127.0.0.1")
+    journal, store = await connect(
+        database_url.replace(f":{postgres.port}/", f":{server.sockets[0].getsockname()[1]}/")
+    )
+    commit = journal.commit(await change(journal))
+    if lost == "reply":
+        proxy.forward.set()
+        await proxy.ran.wait()
+    proxy.cut.set()
+    await commit
+    proxy.forward.set()
+    await proxy.ran.wait()
+    assert (await journal.claim(ALICE)).version == 1
+    await store.database.close()
+    server.close()
+    await asyncio.wait(proxy.tasks)
+
+
+async def test_a_frozen_server_leaves_a_commit_unknown_and_a_dead_one_refuses_the_next(
+    connect: Connect, postgres: LocalPostgres, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    journal, store = await connect()
+    changes = await change(journal)
+    monkeypatch.setattr("orbit_lite.records.journal._PATIENCE", 0.0)
+    store.database.writer._driver._usock.settimeout(0.05)
+    postgres.pause()
+    try:
+        with pytest.raises(StateUnknown, match="timed out"):
+            await journal.commit(changes)
+        assert "timed out" in store.problem
+        postgres.kill()
+        with pytest.raises(ChangeRefused, match=r"nothing has changed.*refused"):
+            await journal.commit(changes)
+    finally:
+        postgres.kill()
+        postgres.start()
+    monkeypatch.undo()
+    await journal.commit(changes)
+    assert (await journal.claim(ALICE)).version == 1
+    assert not store.problem
+
+
+async def test_closing_does_not_wait_for_a_frozen_server(connect: Connect, postgres: LocalPostgres) -> None:
+    journal, store = await connect(timeout=3600)
+    postgres.pause()
+    try:
+        asking = asyncio.create_task(journal.recall("t"))
+        await asyncio.wait([asking], timeout=0.02)
+        await store.database.close()
+        asking.cancel()
+    finally:
+        postgres.resume()
+
+
+@pytest.mark.parametrize("isolation", ["read committed", "serializable"])
+async def test_nodes_that_start_at_once_and_fight_for_an_actor_lose_no_commit(connect: Connect, isolation: str) -> None:
+    nodes = await asyncio.gather(*(connect() for _ in range(4)))
+    assert len({store.database.identity for _, store in nodes}) == 1
+    for _, store in nodes:
+        await store.database.writer.run(f"SET default_transaction_isolation = '{isolation}'")
+    [first] = (await change(nodes[0][0])).changes
+    for read in range(15):
+        commits = [journal.commit(ChangeSet([replace(first, read=read, version=read + 1)])) for journal, _ in nodes]
+        ends = await asyncio.gather(*commits, return_exceptions=True)
+        assert sorted(type(end).__name__ for end in ends) == [*["ChangeRefused"] * 3, "NoneType"]
+
+
+async def test_clusters_in_one_database_have_their_own_records(connect: Connect, postgres: LocalPostgres) -> None:
+    (one, _), (other, _) = [await connect(postgres.url, cluster=name) for name in ("Shop-1", "\"; '")]
+    await one.commit(await change(one))
+    assert (await other.claim(ALICE)).state is None
+
+
+@pytest.mark.parametrize(
+    ("damage", "problem"),
+    [("UPDATE $schema.store SET version = 2", "use a newer one"), ("DROP SCHEMA $schema CASCADE", "does not hold")],
+)
+async def test_a_node_does_not_reconnect_to_other_tables(connect: Connect, damage: str, problem: str) -> None:
+    _, store = await connect()
+    await store.database.writer.run(damage)
+    with closing(store.database.connect(30)) as connection, pytest.raises(ConfigurationError, match=problem):
+        await connection.run("SELECT 1")
+
+
+async def test_one_node_gets_a_due_call_until_it_stops_renewing_its_lease(connect: Connect) -> None:
+    (journal, one), (_, other) = await connect(), await connect()
+    await journal.commit(await change(journal, later=[LaterCall("x", ALICE, "ring", "[]", 5)]))
+    [(_, call)] = await one.take_due(5, 10, ())
+    assert not await other.take_due(5, 10, ())
+    await one.database.writer.run("UPDATE $schema.calls SET leased_ms = 0")
+    assert not await one.take_due(5, 10, [call.number])
+    assert not await other.take_due(5, 10, ())
+    await one.database.writer.run("UPDATE $schema.calls SET leased_ms = 0")
+    assert await other.take_due(5, 10, ()) == [("Account:s:alice", call)]
+
+
+async def test_any_node_expires_old_results_and_counts(connect: Connect) -> None:
+    journal, store = await connect()
+    run, upkeep = store.database.writer.run, Upkeep(store)
+    await journal.commit(await change(journal, answers={"old": "1"}))
+    await run("UPDATE $schema.answers SET span = span - 4")
+    await journal.commit(await change(journal, answers={"new": "2"}, later=[LaterCall("x", ALICE, "ring", "[]", 5)]))
+    await upkeep.tidy()
+    await upkeep.probe()
+    assert await run("SELECT result FROM $schema.answers") == [[b"2"]]
+    assert store.counts() == Counts(records=1, calls=1, parked=0, next_ms=5)
+
+
+async def test_an_attempt_whose_abort_may_be_forgotten_is_refused_also_by_a_node_that_slept(connect: Connect) -> None:
+    journal, store = await connect()
+    changes = await change(journal)
+    vars(store.database)["_offset_ms"] -= 3_600_000
+    with pytest.raises(ChangeRefused, match="too long ago"):
+        await journal.commit(replace(changes, transaction="t", begun=journal.index))
+
+
+async def test_a_node_learns_of_claims_and_aborts_that_concern_its_locks(connect: Connect) -> None:
+    (journal, store), (other, _) = await connect(), await connect()
+    ends = list[TransactionEnd]()
+    journal.on_transaction(ends.append, {"t"})
+    life, begun = await journal.claim(ALICE), journal.index
+    newer, _ = await other.claim(ALICE), await other.settle("t")
+    for expected in ([True, True], [False, True]):
+        assert [journal.is_alive(ALICE, one.epoch) for one in (life, newer)] == expected
+        await store.poll()
+    assert [(end.transaction, end.index > begun, end.changes) for end in ends] == [("t", True, None)]
