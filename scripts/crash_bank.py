@@ -29,6 +29,7 @@ from typing import Any
 from orbit_lite.cli.demo.cluster import Cluster, NodeProcess
 from orbit_lite.errors import ClusterError, Executed, InvocationFailed, OrbitError
 from orbit_lite.node import OrbitClient
+from orbit_lite.testing.postgres import LocalPostgres
 from orbit_lite.testing.simulation.actors import bank
 from orbit_lite.testing.simulation.actors.bank import BOOK, Account, Book, Operation, draw_operation, length_in
 
@@ -41,6 +42,7 @@ ROUND = 12  # cycles
 QUIET = 3.0  # seconds until a node is struck again, at most
 DOWN = 1.0  # seconds until a node is started again, at most
 SUSPENDED = 6.0  # seconds, at most: twice the nodes' lease
+FROZEN = 15.0  # seconds, at most: longer than a node waits for its database
 CUSTOMERS = 8
 REST = 0.2  # seconds between two operations of a customer, on average
 LIMIT = 120.0  # seconds for an operation, on a busy machine
@@ -183,10 +185,11 @@ class Customers:
 class Strikes:
     """Strikes nodes of a cluster. kinds: how often each happened."""
 
-    def __init__(self, cluster: Cluster, folder: Path, random: Random) -> None:
+    def __init__(self, cluster: Cluster, folder: Path, random: Random, database: LocalPostgres | None) -> None:
         self.kinds: Counter[str] = Counter()
         self._cluster = cluster
         self._folder = folder
+        self._database = database
         self._random = random
         #: Only this one loses its records: a cluster whose nodes all lose them has nowhere to get them from.
         self._unlucky = random.choice(cluster.nodes)
@@ -199,6 +202,21 @@ class Strikes:
         async with asyncio.TaskGroup() as tasks:
             for node in self._cluster.nodes:
                 tasks.create_task(self._haunt(node))
+            if self._database is not None:
+                tasks.create_task(self._haunt_database(self._database))
+
+    async def _haunt_database(self, database: LocalPostgres) -> None:
+        while self._left > 0:
+            self._left -= 1
+            await asyncio.sleep(self._random.random() * 3 * QUIET)
+            kind, strike, longest, mend = self._random.choice(
+                [("killed", database.kill, DOWN, database.start), ("frozen", database.pause, FROZEN, database.resume)]
+            )
+            self.kinds[f"database {kind}"] += 1
+            print(f"{time.strftime('%H:%M:%S')} database {kind}", flush=True)
+            await asyncio.to_thread(strike)
+            await asyncio.sleep(self._random.random() * longest)
+            await asyncio.to_thread(mend)
 
     async def _haunt(self, node: NodeProcess) -> None:
         while self._left > 0:
@@ -229,11 +247,12 @@ class Strikes:
         await node.start()
 
 
-async def crash_bank(folder: Path, cycles: int, random: Random) -> bool:
-    """Run all cycles. Return whether everything was right."""
+async def crash_bank(folder: Path, cycles: int, random: Random, database: LocalPostgres | None = None) -> bool:
+    """Run all cycles. Return whether everything was right. database: has the records, and is struck, too."""
+    settings = SETTINGS if database is None else {**SETTINGS, "ORBIT_STATE": database.url}
     began, rounds, failed = time.monotonic(), list[Round](), Counter[str]()
-    async with Cluster(3, bank.__name__, folder, log_level="info", settings=SETTINGS) as cluster:
-        strikes = Strikes(cluster, folder, random)
+    async with Cluster(3, bank.__name__, folder, log_level="info", settings=settings) as cluster:
+        strikes = Strikes(cluster, folder, random, database)
         urls, file = [node.url for node in cluster.nodes], cluster.cluster_file
         async with OrbitClient(urls, cluster_file=file, request_timeout=LIMIT) as client:
             for first in range(0, cycles, ROUND):

@@ -19,7 +19,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from benchmarks import report
 from benchmarks.actors import actors
 from benchmarks.codec import codec
-from benchmarks.durable import durable, records, transactions
+from benchmarks.durable import durable, records, state_in_database, transactions
 from benchmarks.foreign import foreign
 from benchmarks.layers import layers
 from benchmarks.memory import memory
@@ -52,6 +52,7 @@ SCENARIOS = {
     "durable": durable,
     "transactions": transactions,
     "records": records,
+    "state": state_in_database,
     "foreign": foreign,
     "telemetry": telemetry,
     "tls": tls,

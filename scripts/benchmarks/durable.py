@@ -2,7 +2,7 @@
 
 `durable`: calls that change an actor, and plain puts into the same log. `transactions`: two actors on different nodes,
 and two updates of a database. Their programs are nodes themselves, as most are, or a client of the cluster. `records`:
-the cost of records that nobody uses.
+the cost of records that nobody uses. `state`: the same nodes with their records in PostgreSQL.
 
 Both sides keep their default settings, and their files are on the same file system. The nodes and the server run where
 the system puts them.
@@ -17,15 +17,18 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from importlib.util import find_spec
 from typing import Any
 
-from benchmarks.postgres import Postgres, missing
+from benchmarks.postgres import missing, server_cpu
 from benchmarks.processes import Contender, Process, busy
 from benchmarks.run import OURS, Run, Step
+from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 
 DURABLE, TRANSACTIONS, RECORDS = "durable", "transactions", "records"
 #: What the figures are compared with.
 PUT, POSTGRES = "a put", "PostgreSQL"
+STATE, ON_DATABASE = "state", "state in PostgreSQL"
 MEMBERS = 3
 IN_FLIGHT = 64
 DIFFERENT, ONE, ALONE = "different actors, 64 in flight", "one actor, 64 in flight", "1 in flight"
@@ -43,6 +46,12 @@ CASES = {
         (UNIFORM, "uniform by nodes", IN_FLIGHT),
         (HOT, "hot by nodes", IN_FLIGHT),
         (BY_CLIENT, "uniform", IN_FLIGHT),
+    ),
+    STATE: (
+        (DIFFERENT, "different", IN_FLIGHT),
+        (ONE, "one", IN_FLIGHT),
+        (ALONE, "different", 1),
+        (UNIFORM, "uniform by nodes", IN_FLIGHT),
     ),
 }
 ACCOUNTS, QUICK_ACCOUNTS = 5_000, 200
@@ -90,14 +99,18 @@ def together(parts: Sequence[Mapping[str, float]]) -> dict[str, float]:
 class Cluster(Side):
     """Three nodes."""
 
-    def __init__(self, python: str, accounts: int) -> None:
+    def __init__(self, python: str, accounts: int, state: str | None = None) -> None:
         self._folder = tempfile.TemporaryDirectory(prefix="bench-durable-")
         self.nodes: list[Process] = []
         ports: list[Any] = []
         for name in "abc"[:MEMBERS]:
             node = Process(python, "benchmarks.durable_side", "node")
             self.nodes.append(node)
-            ports.append(node.ask("start", folder=f"{self._folder.name}/{name}", join=ports[0][0] if ports else None))
+            ports.append(
+                node.ask(
+                    "start", folder=f"{self._folder.name}/{name}", join=ports[0][0] if ports else None, state=state
+                )
+            )
         for node in self.nodes:
             node.ask("join", members=MEMBERS)
         self.client = Process(python, "benchmarks.durable_side", "client")
@@ -126,20 +139,37 @@ class Cluster(Side):
         self._folder.cleanup()
 
 
+class ClusterOnDatabase(Cluster):
+    """Three nodes whose `state` is one PostgreSQL server."""
+
+    def __init__(self, python: str, accounts: int) -> None:
+        self._server = LocalPostgres()
+        super().__init__(python, accounts, self._server.url)
+
+    def cpu(self) -> float:
+        return super().cpu() + server_cpu(self._server)
+
+    def end(self) -> None:
+        super().end()
+        self._server.close()
+
+
 class Database(Side):
     """One PostgreSQL server."""
 
     def __init__(self, accounts: int) -> None:
-        self._server = Postgres()
+        self._server = LocalPostgres()
         self.client = Process(sys.executable, "benchmarks.postgres")
-        self.client.ask("connect", folder=self._server.folder, accounts=accounts, connections=IN_FLIGHT)
+        self.client.ask(
+            "connect", folder=str(self._server.folder), port=self._server.port, accounts=accounts, connections=IN_FLIGHT
+        )
 
     def cpu(self) -> float:
-        return self._server.cpu()
+        return server_cpu(self._server)
 
     def end(self) -> None:
         self.client.end()
-        self._server.end()
+        self._server.close()
 
 
 def durable(run: Run) -> Iterator[Step]:
@@ -159,6 +189,18 @@ def transactions(run: Run) -> Iterator[Step]:
     for contender in contenders:
         run.results.note(TRANSACTIONS, contender.name, setting)
     yield from steps(run, TRANSACTIONS, contenders)
+
+
+def state_in_database(run: Run) -> Iterator[Step]:
+    contenders = run.of_kind(OURS)
+    setting = f"{MEMBERS} nodes; server CPU includes that of the database"
+    if find_postgres() is None or find_spec("pg8000") is None:
+        setting += "; no PostgreSQL, or no module pg8000: nothing to compare with"
+    else:
+        contenders.append(Contender(ON_DATABASE, ON_DATABASE))
+    for contender in contenders:
+        run.results.note(STATE, contender.name, setting)
+    yield from steps(run, STATE, contenders)
 
 
 def steps(run: Run, scenario: str, contenders: list[Contender]) -> Iterator[Step]:
@@ -189,8 +231,8 @@ class State:
         run.closing.append(self.end)
         accounts = QUICK_ACCOUNTS if run.quick else ACCOUNTS
         for contender in contenders:
-            is_ours = contender.kind == OURS
-            self._sides[contender.name] = Cluster(contender.python, accounts) if is_ours else Database(accounts)
+            cluster = {OURS: Cluster, ON_DATABASE: ClusterOnDatabase}.get(contender.kind)
+            self._sides[contender.name] = Database(accounts) if cluster is None else cluster(contender.python, accounts)
 
     def measure(self, run: Run, contender: Contender, work: str, in_flight: int, *, is_first: bool) -> dict[str, float]:
         side = self._sides[contender.name]

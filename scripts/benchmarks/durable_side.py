@@ -74,14 +74,21 @@ class Node:
             "usage": usage,
         }
 
-    async def start(self, folder: str, join: int | None = None) -> tuple[int, int]:
+    async def start(self, folder: str, join: int | None = None, state: str | None = None) -> tuple[int, int]:
         """Start a node that founds a cluster or joins another one. Return its ports for actors and for puts."""
         self.folder = Path(folder)
         way: dict[str, Any] = {"new_cluster": True} if join is None else {"join": [f"{HOST}:{join}"]}
         machines = {MACHINE: PutMachine()}
         name = NodeId(self.folder.name)
         self.node = OrbitNode(
-            node_id=name, bind=HOST, port=0, data_dir=self.folder, actors=[Account], machines=machines, **way
+            node_id=name,
+            bind=HOST,
+            port=0,
+            data_dir=self.folder,
+            actors=[Account],
+            machines=machines,
+            state=state,
+            **way,
         )
         await self.node.start()
         self.puts = Server([PutService(self.node.consensus)])

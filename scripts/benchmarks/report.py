@@ -77,7 +77,7 @@ CALLS = (
 )
 PEER = {"codec": "protobuf upb", "raft": "etcd", "actors": "ray", "durable": "a put", "transactions": "PostgreSQL"}
 #: Scenarios without a peer.
-ALONE = {"commands", "page", "layers", "records", "shards", "telemetry"}
+ALONE = {"commands", "page", "layers", "records", "shards", "state", "telemetry"}
 MOST_WARNINGS = 8
 #: A run counts as disturbed if other processes use more cores; kernel threads and the progress line need some.
 FOREIGN = 0.15

@@ -201,6 +201,9 @@ def durable_targets() -> Iterator[Target]:
     yield Target(
         "transactions with 10 % on one hot actor, against uniform", against("transactions", hot, uniform), 0.4, 0.8
     )
+    for text, case in (("durable calls", "different actors, 64 in flight"), ("transactions", uniform)):
+        found = times("state", case, ours="state in PostgreSQL", theirs=OURS)
+        yield Target(f"{text} with the state in PostgreSQL, against the Raft log", found, 0.5, 1)
     memory, restart = (value("records", "records that are not active", metric) for metric in ("mib", "s"))
     yield Target("memory for 1,000,000 records that are not active", memory, 100, 40, more=False, unit="MiB")
     yield Target("restart with them, until the first answer", restart, 10, 3, more=False, unit="s")

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-import pytest
-from crash_bank import Round
+from pathlib import Path
+from random import Random
 
+import pytest
+from crash_bank import Round, crash_bank
+
+from orbit_lite.testing.postgres import LocalPostgres
 from orbit_lite.testing.simulation.actors.bank import Book, Operation
 
 CREDIT = Operation(1, "credit", ("ann",), 50, begin=0.0, end=1.0, seen={"ann": 1}, is_done=True)
@@ -58,3 +62,11 @@ def test_a_refused_operation_may_not_be_in_a_book() -> None:
 def test_an_operation_without_an_outcome_may_be_there_or_not() -> None:
     unknown = Operation(3, "credit", ("bob",), 10, begin=5.0)
     assert problems(unknown) == problems(unknown, bob=Book(30, [2, 3])) == ""
+
+
+@pytest.mark.crash
+@pytest.mark.timeout(900)
+async def test_the_bank_is_right_while_its_nodes_and_its_database_are_struck(
+    tmp_path: Path, postgres: LocalPostgres
+) -> None:
+    assert await crash_bank(tmp_path, 24, Random(), postgres)

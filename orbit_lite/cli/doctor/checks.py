@@ -201,7 +201,9 @@ def _members(cluster: _Cluster) -> _Found:
             yield Verdict.BAD, f"{patient.name} was removed from the cluster, and still runs", fix
         elif patient.examination is not None and patient.examination.problems:
             if cluster.raft is None or cluster.has_quorum:  # otherwise that is the reason
-                yield Verdict.BAD, f"{patient.name} is not ready: {patient.examination.problems[0]}", ""
+                problem = patient.examination.problems[0]
+                fix = "bring the database back: the node reconnects by itself" if ": the database at" in problem else ""
+                yield Verdict.BAD, f"{patient.name} is not ready: {problem}", fix
         elif not cluster.answers(patient.name):
             forever = f"; `orbit-lite raft remove {_plain(patient.name)}` if it never comes back"
             yield (

@@ -73,7 +73,7 @@ class Database:
         """Set `now_ms`, and return these columns of the table `store`. Raises OrbitError."""
         [(now_ms, *values)] = await self.reader.run(f"SELECT {NOW_MS}, {columns} FROM $schema.store")
         self._offset_ms = now_ms - time.monotonic_ns() // 1_000_000
-        return values
+        return list(values)
 
     async def load(self, lookups: Collection[Lookup]) -> _Found:
         """Return rows as they are at some time after the call. Callers that wait share queries. Raises OrbitError."""

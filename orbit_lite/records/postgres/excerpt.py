@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Generator, Iterator, Sequence
+from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
 from orbit_lite.records.postgres.schema import (
@@ -137,7 +138,7 @@ class Excerpt:
                     writes.setdefault(("insert", table), []).append(row)
             else:
                 writes.setdefault(("put" if row else "delete", table), []).append(row or (key,))
-        return reply, {step: sorted(rows) for step, rows in writes.items()}
+        return reply, {step: sorted(rows, key=itemgetter(0)) for step, rows in writes.items()}
 
     # ------------------------------------------------------------ Tables
 
