@@ -318,7 +318,7 @@ class StateUnavailable(ClusterError):
     """The database with the state of actors cannot be used now."""
 
     code = Status.UNAVAILABLE
-    orb_code = "ORB-1331"
+    orb_code = "ORB-1330"
     retryable = True
 
 

@@ -172,6 +172,12 @@ CODES: dict[str, Explanation] = {
         "Let the error leave the method, then the caller may try again. Better break the circle: call without awaiting "
         "the answer, by `context.later`, or let one side return what the other needs.",
     ),
+    "ORB-1330": Explanation(
+        "StateUnavailable",
+        "The database that `state` names does not answer, is read-only, or does not have all records yet.",
+        "`orbit-lite doctor` shows what each node gets from the database.",
+        "Bring the database back. Nodes reconnect by themselves, and the call can be retried.",
+    ),
     "ORB-1340": Explanation(
         "Compacted",
         "etcd no longer has the history that a read or a watch needs. It was compacted, or restored from a backup.",
