@@ -14,7 +14,7 @@ from time import monotonic
 from typing import TypeVar
 
 from orbit_lite.backoff import Backoff
-from orbit_lite.errors import Executed, OrbitError
+from orbit_lite.errors import ConnectError, Executed, OrbitError
 from orbit_lite.etcd.config import EtcdConfig
 from orbit_lite.etcd.credentials import Login
 from orbit_lite.etcd.errors import translate
@@ -70,7 +70,8 @@ class Failover:
     ) -> R:
         """Run `attempt(channel, seconds)` on one member after the other, until it succeeds.
 
-        Raises the last attempt's error. Its `executed` is NO only if that holds for all attempts.
+        Raises the last error of a member that could be reached, if any. Its `executed` is NO only if that holds for all
+        attempts.
         """
         login, now = self.login, monotonic()
         end = now + (self.timeout if timeout is None else timeout)
@@ -78,6 +79,7 @@ class Failover:
             end = min(end, outer.at)
         patience = (end - now) * self._share
         failures, logins, may_have_run = 0, 0, False
+        answer: OrbitError | None = None
         while True:
             channel, shown = self.current, login.metadata
             try:
@@ -97,11 +99,13 @@ class Failover:
                 self.leave(channel, error)
             else:
                 raise error
+            if answer is None or isinstance(answer, ConnectError) or not isinstance(error, ConnectError):
+                answer = error
             rounds, rest = divmod(failures, len(self.channels))
             delay = 0.0 if rest else BACKOFF.after(rounds, random.random())
             # An attempt in the last moment would only replace the reason by "deadline exceeded", and NO by MAYBE.
             if (may_have_run and not is_idempotent) or monotonic() + delay + BACKOFF.first >= end:
-                raise error
+                raise answer.at(attempt=failures)
             await asyncio.sleep(delay)
             now = monotonic()
 

@@ -108,6 +108,8 @@ async def hold(failover: Failover, ttl: float) -> AsyncIterator[Lease]:
     try:
         async with interruption:
             yield lease
+        if lease.expires_at > -math.inf and not lease.remaining:  # the block has kept the event loop from running
+            raise LeaseExpired(f"lease {lease.id:x} ran out during the block", executed=Executed.MAYBE, retryable=False)
     except TimeoutError:
         if interruption.expired() and (loss := keeper.result()) is not None:
             loss.executed = Executed.MAYBE  # a part of the block has run

@@ -23,7 +23,7 @@ from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.pool import PooledChannel
 from orbit_lite.rpc.context import deadline_scope
 from orbit_lite.rpc.method import Cardinality
-from orbit_lite.rpc.wire.errors import DeadlineExceeded, Unauthenticated
+from orbit_lite.rpc.wire.errors import DeadlineExceeded, ResourceExhausted, Unauthenticated
 from orbit_proto import etcdserverpb as pb
 
 __all__ = ["Watch"]
@@ -53,6 +53,8 @@ class Watch:
         self._cursor = Cursor(request.start_revision - 1 if request.start_revision else after)
         self._resume = resume
         self._cluster_id = 0
+        # etcd takes quadratic time to cut a response into fragments, so it is asked only after one was too large.
+        self._needs_fragments = False
         self._stream: _Stream | None = None
         self._events: deque[Event] = deque()
         self._is_open = False
@@ -92,6 +94,9 @@ class Watch:
                 events = self._cursor.receive(await self._receive(stream))
             except OrbitError as raw:
                 await self._disconnect()
+                if isinstance(raw, ResourceExhausted) and not self._needs_fragments:
+                    self._needs_fragments = True
+                    continue
                 error = translate(raw)
                 if error.retryable:
                     self._failover.leave(stream.channel, error)
@@ -145,7 +150,7 @@ class Watch:
         current = await channel.unary_unary(RANGE.path, read, RANGE.response, timeout=timeout, metadata=metadata)
         has_fixes = has_watch_fixes(await self._version(channel, timeout))
         start = self._start(current.header, has_fixes=has_fixes)
-        request = replace(self._request, start_revision=start, progress_notify=True, fragment=True)
+        request = replace(self._request, start_revision=start, progress_notify=True, fragment=self._needs_fragments)
         with deadline_scope(None, inherit=False):
             call = channel.request(
                 WATCH_PATH, Cardinality.STREAM_STREAM, pb.WatchRequest, pb.WatchResponse, metadata=metadata

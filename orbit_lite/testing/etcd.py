@@ -116,12 +116,14 @@ class LocalEtcd:
         running, end = sorted(self._children.keys() - self._paused), time.monotonic() + PATIENCE
         config = EtcdConfig.parse(",".join(self.endpoints[member] for member in running), environ={})
         while running and time.monotonic() < end and all(child.poll() is None for child in self._children.values()):
+            await asyncio.sleep(0.02)
+            if not all(map(self._listens, running)):  # the client would log each refused connection
+                continue
             async with Etcd(config) as etcd:
                 statuses = await etcd.status()
             leaders = [member for member, status in zip(running, statuses, strict=True) if status.is_leader]
             if len(leaders) == 1 and not any(status.problems for status in statuses):
                 return leaders[0]
-            await asyncio.sleep(0.02)
         logs = (path.read_text(errors="replace")[-1000:] for path in sorted(self._folder.glob("etcd-*.log")))
         raise ClusterFailed("\n".join(["etcd has no leader", *logs]))
 
@@ -141,6 +143,10 @@ class LocalEtcd:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+    def _listens(self, member: int) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex((HOST, self._port("client", member))) == 0
 
     def _port(self, purpose: str, member: int) -> int:
         """Return a port that stays reserved while its member is down."""

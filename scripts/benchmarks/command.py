@@ -20,6 +20,7 @@ from benchmarks import report
 from benchmarks.actors import actors
 from benchmarks.codec import codec
 from benchmarks.durable import durable, records, state_in_database, transactions
+from benchmarks.etcd import etcd
 from benchmarks.foreign import foreign
 from benchmarks.layers import layers
 from benchmarks.memory import memory
@@ -47,6 +48,7 @@ SCENARIOS = {
     "startup": startup,
     "layers": layers,
     "raft": raft,
+    "etcd": etcd,
     "actors": actors,
     "shards": shards,
     "durable": durable,
@@ -70,7 +72,7 @@ def arguments() -> argparse.Namespace:
     add("scenarios", nargs="*", metavar="SCENARIO", help="only these; the same as --scenario")
     add("--contender", action="append", choices=(OURS, *PEERS), metavar="NAME", help="only this, may be repeated")
     add("--python", action="append", default=[], metavar="PATH", help="orbit-lite on this interpreter too")
-    add("--etcd", type=Path, metavar="PATH", help="the program that `raft` compares with (default: from PATH)")
+    add("--etcd", type=Path, metavar="PATH", help="the program for `raft` and `etcd` (default: from PATH)")
     add("--repeats", type=int, default=5, metavar="N", help="interleaved repeats of everything (default: %(default)s)")
     add("--seconds", type=float, default=1.0, metavar="S", help="of each measurement (default: %(default)s)")
     add("--quick", action="store_true", help="one short repeat of everything: shows that it runs, not how fast")

@@ -56,6 +56,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("p50_us", "p50 µs", 0),
         ("p99_us", "p99 µs", 0),
     ),
+    "etcd": (("client_us", "client CPU µs", 1), ("calls_per_s", "per second", 0)),
     "records": (("mib", "MiB", 1), ("s", "restart, s", 2)),
     "scaling": (
         ("cpu_us", "CPU µs/call", 1),
@@ -75,7 +76,14 @@ CALLS = (
     ("p99_us", "p99 µs", 0),
     ("p999_us", "p99.9 µs", 0),
 )
-PEER = {"codec": "protobuf upb", "raft": "etcd", "actors": "ray", "durable": "a put", "transactions": "PostgreSQL"}
+PEER = {
+    "codec": "protobuf upb",
+    "raft": "etcd",
+    "etcd": "python-etcd3",
+    "actors": "ray",
+    "durable": "a put",
+    "transactions": "PostgreSQL",
+}
 #: Scenarios without a peer.
 ALONE = {"commands", "page", "layers", "records", "shards", "state", "telemetry"}
 MOST_WARNINGS = 8

@@ -33,7 +33,7 @@ class Run:
     results: Results = field(default_factory=Results)
     pairs: dict[str, Pair] = field(default_factory=dict)
     etcd: Path | None = None
-    """The program, for the scenario `raft`."""
+    """The program, for the scenarios `raft` and `etcd`."""
     closing: list[Callable[[], None]] = field(default_factory=list)
     """Functions that end scenarios which were interrupted; a second call must have no effect."""
 

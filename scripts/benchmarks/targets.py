@@ -149,6 +149,10 @@ def targets(pypy: str) -> Iterator[Target]:
     alone, many = (times("raft", f"{count} in flight", theirs="etcd") for count in (1, 64))
     yield Target("put into three nodes, 1 in flight, against etcd", alone, 0.5)
     yield Target("puts into three nodes, 64 in flight, against etcd", many, 0.25, 0.5)
+    for count in (1, 64):
+        cpu = times("etcd", f"put, {count} in flight", "client_us", theirs="python-etcd3")
+        yield Target(f"client CPU of an etcd put, {count} in flight, against python-etcd3", cpu, 0.2, 0.1, more=False)
+    yield Target("events of one etcd watch", thousands("etcd", "events of one watch"), 20, 50, unit="thousand/s")
     for text, case, least, goal in (
         ("at the node that is asked", "at the node that is asked, 16 in flight", 20, 35),
         ("after the first call to another node", "after the first call to another node, 16 in flight", 20, 35),

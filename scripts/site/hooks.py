@@ -18,6 +18,7 @@ PACKAGES = {
     "orbit_lite.actors": "Actors",
     "orbit_lite.testing": "Tests",
     "orbit_lite.rpc": "gRPC",
+    "orbit_lite.etcd": "etcd",
     "orbit_lite.codec": "Protobuf",
     "orbit_lite.model": "Values",
     "orbit_lite.telemetry.bridges": "Metrics for other libraries",

@@ -47,6 +47,7 @@ nav:
           - Databases and other clusters: guides/two-phase-commit.md
           - State machines: guides/state-machines.md
           - gRPC calls: guides/transport.md
+          - The etcd client: guides/etcd-client.md
           - Protobuf messages: guides/codec.md
           - Simulated faults: guides/simulation.md
       - Run a cluster:
@@ -76,6 +77,7 @@ nav:
           - Actors: reference/python/orbit_lite.actors.md
           - Tests: reference/python/orbit_lite.testing.md
           - gRPC: reference/python/orbit_lite.rpc.md
+          - etcd: reference/python/orbit_lite.etcd.md
           - Protobuf: reference/python/orbit_lite.codec.md
           - Values: reference/python/orbit_lite.model.md
           - Metrics for other libraries: reference/python/orbit_lite.telemetry.bridges.md

@@ -6,6 +6,7 @@ addresses of this one. A token such as `ORB1-<digest>-<secret>` becomes the last
 
 from __future__ import annotations
 
+import asyncio
 import io
 import os
 import pty
@@ -32,6 +33,7 @@ from packaging.requirements import Requirement
 
 from orbit_lite.cli.main import main
 from orbit_lite.node import NodeConfig
+from orbit_lite.testing.etcd import LocalEtcd, find_etcd
 
 ROOT = Path(__file__).parents[2]
 PATIENCE = 120.0  # seconds without any output
@@ -94,6 +96,7 @@ class Reader:
         self._ports: defaultdict[str, int] = defaultdict(free_port)
         self._running: dict[str, Program] = {}
         self._token = ""
+        self._etcd: LocalEtcd | None = None
         patch.setenv("ORBIT_GRPC_PORT", self._real("50051"))
         self.ask("http://localhost:50051")
 
@@ -108,6 +111,8 @@ class Reader:
             text = text.replace("opentelemetry-instrument ", "")  # starts the program behind it
         text = re.sub(r"\b5005[1-9]\b", lambda match: str(self._ports[match[0]]), text)
         text = re.sub(r"\b10\.0\.0\.(\d+)\b", lambda match: f"127.0.0.{int(match[1]) + 1}", text)
+        if self._etcd is not None:
+            text = text.replace("localhost:2379", self._etcd.url.removeprefix("etcd://"))
         text = text.replace("/opt/orbit/bin/", "")
         text = re.sub(r"(?<![\w/])/(?=(var/lib/orbit|etc/orbit|opt/orbit|tls)\b)", f"{self._folder}/", text)
         if "ORB1-<" in text:
@@ -135,6 +140,11 @@ class Reader:
         (self._folder / "var/lib/orbit").mkdir(parents=True)
         (self._folder / "var/lib/orbit/node").symlink_to(self._folder / "node-1.orbit")
         self.run("the cluster", "orbit-lite invoke Account alice credit 1000", "1000")
+
+    def start_etcd(self) -> None:
+        """Start an etcd of one member, or skip the rest of the page."""
+        program = find_etcd() or pytest.skip("etcd is not installed")
+        self._etcd = asyncio.run(LocalEtcd(self._folder / "etcd", program=program, election_timeout=0.1).__aenter__())
 
     def lose(self, name: str) -> None:
         """Kill a node (kill -9)."""
@@ -221,6 +231,8 @@ class Reader:
 
     def leave(self) -> None:
         """Stop what still runs."""
+        if self._etcd is not None:
+            asyncio.run(self._etcd.close())
         for program in self._running.values():
             program.process.kill()
         for program in self._running.values():

@@ -17,6 +17,7 @@ with ^C below it. Comments say what happens between the blocks:
 
     <!-- a cluster runs -->     three nodes, node-1 at 10.0.0.1 and so on, with the bank of the README, where
                                 alice has 1000
+    <!-- etcd runs -->          at localhost:2379; without the program, the rest of the page is skipped
     <!-- node-3 is lost -->     its process is killed
 
 `conftest.py` is the reader, and has stand-ins for a few programs, such as pip.
@@ -52,7 +53,7 @@ NEEDS = {
 }
 
 _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-_EVENT = re.compile(r"^<!-- (a cluster runs|\S+ is lost) -->$", re.MULTILINE)
+_EVENT = re.compile(r"^<!-- (a cluster runs|etcd runs|\S+ is lost) -->$", re.MULTILINE)
 
 
 @pytest.mark.timeout(600)  # some start many processes
@@ -110,6 +111,8 @@ def happen(reader: Any, event: str) -> None:
     """Let something happen between two blocks."""
     if event == "a cluster runs":
         reader.begin_with_a_cluster()
+    elif event == "etcd runs":
+        reader.start_etcd()
     elif event.endswith(" is lost"):
         reader.lose(event.removesuffix(" is lost"))
 

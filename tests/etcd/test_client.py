@@ -114,6 +114,12 @@ async def test_the_keys_of_a_lease_end_with_its_block(etcd: Etcd) -> None:
         await etcd.put("a", "", lease=lease)
 
 
+async def test_a_block_that_stalls_beyond_its_lease_is_told(etcd: Etcd) -> None:
+    with pytest.raises(LeaseExpired, match="during the block"):
+        async with etcd.lease(600) as lease:
+            lease.expires_at -= 600
+
+
 async def test_a_lock_has_one_holder_at_a_time_and_fences_the_earlier_ones(etcd: Etcd) -> None:
     tokens = []
 

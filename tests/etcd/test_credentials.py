@@ -1,0 +1,107 @@
+"""Users, tokens and certificates on a real etcd."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from orbit_lite.errors import AuthenticationError, Executed, OrbitError
+from orbit_lite.etcd import Etcd, credentials
+from orbit_lite.etcd.credentials import TOKEN_TTL, lifetime
+from orbit_lite.rpc import PermissionDenied
+from orbit_lite.testing.etcd import LocalEtcd
+
+
+def ask(server: LocalEtcd, path: str, body: object = None) -> str:
+    data = None if body is None else json.dumps(body).encode()
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(server.endpoints[0] + path, data) as reply:
+        return str(reply.read().decode())
+
+
+def enable_authentication(server: LocalEtcd) -> None:
+    """Let the user `shop` use the keys that begin with `s`."""
+    for name in "root", "shop":
+        ask(server, "/v3/auth/user/add", {"name": name, "password": "secret"})
+        ask(server, "/v3/auth/role/add", {"name": name})
+        ask(server, "/v3/auth/user/grant", {"user": name, "role": name})
+    ask(server, "/v3/auth/role/grant", {"name": "shop", "perm": {"permType": 2, "key": "cw==", "range_end": "dA=="}})
+    ask(server, "/v3/auth/enable", {})
+
+
+def handled(server: LocalEtcd, method: str, code: str) -> int:
+    begin = f'grpc_server_handled_total{{grpc_code="{code}",grpc_method="{method}"'
+    return sum(int(line.split()[-1]) for line in ask(server, "/metrics").splitlines() if line.startswith(begin))
+
+
+async def test_a_user_logs_in_when_etcd_asks_for_it_and_is_told_what_is_wrong(program: str, tmp_path: Path) -> None:
+    async with (
+        LocalEtcd(tmp_path, program=program, election_timeout=0.1, options=["--bcrypt-cost=4"]) as server,
+        Etcd(server.url, user="shop", password="secret") as etcd,
+    ):
+        await etcd.put("s", "before authentication is enabled")
+        enable_authentication(server)
+        await asyncio.gather(*(etcd.put("s", "") for _ in range(20)))
+        assert handled(server, "Authenticate", "OK") == 1
+        assert [status.problems for status in await etcd.status()] == [()]
+        with pytest.raises(PermissionDenied, match="needs a role"):
+            await etcd.watch("other").__aenter__()
+        for login, advice in ("", "ETCD_USERNAME"), ("shop:wrong@", "Check the user"):
+            async with Etcd(server.url.replace("//", f"//{login}")) as stranger:
+                with pytest.raises(AuthenticationError, match=advice) as caught:
+                    await stranger.put("s", "")
+                assert caught.value.executed is Executed.NO
+
+
+@pytest.mark.parametrize("is_foreseen", [pytest.param(True, marks=pytest.mark.crash), False])
+async def test_calls_and_watches_outlive_their_token(
+    program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_foreseen: bool
+) -> None:
+    if not is_foreseen:
+        monkeypatch.setattr(credentials, "lifetime", lambda *_: TOKEN_TTL)
+    (tmp_path / "key").write_text("signs the tokens")
+    jwt = f"--auth-token=jwt,priv-key={tmp_path / 'key'},sign-method=HS256,ttl={6 if is_foreseen else 2}s"
+    async with (
+        LocalEtcd(tmp_path, program=program, election_timeout=0.1, options=["--bcrypt-cost=4", jwt]) as server,
+        Etcd(server.url, user="shop", password="secret") as watcher,
+        Etcd(server.url, user="shop", password="secret") as writer,
+    ):
+        enable_authentication(server)
+        async with watcher.watch("s") as watch:
+            while handled(server, "Authenticate", "OK") < 3:
+                await writer.put("shelf", "")
+            assert bool(handled(server, "Put", "Unauthenticated")) is not is_foreseen
+            await server.kill(0)
+            await server.start(0)
+            assert await writer.put("s", "") == (await anext(watch)).revision
+
+
+@pytest.mark.parametrize(
+    ("claims", "seconds"), [('{"exp": 160}', 60), ('{"exp": 5}', TOKEN_TTL), ("[]", TOKEN_TTL), ("{", TOKEN_TTL)]
+)
+def test_a_jwt_says_how_long_it_lives(claims: str, seconds: float) -> None:
+    assert lifetime(f"a.{base64.urlsafe_b64encode(claims.encode()).decode().rstrip('=')}.b", now=100) == seconds
+
+
+async def test_both_sides_check_certificates_and_renewed_files_need_no_restart(
+    program: str, tmp_path: Path, authority: Any
+) -> None:
+    theirs, ours = authority.issue(), authority.issue(days=-1, into=tmp_path / "client")
+    files = {"cert-file": theirs.certificate, "key-file": theirs.key, "trusted-ca-file": theirs.roots}
+    options = ["--client-cert-auth", *(f"--{name}={path}" for name, path in files.items())]
+    async with (
+        LocalEtcd(tmp_path, program=program, election_timeout=0.1, options=options, tls=True) as server,
+        Etcd(server.tls_url) as distrustful,
+        Etcd(f"{server.tls_url}?cacert={ours.roots}&cert={ours.certificate}&key={ours.key}") as etcd,
+    ):
+        [status] = await distrustful.status(timeout=30)
+        assert "certificate" in status.problems[0]
+        with pytest.raises(OrbitError):
+            await etcd.get("a", timeout=0.2)
+        authority.issue(into=tmp_path / "client")
+        assert await etcd.get("a") is None
