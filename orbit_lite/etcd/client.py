@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from dataclasses import replace
 from typing import Self, SupportsInt
 
-from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, quote
+from orbit_lite.errors import ConfigurationError, OrbitError, quote
 from orbit_lite.etcd import methods
 from orbit_lite.etcd.config import EtcdConfig
 from orbit_lite.etcd.credentials import CertificateFiles
@@ -24,6 +24,7 @@ from orbit_lite.rpc.client.pool import PooledChannel
 from orbit_lite.rpc.context import deadline_scope
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.tls import TlsLike
+from orbit_lite.rpc.wire.errors import PermissionDenied, Unauthenticated
 from orbit_proto import etcdserverpb as pb
 
 __all__ = ["Etcd"]
@@ -230,7 +231,10 @@ class Etcd:
             await self._failover.call(methods.COMPACT, pb.CompactionRequest(revision, physical=True), timeout)
 
     async def status(self, *, timeout: float = 2.0) -> list[MemberStatus]:
-        """Ask each endpoint about itself. One that does not answer has the reason in its `problems`."""
+        """Ask each endpoint about itself. One that does not answer has the reason in its `problems`.
+
+        Recent versions of etcd tell the other fields only to root.
+        """
         return await asyncio.gather(*(self._status(channel, timeout) for channel in self._failover.channels))
 
     async def _status(self, channel: PooledChannel, timeout: float) -> MemberStatus:
@@ -240,12 +244,15 @@ class Etcd:
             try:
                 said = await failover.status(channel, timeout)
             except OrbitError as error:  # only some versions ask for a token here
-                if not isinstance(translate(error), AuthenticationError) or not failover.login.reject(shown):
+                if isinstance(refusal := translate(error), Unauthenticated):
+                    failover.login.reject(shown)
+                elif not isinstance(refusal, PermissionDenied):
                     raise
                 await failover.login.renew(channel, timeout)
-                said = await failover.status(channel, timeout)
-        except OrbitError as error:
-            return MemberStatus(url, (quote(translate(error).message),))
+                said = await failover.status(channel, timeout, needs_leader=True)
+        except OrbitError as raw:
+            problem = translate(raw)
+            return MemberStatus(url, () if isinstance(problem, PermissionDenied) else (quote(problem.message),))
         problems, is_leader = tuple(map(quote, said.errors)), said.leader == said.header.member_id
         return MemberStatus(url, problems, quote(said.version), is_leader, said.header.revision, said.db_size)
 

@@ -115,10 +115,11 @@ class Failover:
             self.current = self.channels[(self.channels.index(channel) + 1) % len(self.channels)]
             log.debug("trying etcd at %s next: %s", self.current.endpoint, error)
 
-    async def status(self, channel: PooledChannel, timeout: float) -> pb.StatusResponse:
+    async def status(self, channel: PooledChannel, timeout: float, *, needs_leader: bool = False) -> pb.StatusResponse:
         """Ask one member about itself, once."""
+        metadata = self.login.metadata if needs_leader else self.login.leaderless
         return await channel.unary_unary(
-            STATUS.path, pb.EmptyRequest(), STATUS.response, timeout=timeout, metadata=self.login.leaderless
+            STATUS.path, pb.EmptyRequest(), STATUS.response, timeout=timeout, metadata=metadata
         )
 
 

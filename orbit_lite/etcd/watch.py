@@ -89,7 +89,8 @@ class Watch:
         events, failures = list(self._events), 0
         self._events.clear()
         while not events:
-            stream = self._stream or await (outlast(self._reconnect, repr(self)) if self._resume else self._reconnect())
+            if (stream := self._stream) is None:
+                stream = await (outlast(self._reconnect, repr(self)) if self._resume else self._reconnect())
             try:
                 events = self._cursor.receive(await self._receive(stream))
             except OrbitError as raw:
@@ -118,26 +119,25 @@ class Watch:
                     raise
             # A request for progress is no probe: etcd ignores it until something is written after the watch's start.
             with deadline_scope(None, inherit=False):
-                await self._version(stream.channel, patience)
+                await self._probe(stream.channel, patience)
             if stream.has_fixes:
                 await stream.call.send_message(pb.WatchRequest(progress_request=pb.EmptyRequest()))
 
-    async def _version(self, channel: PooledChannel, timeout: float) -> str:
-        """Return the member's version, or "" if it refuses to tell. Raises OrbitError if it does not answer."""
+    async def _probe(self, channel: PooledChannel, timeout: float) -> bool:
+        """Return whether the member `has_watch_fixes`. Raises OrbitError if it does not answer."""
         try:
-            return (await self._failover.status(channel, timeout)).version
+            return has_watch_fixes((await self._failover.status(channel, timeout)).version)
         except OrbitError as error:
             if error.retryable:
                 raise
-            return ""
+            return "etcdserver: permission denied" in error.message  # only recent versions reserve this for root
 
     async def _reconnect(self) -> _Stream:
-        if self._is_open:
-            stream = await self._connect()
-            if self._is_open:
-                return stream
+        stream = await self._connect() if self._is_open else None
+        if stream is None or not self._is_open:  # another task may have left the block meanwhile
             await self._disconnect()
-        raise RuntimeError("a watch works only inside its `async with` block")
+            raise RuntimeError("a watch works only inside its `async with` block")
+        return stream
 
     async def _connect(self) -> _Stream:
         self._stream = await self._failover.run(self._attempt, None, is_idempotent=True)
@@ -148,7 +148,7 @@ class Watch:
         read = pb.RangeRequest(self._request.key or b"\0", count_only=True)
         metadata = self._failover.login.metadata
         current = await channel.unary_unary(RANGE.path, read, RANGE.response, timeout=timeout, metadata=metadata)
-        has_fixes = has_watch_fixes(await self._version(channel, timeout))
+        has_fixes = await self._probe(channel, timeout)
         start = self._start(current.header, has_fixes=has_fixes)
         request = replace(self._request, start_revision=start, progress_notify=True, fragment=self._needs_fragments)
         with deadline_scope(None, inherit=False):

@@ -14,11 +14,12 @@ import socket
 import subprocess
 import time
 from collections.abc import Sequence
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Self
 
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.etcd import Etcd, EtcdConfig
 from orbit_lite.testing.processes.cluster import HOST, ClusterFailed, reserve
 
 __all__ = ["LocalEtcd", "find_etcd"]
@@ -114,16 +115,12 @@ class LocalEtcd:
     async def leader(self) -> int:
         """Wait until each member that runs has a leader, and return the leader."""
         running, end = sorted(self._children.keys() - self._paused), time.monotonic() + PATIENCE
-        config = EtcdConfig.parse(",".join(self.endpoints[member] for member in running), environ={})
         while running and time.monotonic() < end and all(child.poll() is None for child in self._children.values()):
-            await asyncio.sleep(0.02)
-            if not all(map(self._listens, running)):  # the client would log each refused connection
-                continue
-            async with Etcd(config) as etcd:
-                statuses = await etcd.status()
-            leaders = [member for member, status in zip(running, statuses, strict=True) if status.is_leader]
-            if len(leaders) == 1 and not any(status.problems for status in statuses):
+            said = {member: await asyncio.to_thread(self._metrics, member) for member in running}
+            leaders = [member for member in running if b"\netcd_server_is_leader 1" in said[member]]
+            if len(leaders) == 1 and all(b"\netcd_server_has_leader 1" in text for text in said.values()):
                 return leaders[0]
+            await asyncio.sleep(0.02)
         logs = (path.read_text(errors="replace")[-1000:] for path in sorted(self._folder.glob("etcd-*.log")))
         raise ClusterFailed("\n".join(["etcd has no leader", *logs]))
 
@@ -144,9 +141,14 @@ class LocalEtcd:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    def _listens(self, member: int) -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex((HOST, self._port("client", member))) == 0
+    def _metrics(self, member: int) -> bytes:
+        """Return a member's metrics, or nothing if it does not answer. Unlike its status, they need no login."""
+        with closing(HTTPConnection(HOST, self._port("client", member), timeout=5)) as connection:
+            try:
+                connection.request("GET", "/metrics")
+                return connection.getresponse().read()
+            except (OSError, HTTPException):
+                return b""
 
     def _port(self, purpose: str, member: int) -> int:
         """Return a port that stays reserved while its member is down."""

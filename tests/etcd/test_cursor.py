@@ -26,8 +26,10 @@ def test_fragments_and_broken_streams_lose_and_repeat_nothing(sizes: list[int], 
         cursor.receive(pb.WatchResponse(FAR_AHEAD, created=True))
         start = (cursor.revision or 0) + data.draw(st.integers(0, 1))
         rest = [event for event in history if event[0] >= start]
-        while rest and responses:
-            size, responses = data.draw(st.integers(1, len(rest))), responses - 1
+        for _ in range(responses):
+            if not rest:
+                break
+            size = data.draw(st.integers(1, len(rest)))
             part, rest = rest[:size], rest[size:]
             batch = cursor.receive(pb.WatchResponse(FAR_AHEAD, fragment=bool(rest), events=events(part)))
             seen += [(event.revision, event.key) for event in batch]
