@@ -44,8 +44,10 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.converters import TransactionVoteConverter as TransactionVoteConverter
     from orbit_lite.converters import VoteRequestConverter as VoteRequestConverter
     from orbit_lite.converters import VoteResponseConverter as VoteResponseConverter
+    from orbit_lite.directory.resolver import members_of as members_of
     from orbit_lite.errors import AddressableNotFound as AddressableNotFound
     from orbit_lite.errors import AuthenticationError as AuthenticationError
+    from orbit_lite.errors import BreakerOpen as BreakerOpen
     from orbit_lite.errors import ClusterError as ClusterError
     from orbit_lite.errors import ConfigurationError as ConfigurationError
     from orbit_lite.errors import ConnectError as ConnectError
@@ -58,6 +60,7 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.errors import InvocationFailed as InvocationFailed
     from orbit_lite.errors import IoError as IoError
     from orbit_lite.errors import LeaseExpired as LeaseExpired
+    from orbit_lite.errors import LoadShed as LoadShed
     from orbit_lite.errors import NetworkError as NetworkError
     from orbit_lite.errors import NodeNotFound as NodeNotFound
     from orbit_lite.errors import OrbitError as OrbitError
@@ -81,6 +84,7 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.node import OrbitNode as OrbitNode
     from orbit_lite.raft import RaftConfig as RaftConfig
     from orbit_lite.raft import RaftConsensus as RaftConsensus
+    from orbit_lite.rpc import BalancedChannel as BalancedChannel
     from orbit_lite.rpc import BlockingChannel as BlockingChannel
     from orbit_lite.rpc import Channel as Channel
     from orbit_lite.rpc import ConnectionPool as ConnectionPool
@@ -129,9 +133,11 @@ _HOMES = {
         "VoteRequestConverter",
         "VoteResponseConverter",
     ),
+    "orbit_lite.directory.resolver": ("members_of",),
     "orbit_lite.errors": (
         "AddressableNotFound",
         "AuthenticationError",
+        "BreakerOpen",
         "ClusterError",
         "ConfigurationError",
         "ConnectError",
@@ -144,6 +150,7 @@ _HOMES = {
         "InvocationFailed",
         "IoError",
         "LeaseExpired",
+        "LoadShed",
         "NetworkError",
         "NodeNotFound",
         "OrbitError",
@@ -175,6 +182,7 @@ _HOMES = {
         "RaftConsensus",
     ),
     "orbit_lite.rpc": (
+        "BalancedChannel",
         "BlockingChannel",
         "Channel",
         "ConnectionPool",

@@ -26,6 +26,7 @@ from typing import Any, ClassVar
 __all__ = [
     "AddressableNotFound",
     "AuthenticationError",
+    "BreakerOpen",
     "ChangeRefused",
     "ClusterError",
     "ConfigurationError",
@@ -39,6 +40,7 @@ __all__ = [
     "InvocationFailed",
     "IoError",
     "LeaseExpired",
+    "LoadShed",
     "NetworkError",
     "NodeNotFound",
     "OrbitError",
@@ -234,6 +236,12 @@ class ConnectError(NetworkError):
     executed = Executed.NO
 
 
+class BreakerOpen(ConnectError):
+    """The endpoint has failed several calls in a row, so this one was not sent."""
+
+    orb_code = "ORB-1103"
+
+
 class ConnectionLost(NetworkError):
     """An open connection or stream ended before the answer came."""
 
@@ -296,6 +304,13 @@ class OverloadedError(ClusterError):
     code = Status.RESOURCE_EXHAUSTED
     orb_code = "ORB-1305"
     retryable = True
+
+
+class LoadShed(OverloadedError):
+    """The server has more calls than it can serve, so it or its client refused this one. Another server may take it."""
+
+    code = Status.UNAVAILABLE
+    orb_code = "ORB-1320"
 
 
 class ChangeRefused(ClusterError):

@@ -20,7 +20,7 @@ from orbit_lite.etcd.credentials import Login
 from orbit_lite.etcd.errors import translate
 from orbit_lite.etcd.methods import STATUS, Method
 from orbit_lite.rpc.client.pool import ConnectionPool, PooledChannel
-from orbit_lite.rpc.config import TransportConfig
+from orbit_lite.rpc.config import BreakerConfig, TransportConfig
 from orbit_lite.rpc.context import current_deadline
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.wire.errors import Unauthenticated
@@ -50,7 +50,8 @@ class Failover:
         transport = TransportConfig(
             connect_timeout=min(5.0, timeout * self._share), keep_alive_interval=10.0, keep_alive_timeout=5.0
         )
-        self.pool = ConnectionPool(transport, ssl=ssl)
+        # Without a leader all members fail alike, and no breaker must delay the leases once there is one again.
+        self.pool = ConnectionPool(transport, breaker=BreakerConfig(failures=None), ssl=ssl)
         self.channels = [self.pool.channel(endpoint.url, retry=False) for endpoint in config.endpoints]
         self.current = random.choice(self.channels)
 

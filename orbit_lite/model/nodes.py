@@ -97,6 +97,11 @@ class NodeInfo:
         if not 0 <= self.port <= 65535:
             raise ParseError(f"port {self.port}: must be in 0..65535")
 
+    @property
+    def zone(self) -> str | None:
+        """The node's `zone` setting."""
+        return self.capabilities.tags.get("zone")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeView:

@@ -2,31 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextvars
 import logging
 import os
-import random
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
 from time import monotonic
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
 from orbit_lite.actors.arguments import parse_result
 from orbit_lite.actors.calls import call_ids
 from orbit_lite.actors.transactions.running import current_run, join_run, refuse_stream, run_transaction
-from orbit_lite.backoff import Backoff
-from orbit_lite.converters import ConnectionInfoResponseConverter
 from orbit_lite.converters.actors import read_result, with_attempt, write_call
-from orbit_lite.errors import ConfigurationError, ConnectError, Executed, OrbitError, quote
+from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, Json, Outcome
+from orbit_lite.node.client_nodes import Failover, Nodes
 from orbit_lite.node.tracing import in_span, in_transaction_span
-from orbit_lite.rpc import ConnectionPool, Endpoint, TransportConfig
-from orbit_lite.rpc.client.balance import Balancer, Way
+from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, PooledChannel, TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security.clusters import credentials_of, nearby
@@ -35,7 +30,10 @@ from orbit_lite.services.attendance import Attendance, ClientRun, Coordinator
 from orbit_lite.services.sharded_peer import ShardedPeer
 from orbit_lite.services.shards import Probes
 from orbit_lite.telemetry.tracing import Tracing
-from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.client.balance.group import EndpointGroup
+    from orbit_lite.rpc.client.balance.resolve import TargetLike
 
 __all__ = ["OrbitClient"]
 
@@ -43,8 +41,6 @@ _log = logging.getLogger(__name__)
 
 _Result = TypeVar("_Result")
 
-#: Attempts to reach an actor's home directly, and the pauses after them.
-_MEETINGS, _PAUSE = 6, Backoff(growth=2.0)
 #: Seconds of silence before a node has to answer a ping, and to answer it. So a frozen node is noticed before a call's
 #: time is over, and another one can take the call.
 _SILENCE, _ANSWER = 10.0, 5.0
@@ -59,6 +55,23 @@ def _surroundings() -> tuple[Path | None, Sequence[str] | None]:
     return nearby(url or _DEFAULT)
 
 
+def _entrances(
+    target: TargetLike, pool: ConnectionPool, service_config: str | Mapping[str, Any] | None
+) -> EndpointGroup | str:
+    """Return the nodes to balance over, or the URL of the only one."""
+    only = target[0] if isinstance(target, list | tuple) and len(target) == 1 else target
+    if isinstance(only, str) and "," not in only and not only.startswith("dns:") and service_config is None:
+        return pool.credentials.member(only).url
+    from orbit_lite.rpc.client.balance.group import EndpointGroup  # noqa: PLC0415  # a single node needs none of it
+
+    group = EndpointGroup(target, pool, service_config=service_config)
+    if group.config.methods:
+        _log.warning(
+            "OrbitClient ignores methodConfig: it retries by itself whenever an actor's call is safe to repeat"
+        )
+    return group
+
+
 class OrbitClient(ActorAccess):
     """Invokes actors through any node of a cluster.
 
@@ -68,8 +81,9 @@ class OrbitClient(ActorAccess):
     server_urls: the nodes to call first; None = those in the cluster file. If a call surely did not run, the client
     tries another of them as long as the call has time, so you can restart a cluster node by node. The nodes may pass on
     the first call of an actor; later calls go to its home directly, if the client can reach it.
+    It may be any target of a BalancedChannel, such as `dns:///orbit:50051`; see there for policy, zone, service_config.
     cluster_file: credentials for a cluster with certificates; `orbit-lite cert export` writes it.
-    ssl, token: without such a file, the context for `https://` URLs, and what the client shows as its identity.
+    ssl, token: without such a file, the context for all but `http://` URLs, and what the client shows as its identity.
     namespace: the cluster's namespace. request_timeout: seconds for a call. connection_timeout: seconds for a dial, and
     until calls fail because none of several nodes can be reached.
     wrap_arguments: send `{"value", "type_name"}` objects to Orbit-RS nodes, as their actors expect; False: bare values.
@@ -81,7 +95,7 @@ class OrbitClient(ActorAccess):
 
     def __init__(
         self,
-        server_urls: Sequence[str] | str | None = None,
+        server_urls: TargetLike | None = None,
         *,
         cluster_file: Path | str | None = None,
         ssl: TlsLike | None = None,
@@ -91,6 +105,10 @@ class OrbitClient(ActorAccess):
         request_timeout: float = 30.0,
         wrap_arguments: bool = True,
         config: TransportConfig | None = None,
+        policy: str = "least_request",
+        zone: str | None = None,
+        service_config: str | Mapping[str, Any] | None = None,
+        breaker: BreakerConfig | None = None,
         trace_ratio: float | None = None,
     ) -> None:
         file, credentials = None, None
@@ -102,13 +120,11 @@ class OrbitClient(ActorAccess):
             file, credentials = credentials_of(Path(cluster_file))
         if server_urls is None:
             server_urls = (_DEFAULT,) if file is None else file.endpoints
-        urls = [server_urls] if isinstance(server_urls, str) else list(server_urls)
-        if not urls:
+        if not server_urls:
             raise ConfigurationError("server_urls is empty: name at least one node")
         self.namespace = namespace
         self._wrap_arguments = wrap_arguments
         self._request_timeout = request_timeout
-        self._connection_timeout = connection_timeout
         transport = config or TransportConfig(
             connect_timeout=connection_timeout,
             request_timeout=request_timeout,
@@ -118,21 +134,26 @@ class OrbitClient(ActorAccess):
         self._tracing = None if trace_ratio is None else Tracing(trace_ratio)
         tracing = None if trace_ratio is None else CallTracing(0.0)
         shown = None if token is None else {"authorization": f"Bearer {token}"}
-        self._pool = ConnectionPool(transport, ssl=credentials or ssl, metadata=shown, tracing=tracing)
+        self._pool = ConnectionPool(
+            transport,
+            pool=PoolConfig(policy=policy),
+            breaker=breaker,
+            zone=zone,
+            ssl=credentials or ssl,
+            metadata=shown,
+            tracing=tracing,
+        )
         self._probes = Probes(self._pool)
         self._renewal: FileRenewal | None = None
         if cluster_file is not None and credentials is not None:
             self._renewal = FileRenewal(Path(cluster_file), credentials, self._pool)
-        endpoints = dict.fromkeys(map(Endpoint.parse, urls))
-        self._balancer = Balancer([Way(endpoint, self._peer(endpoint)) for endpoint in endpoints])
+        entrances = _entrances(server_urls, self._pool, service_config)
+        self._nodes = Nodes(entrances, self._pool, self._peer, connection_timeout)
         self._ids = call_ids()
-        self._meetings: set[asyncio.Task[None]] = set()
         self._attendance = Attendance(self._pool)
 
-    def _peer(self, endpoint: Endpoint) -> ShardedPeer:
-        return ShardedPeer(
-            self._pool.channel(endpoint.url, retry=False), self._pool, self._probes, wrap_arguments=self._wrap_arguments
-        )
+    def _peer(self, channel: PooledChannel) -> ShardedPeer:
+        return ShardedPeer(channel, self._pool, self._probes, wrap_arguments=self._wrap_arguments)
 
     def _way(self) -> ActorCaller:
         return self
@@ -152,10 +173,12 @@ class OrbitClient(ActorAccess):
             return await run.invoke(reference, method, args, timeout=timeout)
         call = write_call(reference, method, render_arguments(args), next(self._ids))
         doubt: OrbitError | None = None  # the first error after which the call may have run
-        began = sent = monotonic()
+        began, failover = monotonic(), None
         left = self._request_timeout if timeout is None else timeout
         deadline = began + left
-        way = self._balancer.choose(reference, began) or await self._next(reference, deadline)
+        if (way := self._nodes.known(reference, began)) is None:
+            way = await self._nodes.pick(deadline)
+            left = deadline - monotonic()
         while True:
             try:
                 reply = await way.peer.shard_for(reference).invoke(call, timeout=left)
@@ -164,14 +187,12 @@ class OrbitClient(ActorAccess):
                 if doubt is None and error.executed is not Executed.NO:
                     doubt, call = error, with_attempt(call, Attempt.IF_DURABLE)
                     deadline = min(deadline, monotonic() + ANSWERS_KEPT / 2)
-                way = await self._elsewhere(reference, way, error, (began, sent, deadline), doubt)
-                sent = monotonic()
-                left = max(0.0, deadline - sent)
-        if way.failures:
-            self._balancer.succeeded(way)
+                failover = failover or Failover(self._nodes, reference, began)
+                way = await failover.after(way, error, deadline, doubt)
+                left = max(0.0, deadline - monotonic())
         value, home = read_result(reply)
         if home is not None and not way.peer.crossed(home[0]):
-            self._passed_on(reference, way, *home)
+            self._nodes.passed_on(reference, way, *home)
         return parse_result(value)
 
     async def stream(
@@ -180,15 +201,15 @@ class OrbitClient(ActorAccess):
         """Call a method that is an async generator; see `ActorRef.stream`. timeout: seconds for all values."""
         refuse_stream(self, reference, method)
         call = write_call(reference, method, render_arguments(args))
-        began = sent = monotonic()
-        deadline = began + (self._request_timeout if timeout is None else timeout)
-        way = self._balancer.choose(reference, began) or await self._next(reference, deadline)
+        sent = monotonic()
+        failover = Failover(self._nodes, reference, sent)
+        deadline = sent + (self._request_timeout if timeout is None else timeout)
+        way = self._nodes.known(reference, sent) or await self._nodes.pick(deadline)
         has_begun = False
         while True:
             try:
-                async with aclosing(
-                    way.peer.shard_for(reference).stream(call, timeout=max(0.0, deadline - sent))
-                ) as replies:
+                peer = way.peer.shard_for(reference)
+                async with aclosing(peer.stream(call, timeout=max(0.0, deadline - monotonic()))) as replies:
                     async for reply in replies:
                         has_begun = True
                         yield parse_result(read_result(reply)[0])
@@ -196,43 +217,7 @@ class OrbitClient(ActorAccess):
             except OrbitError as error:
                 if has_begun:
                     raise
-                way = await self._elsewhere(reference, way, error, (began, sent, deadline))
-                sent = monotonic()
-
-    async def _elsewhere(
-        self,
-        key: Hashable,
-        way: Way[ShardedPeer],
-        error: OrbitError,
-        times: tuple[float, float, float],
-        doubt: OrbitError | None = None,
-    ) -> Way[ShardedPeer]:
-        """Return the node where a failed call is tried next, once it may go there. Raises its error if there is none.
-
-        key: of the call, for the balancer. times: when the call began, when it was sent this time, and its deadline.
-        doubt: an error after which the call may have run. It is raised instead of one that only says that the last
-        attempt did not.
-        """
-        began, sent, deadline = times
-        now = monotonic()
-        may_go_on = self._balancer.failed(key, way, error, now, took=now - sent, draw=random.random())
-        patience = self._connection_timeout if len(self._balancer.ways) > 1 else 0.0
-        has_run = error.executed is not Executed.NO
-        final = error if has_run or doubt is None else doubt
-        may_go_on = may_go_on and (doubt is not None or not has_run)
-        if not may_go_on or now >= deadline or now - max(began, self._balancer.unreachable_since) >= patience:
-            raise final
-        following = await self._next(key, deadline, final)
-        _log.info("another node is tried after an error: %s", error, extra={"code": error.orb_code})
-        return following
-
-    async def _next(self, key: Hashable, deadline: float, error: OrbitError | None = None) -> Way[ShardedPeer]:
-        """Wait for a node that may be tried. If none comes in time, raise `error`, or ConnectError if it is None."""
-        while (way := self._balancer.choose(key, now := monotonic())) is None:
-            if (then := self._balancer.next_time) >= deadline:
-                raise error or ConnectError(f"no node answers; the next is tried in {then - now:.1f} s")
-            await asyncio.sleep(then - now)
-        return way
+                way = await failover.after(way, error, deadline)
 
     # ------------------------------------------------------------ transactions
 
@@ -287,64 +272,21 @@ class OrbitClient(ActorAccess):
         self, ask: Callable[[str, float], Awaitable[_Result]], deadline: float, key: Hashable = None
     ) -> _Result:
         """Return the answer of the first node that gives one. ask: takes the node's URL and the seconds left."""
-        began = sent = monotonic()
-        way = await self._next(key, deadline)
+        failover = Failover(self._nodes, key, now := monotonic())
+        way = self._nodes.known(key, now) or await self._nodes.pick(deadline)
         while True:
             try:
-                return await ask(way.peer.shard_for(key).url, deadline - sent)
+                return await ask(way.peer.shard_for(key).url, deadline - monotonic())
             except OrbitError as error:
-                way = await self._elsewhere(key, way, error, (began, sent, deadline))
-                sent = monotonic()
-
-    # ------------------------------------------------------------ homes
-
-    def _passed_on(self, reference: AddressableReference, way: Way[ShardedPeer], node_id: str, url: str) -> None:
-        endpoint = self._balancer.passed_on(reference, way, url)
-        if endpoint is None:
-            return
-        home = self._balancer.learn(url, endpoint, self._peer(endpoint))
-        # In a context of its own: the task must not inherit the deadline of the present call.
-        meeting = asyncio.get_running_loop().create_task(
-            self._meet(url, home, node_id), name=f"meet {endpoint}", context=contextvars.Context()
-        )
-        self._meetings.add(meeting)
-        meeting.add_done_callback(self._meetings.discard)
-
-    async def _meet(self, url: str, home: Way[ShardedPeer], node_id: str) -> None:
-        """Let calls go directly to an actor's home, once it has said that it is the node that was named.
-
-        From here, another node may answer at that address, or none. After some attempts the client forgets the address
-        until it is named again. Meanwhile calls go through the nodes in `server_urls`.
-        """
-        for attempt in range(_MEETINGS):
-            if await self._is_there(home.endpoint, node_id):
-                home.away_until = 0.0
-                return
-            await asyncio.sleep(_PAUSE.after(attempt + 1, random.random()))
-        self._balancer.forget(url)
-
-    async def _is_there(self, endpoint: Endpoint, node_id: str) -> bool:
-        stub = ConnectionServiceStub(self._pool.channel(endpoint.url))
-        try:
-            answer = await stub.get_connection_info(ConnectionInfoRequestProto(), timeout=self._connection_timeout)
-            found = str(ConnectionInfoResponseConverter.from_proto(answer).node_id)
-        except OrbitError as error:
-            _log.info("%s cannot be reached from here: %s", quote(node_id), error, extra={"code": error.orb_code})
-            return False
-        if found != node_id:
-            _log.warning("%s answers at %s, where %s was expected", quote(found), endpoint, quote(node_id))
-        return found == node_id
+                way = await failover.after(way, error, deadline)
 
     async def close(self) -> None:
         """End the connections. Calls in flight fail with an error that says whether they may have run."""
-        for meeting in self._meetings:
-            meeting.cancel()
-        await asyncio.gather(*self._meetings, return_exceptions=True)
         if self._renewal is not None:
             await self._renewal.close()
         await self._probes.close()
         await self._attendance.close()
-        await asyncio.gather(*(way.peer.close() for way in self._balancer.ways))
+        await self._nodes.close()
         await self._pool.close()
 
     async def __aenter__(self) -> Self:
@@ -359,4 +301,4 @@ class OrbitClient(ActorAccess):
         await self.close()
 
     def __repr__(self) -> str:
-        return f"<OrbitClient {', '.join(str(way.endpoint) for way in self._balancer.ways)}>"
+        return f"<OrbitClient {self._nodes.name}>"

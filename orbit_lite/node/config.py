@@ -14,7 +14,7 @@ from orbit_lite.model import NodeId
 from orbit_lite.model.shards import MAX_SHARDS, node_of
 from orbit_lite.node.values import CONTACTS, DATABASE, HTTP_PORT, NODE_ID, PLACEMENT, SEEDS, SHARDS, advertised_url
 from orbit_lite.raft import RaftConfig
-from orbit_lite.rpc import PoolConfig, RetryConfig, ServerConfig, TransportConfig
+from orbit_lite.rpc import BreakerConfig, PoolConfig, RetryConfig, ServerConfig, TransportConfig
 from orbit_lite.security import JoinToken
 from orbit_lite.security.config import SecurityConfig
 
@@ -51,6 +51,9 @@ class NodeConfig(Config):
     advertise: str | None = setting(None, TEXT, key="server.advertise")
     """`HOST`, `HOST:PORT` or URL under which others reach this node; None = `bind`, or the machine's name if that
     means all interfaces."""
+
+    zone: str | None = setting(None, TEXT, key="server.zone")
+    """The availability zone or rack of this node. Balanced calls prefer the same host, then the same zone."""
 
     data_dir: Path | None = setting(None, PATH, key="server.data_dir")
     """Where durable state is kept. A node that has it and names no other node is a cluster of its own, with Raft on. A
@@ -156,6 +159,8 @@ class NodeConfig(Config):
 
     pool: PoolConfig = section(PoolConfig)
 
+    breaker: BreakerConfig = section(BreakerConfig)
+
     log_level: str = setting("info", choice(LOG_LEVELS), key="logging.level", reloadable=True)
     """debug, info, warning, error or critical."""
 
@@ -188,6 +193,10 @@ class NodeConfig(Config):
             raise ConfigurationError("new_cluster=true: a node that founds a cluster cannot join another one, see join")
         if self.new_cluster or self.join:
             object.__setattr__(self, "raft", True)
+        if self.pool.service_config is not None:
+            from orbit_lite.rpc.client.balance.service_config import read_service_config  # noqa: PLC0415  # rarely used
+
+            read_service_config(self.pool.service_config)
         if self.advertise is not None:
             self.advertised_url(port=self.port or 1, hostname="localhost")
 

@@ -44,6 +44,8 @@ def make_pool(config: NodeConfig, protection: Protection) -> ConnectionPool:
         ssl=protection.credentials,
         retry=config.retry,
         pool=config.pool,
+        breaker=config.breaker,
+        zone=config.zone,
         metadata={CLUSTER_METADATA: config.cluster_id},
         tracing=None if config.trace_ratio is None else CallTracing(0.0),
     )
@@ -159,3 +161,4 @@ class Hosting:
     def _count_calls(self) -> Iterator[Sample]:
         if self._server is not None:
             yield from self._server.stats.samples("rpc_server", "rpc_method", "rpc_status_code", GRPC)
+            yield Sample("orbit_server_shed_total", self._server.queue.shed)

@@ -243,9 +243,8 @@ class OrbitNode(ActorAccess):
     @property
     def info(self) -> NodeInfo:
         """The node's present description of itself."""
-        capabilities = NodeCapabilities(
-            self.registry.types, self.config.actor_system.max_addressables, shard_tags(self._hosting.ports)
-        )
+        tags = {**shard_tags(self._hosting.ports), **({"zone": self.config.zone} if self.config.zone else {})}
+        capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
 
     @property

@@ -11,8 +11,8 @@ from orbit_lite.errors import AuthenticationError, ConfigurationError
 from orbit_lite.model import Identity, NodeId, TransactionMessage
 from orbit_lite.node.config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, Peer, Server, ServerCall, ServerConfig
-from orbit_lite.rpc.server.serving import Guard as ServerGuard
-from orbit_lite.rpc.server.serving import Servable
+from orbit_lite.rpc.server.routes import Guard as ServerGuard
+from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.security import SecurityRecord
 from orbit_lite.security.bearer import Authenticate, TokenFile
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles, expiry

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
-from orbit_lite.rpc.config import PoolConfig, RetryConfig, ServerConfig, TransportConfig
+from orbit_lite.rpc.config import BreakerConfig, PoolConfig, RetryConfig, ServerConfig, TransportConfig
 from orbit_lite.rpc.context import CallContext, Peer, current_call, current_deadline, current_metadata, deadline_scope
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
@@ -44,15 +44,20 @@ from orbit_lite.rpc.wire.metadata import Metadata, MetadataError
 from orbit_lite.rpc.wire.status import Status
 
 if TYPE_CHECKING:  # type checkers do not follow __getattr__
+    from orbit_lite.rpc.client.balance.channel import BalancedChannel
+    from orbit_lite.rpc.client.balance.resolve import Address
     from orbit_lite.rpc.client.blocking import BlockingChannel, BlockingStub, Replies
     from orbit_lite.rpc.client.pool import ConnectionPool, EndpointStats, PooledChannel, PoolStats
     from orbit_lite.rpc.server.workers import Worker, run_workers
 
 __all__ = [
     "Aborted",
+    "Address",
     "AlreadyExists",
+    "BalancedChannel",
     "BlockingChannel",
     "BlockingStub",
+    "BreakerConfig",
     "CallContext",
     "Cancelled",
     "Cardinality",
@@ -105,6 +110,8 @@ __all__ = [
 ]
 
 _HOME_OF = {
+    "Address": "client.balance.resolve",
+    "BalancedChannel": "client.balance.channel",
     "BlockingChannel": "client.blocking",
     "BlockingStub": "client.blocking",
     "ConnectionPool": "client.pool",

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from orbit_lite.config import (
+    TEXT,
     Config,
     choice,
     flag,
@@ -27,7 +28,7 @@ from orbit_lite.config import (
 from orbit_lite.errors import ConfigurationError, Status
 from orbit_lite.http2.config import Http2Config
 
-__all__ = ["PoolConfig", "RetryConfig", "ServerConfig", "TransportConfig"]
+__all__ = ["BreakerConfig", "PoolConfig", "RetryConfig", "ServerConfig", "TransportConfig"]
 
 MIB = 1 << 20
 #: The gRPC length prefix has 32 bits.
@@ -35,6 +36,14 @@ LARGEST_MESSAGE = (1 << 32) - 1
 #: Servers take a client that pings more often than this for an attacker (gRFC A8).
 SHORTEST_KEEP_ALIVE = 10.0
 COMPRESSION = optional(choice({"gzip": "gzip"}))
+#: The balancing policies by their names here and in gRPC.
+POLICIES = {
+    "least_request": "least_request",
+    "round_robin": "round_robin",
+    "pick_first": "pick_first",
+    "weighted": "weighted",
+    "weighted_round_robin": "weighted",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,6 +106,10 @@ class RetryConfig(Config):
     idempotent_methods: frozenset[str] = names()
     """Methods (`/package.Service/Method`) that are retried even if the server may have executed them already."""
 
+    hedging_delay: float | None = seconds(None, 0.0, 3600.0, none="off")
+    """Time without a reply after which a balanced channel sends an idempotent unary call to a second endpoint; None =
+    never."""
+
     retryable_codes: frozenset[Status] = statuses(
         frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.RESOURCE_EXHAUSTED})
     )
@@ -113,8 +126,38 @@ class RetryConfig(Config):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class BreakerConfig(Config):
+    """When a pool holds back calls to an endpoint that fails or is overloaded."""
+
+    failures: int | None = whole(5, 1, 1_000_000, none="off")
+    """Failures in a row that open an endpoint's breaker; None = it never opens. Calls in flight together count once."""
+
+    failure_codes: frozenset[Status] = statuses(frozenset({Status.UNAVAILABLE}))
+    """Statuses that count as failures of the endpoint, besides lost connections. Errors of actors never count."""
+
+    open_time: float = seconds(1.0, 0.001, 3600.0)
+    """Time until an open breaker admits a probe. It doubles each time the probe fails."""
+
+    max_open_time: float = seconds(10.0, 0.001, 3600.0)
+    """Largest such time."""
+
+    recovery_time: float = seconds(10.0, 0.0, 3600.0)
+    """Time in which an endpoint that returns grows from a tenth of its balanced calls to all."""
+
+    latency_tolerance: float | None = number(None, 1.1, 1000.0, none="off")
+    """Multiple of an endpoint's best latency at which its concurrency limit falls; None = it falls only when the server
+    sheds calls. Use it where all calls cost about the same."""
+
+    def _check_together(self) -> None:
+        if self.max_open_time < self.open_time:
+            raise ConfigurationError(
+                f"open_time={self.open_time!r}: must be at most max_open_time={self.max_open_time!r}"
+            )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class PoolConfig(Config):
-    """When a pool opens and closes connections. TransportConfig has `max_connections_per_endpoint`."""
+    """How a pool keeps connections and balances calls. TransportConfig has `max_connections_per_endpoint`."""
 
     soft_stream_limit: int = whole(100, 1, 1_000_000)
     """Open calls at which a connection counts as saturated, unless the peer's own limit is lower."""
@@ -134,6 +177,15 @@ class PoolConfig(Config):
 
     redial_max: float = seconds(1.0, 0.0, 3600.0)
     """Largest such delay. The delay grows by a factor of 1.6 with each failure in a row; gRPC stops at 120 s."""
+
+    policy: str = setting("least_request", choice(POLICIES))
+    """How balanced channels pick an endpoint: least_request, round_robin, pick_first or weighted."""
+
+    service_config: str | None = setting(None, TEXT)
+    """gRPC's service config as JSON, for balanced channels that have none of their own."""
+
+    resolve_interval: float = seconds(30.0, 0.01)
+    """Time between two lookups of a `dns:///` name. A connection that fails causes a lookup within a second."""
 
     def _check_together(self) -> None:
         if self.redial_max < self.redial_initial:
@@ -195,6 +247,13 @@ class ServerConfig(Config):
     """Bytes of incomplete requests and waiting replies on all connections together. Above this the server closes
     connections whose clients have kept it waiting for a second, the longest wait first. It also drops further replies
     that would have to wait: their calls end with RESOURCE_EXHAUSTED."""
+
+    max_queue_time: float | None = seconds(1.0, 0.001, 3600.0, none="off")
+    """Time that calls may wait for the event loop. If they keep waiting longer, the server sheds the late ones, but
+    never those of consensus, health checks, transactions or operators; None = it sheds nothing."""
+
+    report_load: bool = flag(False)
+    """Tell clients the calls, errors and CPU time per second, for their `weighted` policy (ORCA, gRFC A51)."""
 
     cancel_grace: float = seconds(5.0, 0.0, 3600.0)
     """Time for the cleanup of a cancelled handler before the server stops waiting for it."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from orbit_lite.errors import ParseError, quote
 
@@ -17,6 +17,8 @@ __all__ = ["Endpoint"]
 _SCHEMES = {"http": False, "grpc": False, "https": True, "grpcs": True}
 _SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):(//)?(.*)", re.DOTALL)
 _HOST = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_.])?")
+#: The `url` of one address of a DNS name.
+_NAMED = re.compile(r"(https?://\S+) \((\S+)\)")
 #: Most characters of an endpoint. A host name has at most 253, the path of a socket 108.
 _LONGEST = 500
 _EXAMPLE = "write http://HOST:PORT, https://HOST:PORT or unix:/PATH"
@@ -33,6 +35,8 @@ class Endpoint:
     port: int | None
     path: str | None = None
     tls: bool = False
+    name: str | None = None
+    """The DNS name of which `host` is one address. TLS verifies this name, and requests carry it."""
 
     @classmethod
     def parse(cls, text: str) -> Endpoint:
@@ -44,11 +48,15 @@ class Endpoint:
             raise _error(text, f"has {len(text)} characters, more than the {_LONGEST} that an address may have")
         if not text or text != text.strip() or not text.isprintable():
             raise _error(text, "is empty or holds blanks or control characters")
+        if (named := _NAMED.fullmatch(text)) is not None:
+            return replace(cls.parse(named[1]), name=_host(text, named[2]))
         match = _SCHEME.fullmatch(text)
         if match is not None and match[1].lower() == "unix":
             return cls._unix(text, match[3], authority=bool(match[2]))
         if match is not None and match[2]:
             scheme = match[1].lower()
+            if scheme == "dns":
+                raise _error(text, "names several servers, which only BalancedChannel and OrbitClient take")
             if scheme not in _SCHEMES:
                 raise _error(text, f"has an unknown scheme {match[1]!r}")
             tls = _SCHEMES[scheme]
@@ -71,14 +79,16 @@ class Endpoint:
         """Canonical text form."""
         if self.path is not None:
             return f"unix:{self.path}"
-        return f"{'https' if self.tls else 'http'}://{self.authority}"
+        url = f"{'https' if self.tls else 'http'}://{self._with_port(self.host or '')}"
+        return url if self.name is None else f"{url} ({self.name})"
 
     @property
     def authority(self) -> str:
         """Value of the :authority pseudo-header: "localhost" for Unix sockets, which have no host name."""
-        if self.host is None:
-            return "localhost"
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return "localhost" if self.host is None else self._with_port(self.name or self.host)
+
+    def _with_port(self, host: str) -> str:
+        return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
 
     def __str__(self) -> str:
         return self.url

@@ -132,7 +132,7 @@ def _client(method: Method, endpoint: Endpoint) -> tuple[str, dict[str, Any]]:
     """Return the name and the attributes of a client's span."""
     name = method.path[1:]
     attributes: dict[str, Any] = {"rpc.system.name": "grpc", "rpc.method": name}
-    attributes["server.address"] = endpoint.path or endpoint.host
+    attributes["server.address"] = endpoint.path or endpoint.name or endpoint.host
     if endpoint.port is not None:
         attributes["server.port"] = endpoint.port
     return name, attributes

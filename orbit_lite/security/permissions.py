@@ -51,6 +51,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
             _CALLERS,
             "SendTransactionMessage BroadcastTransactionMessage TransactionHealthCheck GetTransactionStatus",
         ),
+        ("xds.service.orca.v3.OpenRcaService", _CALLERS | _OPERATORS, "StreamCoreMetrics"),
         # Operation. Nodes pass on what operators ask.
         ("orbit.lite.NodeAdmin", _MEMBERS, "Announce"),
         ("orbit.lite.NodeAdmin", _MEMBERS | _OPERATORS, "GetIdentity GetStatus ListNodes ListActors GetActor"),

@@ -13,6 +13,7 @@ from orbit_lite.errors import ConnectionLost, Executed
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, NodeResolver
 from orbit_lite.model.shards import node_of
 from orbit_lite.rpc import Channel, Metadata, PooledChannel, current_metadata
+from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services.actor_peer import ActorPeer
 from orbit_lite.services.callers import caller_metadata
 
@@ -67,7 +68,9 @@ class PeerStreams:
             call = with_forwards(call, attempts)
         _, peer = await self._find(node_id)
         timeout = self._config.invocation_timeout if timeout is None else timeout
-        value, _ = read_result(await peer.invoke(call, timeout=timeout, metadata=_context()))
+        # A recorded call is committed work: shedding it again and again would park it.
+        metadata = _context(is_critical=request.call_id[:1] == "@")
+        value, _ = read_result(await peer.invoke(call, timeout=timeout, metadata=metadata))
         return value
 
     async def stream(
@@ -153,8 +156,10 @@ class PeerStreams:
         return f"<PeerStreams of {self._node_id}: {', '.join(repr(peer) for _, peer in self._peers.values())}>"
 
 
-def _context() -> Metadata | None:
+def _context(*, is_critical: bool = False) -> Metadata | None:
     """Return the trace and the client of the call that is being served, for calls that follow from it."""
     pairs = [(name, value) for name, value in current_metadata().items() if name in _TRACE_CONTEXT]
     pairs += caller_metadata()
+    if is_critical:
+        pairs.append((CRITICAL_METADATA, "1"))
     return Metadata(pairs) if pairs else None

@@ -19,7 +19,7 @@ from orbit_lite.errors import OrbitError, ParseError, quote
 from orbit_lite.model import NodeId, NodeResolver
 from orbit_lite.model.shards import MAX_SHARDS, read_ports, shard_id, shard_tags
 from orbit_lite.rpc import ConnectionPool, Endpoint, Internal, ServerCall
-from orbit_lite.rpc.server.serving import Servable
+from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.services.actors import for_caller
 from orbit_lite.services.callers import SHARD_METADATA, check_node
 from orbit_lite.telemetry.logs import report_failure

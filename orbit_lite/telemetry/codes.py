@@ -81,6 +81,12 @@ CODES: dict[str, Explanation] = {
         "Repeat the call if a second execution does no harm. Changes of durable actors that `OrbitClient` repeats "
         "count once.",
     ),
+    "ORB-1103": Explanation(
+        "BreakerOpen",
+        "The endpoint failed several calls in a row, so its breaker refuses calls for a while. Nothing was sent.",
+        "The message has the last failure. `orbit-lite health --endpoint HOST:PORT`, and the peer's log.",
+        "Mend the peer. The breaker probes it, and closes by itself.",
+    ),
     "ORB-1200": Explanation(
         "TimeoutError",
         "The answer did not come in time. `executed` says whether the call may have run.",
@@ -171,6 +177,13 @@ CODES: dict[str, Explanation] = {
         "The message names the actors of the circle.",
         "Let the error leave the method, then the caller may try again. Better break the circle: call without awaiting "
         "the answer, by `context.later`, or let one side return what the other needs.",
+    ),
+    "ORB-1320": Explanation(
+        "LoadShed",
+        "Calls keep waiting longer than `max_queue_time` for the server's event loop. The server shed this one, or its "
+        "client held it back. It did not run.",
+        "`orbit-lite top` shows the busy actor types; `orbit_server_shed_total` counts the calls.",
+        "Retry after a pause. Add nodes or shards, or move blocking work to threads.",
     ),
     "ORB-1330": Explanation(
         "StateUnavailable",

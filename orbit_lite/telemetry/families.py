@@ -13,6 +13,7 @@ HELP: Mapping[str, str] = {
     "rpc_server_request_size_bytes": "Size of the messages that this node got, before compression.",
     "rpc_server_response_size_bytes": "Size of the messages that this node sent as answers, before compression.",
     "orbit_actor_call_duration_seconds": "Duration of the calls to the actors on this node, by type and method.",
+    "orbit_server_shed_total": "Calls that this node shed, since they waited longer than `max_queue_time`.",
     # connections to others
     "orbit_transport_connections": "Open connections to an endpoint.",
     "orbit_transport_open_streams": "Calls to an endpoint that run now.",
@@ -22,7 +23,13 @@ HELP: Mapping[str, str] = {
     "orbit_pool_waiting_calls": "Calls that wait for a connection to an endpoint.",
     "orbit_pool_dials_total": "Attempts to connect to an endpoint.",
     "orbit_pool_dial_failures_total": "Attempts to connect to an endpoint that failed.",
-    "orbit_breaker_state": "1 while calls to an endpoint fail at once, since it could not be reached.",
+    "orbit_pool_concurrency_limit": "Unary calls that an overloaded endpoint gets at a time; absent without a limit.",
+    "orbit_breaker_state": "Of an endpoint: 0 closed, 1 open or unreachable, 2 half open, 3 recovering.",
+    "orbit_breaker_refused_total": "Calls that were not sent, since the breaker was `open` or the `limit` reached.",
+    "orbit_balancer_endpoints": "Endpoints of a balanced target that are ready, ejected, down or idle.",
+    "orbit_balancer_ejections_total": "Ejections of endpoints of a balanced target.",
+    "orbit_balancer_retries_total": "Attempts of balanced calls that followed a failed one.",
+    "orbit_balancer_hedges_total": "Attempts of hedged calls beyond the first.",
     # consensus
     "orbit_raft_has_leader": "1 if this node knows the leader.",
     "orbit_raft_is_leader": "1 if this node leads.",

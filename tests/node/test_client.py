@@ -11,10 +11,18 @@ import pytest
 
 from orbit_lite.actors.routing import refuse_repeat
 from orbit_lite.converters.actors import with_home, write_result
-from orbit_lite.errors import ConfigurationError, ConnectError, DrainingError, Executed, LeaseExpired, OrbitError
+from orbit_lite.errors import (
+    ConfigurationError,
+    ConnectError,
+    DrainingError,
+    Executed,
+    LeaseExpired,
+    LoadShed,
+    OrbitError,
+)
 from orbit_lite.model import Attempt, InvocationRequest, JsonText, NodeId
 from orbit_lite.node import OrbitClient
-from orbit_lite.rpc import Metadata, Server, Unavailable
+from orbit_lite.rpc import Address, BreakerConfig, Metadata, Server, Unavailable
 from orbit_lite.services import ActorsService, OrbitConnectionService
 
 
@@ -163,13 +171,13 @@ async def test_another_node_at_the_address_of_a_home_gets_no_call(start: Any, ca
 async def test_a_home_that_could_not_be_met_is_forgotten_until_it_is_named_again(
     start: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite.node.client._MEETINGS", 0)
+    monkeypatch.setattr("orbit_lite.node.client_nodes._MEETINGS", 0)
     entrance, home = await start("entrance"), await start("home")
     entrance.home = home
     async with OrbitClient(entrance.url) as client:
         assert await call(client) == "passed on"
-        await asyncio.gather(*client._meetings)
-        assert not client._balancer.learned
+        await asyncio.gather(*client._nodes._tasks)
+        assert not client._nodes.homes.learned
         assert await call(client) == "passed on"
 
 
@@ -182,3 +190,39 @@ async def test_a_node_of_orbit_rs_is_called_by_its_stream(start: Any) -> None:
 def test_a_client_needs_a_node() -> None:
     with pytest.raises(ConfigurationError, match="server_urls"):
         OrbitClient([])
+
+
+async def test_a_client_finds_nodes_by_dns_and_prefers_its_zone(start: Any) -> None:
+    far, near = await start("far"), await start("near")
+    named = near.url.replace("http://127.0.0.1", "dns:///localhost")
+    async with OrbitClient([Address(far.url, "b"), Address(named, "a")], zone="a") as client:
+        while await call(client) != "near":
+            pass
+        assert {await call(client) for _ in range(10)} == {"near"}
+
+
+async def test_a_shed_call_goes_to_another_node_but_not_for_ever(start: Any) -> None:
+    busy, idle = await start("busy"), await start("idle")
+    busy.error = LoadShed("too much")
+    async with OrbitClient([busy.url, idle.url]) as client:
+        assert await call(client) == "idle"
+        idle.error, busy.calls, idle.calls = busy.error, 0, 0
+        with pytest.raises(LoadShed):
+            await call(client)
+    assert busy.calls + idle.calls == 4
+
+
+async def test_errors_of_actors_open_no_breaker(start: Any) -> None:
+    node = await start("n1")
+    node.error = Unavailable("the actor's database is down", retryable=False, executed=Executed.YES)
+    async with OrbitClient(node.url, breaker=BreakerConfig(failures=1)) as client:
+        with pytest.raises(OrbitError):
+            await call(client, timeout=0.1)
+        node.error = None
+        assert await call(client) == "n1"
+
+
+async def test_a_client_says_why_none_of_its_nodes_can_be_reached() -> None:
+    async with OrbitClient("127.0.0.1:1,127.0.0.1:2", connection_timeout=0.2) as client:
+        with pytest.raises(ConnectError, match=r"no endpoint is ready: .*:1: .*:2: "):
+            await call(client)

@@ -20,7 +20,7 @@ from orbit_lite.errors import AuthenticationError, ClusterError, ConfigurationEr
 from orbit_lite.model import AddressableReference, Identity, NodeId, NodeInfo
 from orbit_lite.node.state import NodeState
 from orbit_lite.raft.identity import introduce
-from orbit_lite.rpc import Channel, ConnectionPool, current_call
+from orbit_lite.rpc import Channel, ConnectionPool, ServerConfig, current_call
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.config import SecurityConfig
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
@@ -80,7 +80,9 @@ async def test_each_identity_may_call_what_the_table_says(tmp_path: Path, roles:
     """The node founds a cluster with an authority, so it has all services."""
     named = {CLUSTER_METADATA: "default"} if "node" in roles else None
     async with AsyncExitStack() as stack:
-        node = await stack.enter_async_context(OrbitNode(port=0, data_dir=tmp_path, new_cluster=True, secure=True))
+        node = await stack.enter_async_context(
+            OrbitNode(port=0, data_dir=tmp_path, new_cluster=True, secure=True, server=ServerConfig(report_load=True))
+        )
         founded, file = Authority.read(tmp_path / "authority.pem"), tmp_path / "caller.pem"
         assert founded is not None
         identity = Identity.parse(uri("node-2", roles or "client"))

@@ -53,6 +53,7 @@ _SETTINGS: Final = (
     "lease_duration",
     "drain_timeout",
     "trace_ratio",
+    "zone",
     "shard_carrier",
 )
 #: Most bytes of a temporary folder's path that leave room for ours: a socket's path has about 100.

@@ -1,7 +1,9 @@
 """Outgoing calls. Every call to another process takes these steps, and each file decides one of them:
 
     credentials   what this side shows to servers, and which servers it trusts
-    balance       which of several endpoints takes the call; it avoids endpoints that fail for a while
+    balance/      which endpoints a service has, and which of them takes the call; absent for a single endpoint
+    breaker       whether an endpoint has failed so often that it gets no call
+    limit         how many calls an overloaded endpoint gets at a time; `admission` applies these two
     assignment    which connection of an endpoint takes the call, and when to dial another one
     dial          open a connection
     target        what all calls to one server share: headers, limits, interceptors

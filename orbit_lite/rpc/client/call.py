@@ -73,8 +73,8 @@ class Caller(Protocol):
 
     def open_at_once(self, headers: Headers, data: bytes) -> Stream | None: ...
     async def open_stream(self, headers: Callable[[], Headers], *, end: bool) -> Stream: ...
-    def call_ended(self, status: Status | None) -> None:
-        """Note the end of a call. status: None = the caller left before its end."""
+    def call_ended(self, status: Status | None, stream: Stream | None, error: OrbitError | None = None) -> None:
+        """Note the end of a call. status: None = the caller left before its end. stream: None = it was not sent."""
 
 
 async def _each(messages: Iterable[Q]) -> AsyncIterator[Q]:
@@ -141,7 +141,7 @@ class ClientCall(Generic[Q, R]):
     def _reader(self) -> MessageReader:
         stream = self._stream
         encoding = IDENTITY if stream is None or stream.head is None else encoding_of(stream.head)
-        reader = MessageReader(self._caller.target.max_message_size, encoding)
+        reader = MessageReader(self._caller.target.max_reply_size, encoding)
         if FAST and self.method.server_streaming:
             self._ready = reader.ready
         return reader
@@ -158,7 +158,7 @@ class ClientCall(Generic[Q, R]):
     @cached_property
     def _framer(self) -> Callable[[object], bytes]:
         target = self._caller.target
-        return framer(encoder(self.method.request_type), target.max_message_size, packed=target.packed)
+        return framer(encoder(self.method.request_type), target.max_request_size, packed=target.packed)
 
     @cached_property
     def _sending(self) -> asyncio.Lock:
@@ -271,7 +271,7 @@ class ClientCall(Generic[Q, R]):
             if not self.method.is_unary:
                 return self._framer(message)
             data, target = self.method.encode_request(message), self._caller.target
-            return frame_message(data, target.max_message_size, packed=target.packed)
+            return frame_message(data, target.max_request_size, packed=target.packed)
         except OrbitError as error:
             raise self._unsent(error) from None
 
@@ -467,7 +467,7 @@ class ClientCall(Generic[Q, R]):
             initial = read_response(head)
         except OrbitError:
             return None
-        message = stream.take_whole(self._caller.target.max_message_size)
+        message = stream.take_whole(self._caller.target.max_reply_size)
         if message is None:
             return None
         outcome = self._outcome = read_outcome(tail)
@@ -499,7 +499,7 @@ class ClientCall(Generic[Q, R]):
             if not data:
                 return None
             self._reader.feed(data)
-        return await stream.unpack(message, self._caller.target.max_message_size) if self._reader.is_packed else message
+        return await stream.unpack(message, self._caller.target.max_reply_size) if self._reader.is_packed else message
 
     def __aiter__(self) -> AsyncIterator[R]:
         return self
@@ -561,10 +561,10 @@ class ClientCall(Generic[Q, R]):
                 await self.recv_trailing_metadata()
         finally:
             failure = self._failure or error
+            status = None if self._outcome is None else Status.OK
             if isinstance(failure, Exception):
-                self._caller.call_ended(failure.code if isinstance(failure, OrbitError) else Status.UNKNOWN)
-            else:
-                self._caller.call_ended(None if self._outcome is None else Status.OK)
+                status = failure.code if isinstance(failure, OrbitError) else Status.UNKNOWN
+            self._caller.call_ended(status, self._stream, self._failure)
             if self._timer is not None:
                 self._timer.cancel()
             if (stream := self._stream) is not None:

@@ -205,7 +205,7 @@ class Channel:
         """Number of calls that were sent and not left yet."""
         return sum(len(connection.streams) for connection in self._dialer.connections)
 
-    def call_ended(self, status: Status | None) -> None:
+    def call_ended(self, status: Status | None, stream: Stream | None, error: OrbitError | None = None) -> None:
         """Do nothing: a channel keeps no statistics."""
 
     def __repr__(self) -> str:

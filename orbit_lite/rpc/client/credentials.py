@@ -21,8 +21,15 @@ class Credentials:
     def __init__(self, ssl: TlsLike | None = None, metadata: MetadataLike | Metadata | None = None) -> None:
         self.metadata = as_metadata(metadata)
         self.tls = tls_credentials(ssl)
+        self._is_given = ssl is not None
 
     def endpoint(self, text: str) -> Endpoint:
         """Parse an address. With credentials of a cluster, each has TLS, whatever it says. Raises ParseError."""
         endpoint = Endpoint.parse(text)
         return replace(endpoint, tls=True) if self.tls.is_required else endpoint
+
+    def member(self, text: str) -> Endpoint:
+        """Parse an address of the one service for which the credentials were given. `HOST:PORT` has TLS then, too."""
+        endpoint = self.endpoint(text)
+        is_bare = "://" not in text and endpoint.path is None
+        return replace(endpoint, tls=True) if is_bare and self._is_given else endpoint

@@ -83,7 +83,7 @@ class Dialer:
         if not self.endpoint.tls:
             return await self._connect(make)
         endpoint, tls = self.endpoint, self._credentials.tls
-        host = endpoint.host or tls.local_name
+        host = endpoint.name or endpoint.host or tls.local_name
         return await self._connect(partial(SecureTransport, tls, make, host=host, url=endpoint.url))
 
     async def _connect(self, make: Callable[[], P]) -> P:

@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextvars import Context
 from dataclasses import dataclass
-from itertools import chain
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Protocol, Self, TypeVar, cast
 from weakref import WeakSet
 
 from orbit_lite.errors import ConnectError, OrbitError
@@ -21,9 +21,10 @@ from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.pool_endpoint import EndpointStats, PoolEndpoint
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
 from orbit_lite.rpc.client.retry import RetryPolicy
-from orbit_lite.rpc.config import PoolConfig, RetryConfig, TransportConfig
+from orbit_lite.rpc.config import BreakerConfig, PoolConfig, RetryConfig, TransportConfig
 from orbit_lite.rpc.context import Peer, deadline_scope
 from orbit_lite.rpc.deadline import Deadline
+from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
@@ -35,6 +36,16 @@ __all__ = ["ConnectionPool", "EndpointStats", "PoolStats", "PooledChannel"]
 log = logging.getLogger("orbit_lite.rpc")
 
 T = TypeVar("T")
+
+#: Seconds between two looks at the endpoints that no resolver names any more.
+LINGER = 1.0
+
+
+class Group(Protocol):
+    """The endpoints of a balanced channel."""
+
+    def samples(self) -> Iterator[Sample]: ...
+    async def close(self) -> None: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,7 +63,7 @@ class ConnectionPool:
     """Connections to many endpoints. Use it as `async with ConnectionPool() as pool`, or `close` it in the end.
 
     ssl: for `https` and `grpcs` endpoints; None = trust the system's certificate authorities. metadata: sent with every
-    call. tracing: makes spans for the calls; None = there are none.
+    call. tracing: makes spans for the calls; None = there are none. zone: the caller's, for balanced channels.
     """
 
     def __init__(
@@ -61,6 +72,8 @@ class ConnectionPool:
         *,
         retry: RetryConfig | None = None,
         pool: PoolConfig | None = None,
+        breaker: BreakerConfig | None = None,
+        zone: str | None = None,
         ssl: TlsLike | None = None,
         metadata: MetadataLike | None = None,
         interceptors: Sequence[Interceptor] = (),
@@ -69,13 +82,19 @@ class ConnectionPool:
         self.config = config or TransportConfig()
         self.policy = RetryPolicy(self.config, retry or RetryConfig())
         self.is_closed = False
-        self._credentials = Credentials(ssl, metadata)
-        self._pool_config = pool or PoolConfig()
+        self.credentials = Credentials(ssl, metadata)
+        self.pool_config = pool or PoolConfig()
+        self.zone = zone
+        #: Those who balance over endpoints of this pool. It reports their metrics, and closes them at its end.
+        self.groups: set[Group] = set()
+        self._breaker = breaker or BreakerConfig()
         self._interceptors = tuple(interceptors)
         self._tracing = tracing
         self._endpoints: dict[str, PoolEndpoint] = {}
         self._reserved: WeakSet[Channel] = WeakSet()  # the connection of a channel in use keeps it here
         self._cleaner: asyncio.Task[None] | None = None
+        self._unwanted: set[PoolEndpoint] = set()
+        self._dropper: asyncio.Task[None] | None = None
 
     # ------------------------------------------------------------ calls
 
@@ -96,7 +115,7 @@ class ConnectionPool:
         """
         if self.is_closed:
             raise ConnectError("the pool is closed", peer=endpoint, retryable=False)
-        shown = self._credentials
+        shown = self.credentials
         channel = Channel.from_url(
             endpoint,
             config=config or self.config,
@@ -150,10 +169,12 @@ class ConnectionPool:
 
     def _endpoint(self, text: str) -> PoolEndpoint:
         """Return the state of an endpoint, stored under its canonical URL."""
-        known = self._endpoints.get(text)
-        if known is not None:
-            return known
-        endpoint = self._credentials.endpoint(text)
+        known = self._endpoints.get(text) or self.hold(self.credentials.endpoint(text))
+        known.is_pinned = known.endpoint.name is None  # an address of a DNS name lives only while the name has it
+        return known
+
+    def hold(self, endpoint: Endpoint) -> PoolEndpoint:
+        """Return the state of an endpoint, for a balancer to observe. Raises ConnectError if the pool is closed."""
         known = self._endpoints.get(endpoint.url)
         if known is None:
             if self.is_closed:
@@ -161,13 +182,30 @@ class ConnectionPool:
             known = self._endpoints[endpoint.url] = PoolEndpoint(
                 endpoint,
                 self.config,
-                self._pool_config,
-                credentials=self._credentials,
+                self.pool_config,
+                credentials=self.credentials,
                 policy=self.policy,
+                breaker=self._breaker,
                 interceptors=self._interceptors,
                 tracing=self._tracing,
             )
         return known
+
+    def let_go(self, known: PoolEndpoint) -> None:
+        """Close and forget an endpoint after its running calls, unless somebody else uses it."""
+        self._unwanted.add(known)
+        if not self.is_closed and (self._dropper is None or self._dropper.done()):
+            self._dropper = asyncio.create_task(self._drop_unwanted(), name="drop endpoints", context=Context())
+
+    async def _drop_unwanted(self) -> None:
+        while self._unwanted:
+            await asyncio.sleep(LINGER)
+            for known in list(self._unwanted):
+                if not (known.is_pinned or known.observers) and self._endpoints.get(known.endpoint.url) is known:
+                    if known.open_calls:
+                        continue
+                    await self.forget(known.endpoint.url)
+                self._unwanted.discard(known)
 
     def give_up(self, endpoint: str, reason: str) -> None:
         """Drop the connections to an endpoint that is gone. Its running calls fail with ConnectionLost."""
@@ -180,9 +218,10 @@ class ConnectionPool:
             known.give_up("the peer is not allowed any more", is_refused)
 
     async def forget(self, endpoint: str) -> None:
-        """Close the connections to an endpoint and drop its statistics. Its running calls fail."""
-        known = self._endpoints.pop(endpoint, None)
-        if known is not None:
+        """Close the connections to an endpoint and drop its statistics, unless it is balanced. Running calls fail."""
+        known = self._endpoints.get(endpoint)
+        if known is not None and not known.observers:
+            del self._endpoints[endpoint]
             await known.close()
 
     # ------------------------------------------------------------ statistics and upkeep
@@ -205,8 +244,16 @@ class ConnectionPool:
         )
 
     def samples(self) -> Iterator[Sample]:
-        """Yield the statistics as metrics, labelled by endpoint."""
-        return chain.from_iterable(known.samples() for known in self._endpoints.values())
+        """Yield the statistics as metrics, labelled by endpoint or by balanced target."""
+        for known in self._endpoints.values():
+            yield from known.samples()
+        totals: dict[tuple[str, tuple[tuple[str, str], ...]], float] = {}  # channels may have the same target
+        for group in self.groups:
+            for sample in group.samples():
+                key = sample.name, tuple(sample.labels.items())
+                totals[key] = totals.get(key, 0) + cast(float, sample.value)
+        for (name, labels), total in totals.items():
+            yield Sample(name, total, dict(labels))
 
     async def cleanup_idle_connections(self, max_idle: float | None = None) -> None:
         """Close connections that have been idle for at least `max_idle` seconds or are too old, after their calls.
@@ -214,7 +261,7 @@ class ConnectionPool:
         max_idle: None = as configured.
         """
         for known in self._endpoints.values():
-            known.retire(self._pool_config.max_idle if max_idle is None else max_idle)
+            known.retire(self.pool_config.max_idle if max_idle is None else max_idle)
 
     def start_background_tasks(self) -> None:
         """Clean up every `cleanup_interval` seconds until `close`. Further calls do nothing."""
@@ -223,7 +270,7 @@ class ConnectionPool:
 
     async def _clean(self) -> None:
         while True:
-            await asyncio.sleep(self._pool_config.cleanup_interval)
+            await asyncio.sleep(self.pool_config.cleanup_interval)
             try:
                 await self.cleanup_idle_connections()
             except Exception:
@@ -232,13 +279,15 @@ class ConnectionPool:
     async def close(self) -> None:
         """Close every connection. Running and waiting calls fail with a typed error. Further calls do nothing more."""
         self.is_closed = True
-        if self._cleaner is not None:
-            self._cleaner.cancel()
-            await asyncio.wait([self._cleaner])
+        for group in list(self.groups):
+            await group.close()
+        for task in filter(None, (self._cleaner, self._dropper)):
+            task.cancel()
+            await asyncio.wait([task])
         reserved = list(self._reserved)
         for channel in reserved:
             channel.close()
-        waits = [known.close() for known in self._endpoints.values()]
+        waits = [known.close() for known in {*self._endpoints.values(), *self._unwanted}]
         await asyncio.gather(*waits, *(channel.wait_closed() for channel in reserved))
 
     async def __aenter__(self) -> Self:

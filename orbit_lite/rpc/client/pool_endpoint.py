@@ -13,19 +13,23 @@ import random
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from typing import Protocol
 
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
+from orbit_lite.rpc.client.admission import Admission
 from orbit_lite.rpc.client.assignment import Assignment, Postponed, Slot, Waiter
+from orbit_lite.rpc.client.breaker import BreakerState
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
 from orbit_lite.rpc.client.target import Target
-from orbit_lite.rpc.config import PoolConfig, TransportConfig
+from orbit_lite.rpc.config import BreakerConfig, PoolConfig, TransportConfig
 from orbit_lite.rpc.context import Peer, current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
+from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.headers import OK
 from orbit_lite.telemetry.metrics import GRPC, CallStats, MethodStats, Sample
@@ -53,6 +57,18 @@ class EndpointStats:
     dial_failures: int = 0
 
 
+class Observer(Protocol):
+    """A balancer's view of an endpoint."""
+
+    def call_ended(
+        self, status: Status | None, stream: Stream, error: OrbitError | None, started: float, is_unary: bool
+    ) -> None:
+        """Note the end of a call that was sent. status: None = its caller left. started: monotonic seconds."""
+
+    def connection_left(self) -> None:
+        """Note that a connection takes no more calls."""
+
+
 class PoolEndpoint:
     """The connections to one endpoint and their counters, which outlive the connections."""
 
@@ -64,11 +80,17 @@ class PoolEndpoint:
         *,
         credentials: Credentials,
         policy: RetryPolicy,
+        breaker: BreakerConfig,
         interceptors: Sequence[Interceptor] = (),
         tracing: CallTracing | None = None,
     ) -> None:
         self.endpoint = endpoint
         self.config = config
+        self.admission = Admission(endpoint.url, breaker)
+        self.share = self.admission.share
+        self.observers: list[Observer] = []
+        #: Whether a channel to this endpoint alone may exist. If not, the pool drops it with its last observer.
+        self.is_pinned = False
         self._policy = policy
         self._budget = RetryBudget(policy.config)
         self.assignment: Assignment[Connection] = Assignment(pool_config, config.max_connections_per_endpoint)
@@ -85,6 +107,14 @@ class PoolEndpoint:
         self.target = Target(endpoint, config, credentials, interceptors=interceptors, tracing=tracing)
 
     # ------------------------------------------------------------ calls
+
+    @property
+    def open_calls(self) -> int:
+        """Number of calls that have a connection or wait for one."""
+        calls = len(self._line)
+        for slot in self.assignment.slots:  # faster than `sum`, and balancers ask for each call
+            calls += slot.calls
+        return calls
 
     def acquire_at_once(self, avoid: Slot[Connection] | None = None) -> Slot[Connection] | None:
         """Return a connection like `acquire`, or None if the call would have to wait."""
@@ -206,7 +236,7 @@ class PoolEndpoint:
             await asyncio.sleep(delay)
         self._dials += 1
         try:
-            connection = await self._dialer.dial()
+            connection = await self._dialer.dial(self._left)
         except OrbitError as error:
             # Only the first failure in a row is a warning.
             level = logging.DEBUG if self.assignment.redial.failures else logging.WARNING
@@ -219,6 +249,10 @@ class PoolEndpoint:
             self.assignment.opened(connection, time.monotonic(), random.random())
             log.info("connected to %s", self.endpoint.url, extra={"peer": self.endpoint.url})
         self._carry_out()
+
+    def _left(self, _: Connection) -> None:
+        for observer in self.observers:
+            observer.connection_left()
 
     def _dial_has_failed(self, problem: str, error: Exception) -> None:
         self._last_failure = problem
@@ -261,6 +295,7 @@ class PoolEndpoint:
     def samples(self) -> Iterator[Sample]:
         """Yield the statistics as metrics."""
         stats, assignment = self.stats, self.assignment
+        is_unreachable = assignment.redial.failures > 0 and not stats.connections
         numbers = {
             "transport_connections": stats.connections,
             "transport_open_streams": stats.open_streams,
@@ -270,11 +305,16 @@ class PoolEndpoint:
             "pool_waiting_calls": len(assignment.waiting),
             "pool_dials_total": stats.dials,
             "pool_dial_failures_total": stats.dial_failures,
-            "breaker_state": assignment.redial.failures > 0 and not stats.connections,
+            "breaker_state": int(
+                BreakerState.OPEN if is_unreachable else self.admission.breaker.state(time.monotonic())
+            ),
         }
         for name, number in numbers.items():
             yield Sample(f"orbit_{name}", number, {"endpoint": stats.endpoint})
+        yield from self.admission.samples()
         labels = {**GRPC, "server_address": self.endpoint.path or self.endpoint.host or ""}
+        if self.endpoint.name is not None:
+            labels |= {"server_address": self.endpoint.name, "network_peer_address": labels["server_address"]}
         if self.endpoint.port is not None:
             labels["server_port"] = str(self.endpoint.port)
         yield from self.calls.samples("rpc_client", "rpc_method", "rpc_status_code", labels)

@@ -24,6 +24,7 @@ from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.method import CardinalityLike, method_of
 from orbit_lite.rpc.wire.errors import DeadlineExceeded
 from orbit_lite.rpc.wire.metadata import NOTHING, Headers, Metadata, MetadataLike, as_metadata
+from orbit_lite.rpc.wire.overload import is_critical
 from orbit_lite.telemetry.metrics import MethodStats
 from orbit_lite.telemetry.tracing import moment
 
@@ -40,7 +41,7 @@ class PooledChannel:
     there is no other.
     """
 
-    __slots__ = ("_endpoint", "_retry", "avoid", "last")
+    __slots__ = ("_endpoint", "_retry", "avoid", "is_committed", "last", "target")
 
     def __init__(self, endpoint: PoolEndpoint, *, retry: bool = False, avoid: Slot[Connection] | None = None) -> None:
         self._endpoint = endpoint
@@ -48,6 +49,9 @@ class PooledChannel:
         self.avoid = avoid
         self.last: Slot[Connection] | None = None
         """The connection of the last call."""
+        self.is_committed = False
+        """Whether the last call that failed had got response headers before."""
+        self.target = endpoint.target
 
     @property
     def endpoint(self) -> Endpoint:
@@ -109,7 +113,7 @@ class PooledChannel:
     ) -> Coroutine[Any, Any, R]:
         """Return the reply of a unary call, see `Channel.unary_unary`."""
         endpoint = self._endpoint
-        method = endpoint.target.method(name, type(request), reply_type)
+        method = self.target.method(name, type(request), reply_type)
         pairs = NOTHING if metadata is None else as_metadata(metadata)
         if deadline is not None:
             left = Deadline.of(deadline).remaining()
@@ -122,7 +126,7 @@ class PooledChannel:
             stats = method.stats = endpoint.calls.method(name)
         caller = _PooledCaller(self, endpoint, started + timeout, started, stats)
         ask = self._ask_again if self._retry else reply_of
-        if (tracing := endpoint.target.tracing) is not None and tracing.wants():
+        if (tracing := self.target.tracing) is not None and tracing.wants():
             return tracing.call(ask, caller, method, request, timeout, pairs)
         return ask(caller, method, request, timeout, pairs)
 
@@ -159,20 +163,31 @@ class _PooledCaller:
     duration says nothing about latency.
     """
 
-    __slots__ = ("_channel", "_endpoint", "_slot", "_started", "_stats", "at", "target")
+    __slots__ = ("_channel", "_endpoint", "_is_admitted", "_slot", "_started", "_stats", "at", "target")
 
     def __init__(
         self, channel: PooledChannel, endpoint: PoolEndpoint, at: float, started: float, stats: MethodStats | None
     ) -> None:
         self._endpoint = endpoint
-        self.target = endpoint.target
+        self.target = channel.target
         self._channel = channel
         self.at = at
         self._started = started
         self._stats = stats
         self._slot: Slot[Connection] | None = None
+        self._is_admitted: bool | None = None  # None = nobody was asked; False = the call is critical
+
+    def _admit(self, headers: Headers) -> None:
+        needs_admission = not is_critical(headers)
+        if needs_admission:
+            self._endpoint.admission.admit(is_unary=self._stats is not None)
+        self._is_admitted = needs_admission
 
     def open_at_once(self, headers: Headers, data: bytes) -> Stream | None:
+        if self._endpoint.admission.is_active and self._is_admitted is None:
+            if not self._endpoint.share(time.monotonic()):
+                return None  # `open_stream` raises the refusal
+            self._admit(headers)
         slot = self._endpoint.acquire_at_once(self._channel.avoid)
         if slot is None:
             return None
@@ -188,12 +203,33 @@ class _PooledCaller:
         if self._slot is not None:  # the call is being resent
             avoid, self._slot = self._slot, None
             endpoint.release(avoid)
+        if endpoint.admission.is_active and self._is_admitted is None:
+            self._admit(headers())
         deadline = None if self.at == inf else Deadline(self.at)
         slot = self._slot = self._channel.last = await endpoint.acquire(avoid, deadline)
         return await slot.connection.open_stream(headers, end=end)
 
-    def call_ended(self, status: Status | None) -> None:
+    def call_ended(self, status: Status | None, stream: Stream | None, error: OrbitError | None = None) -> None:
+        endpoint = self._endpoint
         if self._slot is not None:
-            self._endpoint.release(self._slot)
+            endpoint.release(self._slot)
             self._slot = None
-        self._endpoint.record(status, time.monotonic() - self._started, self._stats)
+        endpoint.record(status, time.monotonic() - self._started, self._stats)
+        if error is not None or self._is_admitted or endpoint.admission.is_active:
+            self._settle(status, stream, error)
+        if endpoint.observers and stream is not None:
+            for observer in endpoint.observers:
+                observer.call_ended(status, stream, error, self._started, self._stats is not None)
+
+    def _settle(self, status: Status | None, stream: Stream | None, error: OrbitError | None) -> None:
+        """Tell the breaker and the limit how the call ended."""
+        admission, is_limited = self._endpoint.admission, bool(self._is_admitted) and self._stats is not None
+        if error is not None and stream is not None:
+            self._channel.is_committed = stream.head is not None and not stream.is_head_only
+            if self._is_admitted is not False:
+                calls = self._endpoint.open_calls + 1
+                admission.failed(error, self._started, calls=calls, was_answered=stream.receive_ended)
+        elif status is Status.OK:
+            admission.succeeded(self._started, is_limited=is_limited)
+        if is_limited:
+            admission.release()

@@ -14,34 +14,35 @@ from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError, TimeoutError
 from orbit_lite.rpc.config import RetryConfig, TransportConfig
 from orbit_lite.rpc.wire.errors import RpcError
+from orbit_lite.rpc.wire.metadata import PUSHBACK_METADATA
 
-__all__ = ["PUSHBACK_METADATA", "RetryBudget", "RetryPolicy"]
-
-#: Trailing metadata in which a server sets the delay of the retry, in milliseconds. Other values forbid a retry.
-PUSHBACK_METADATA = "grpc-retry-pushback-ms"
+__all__ = ["PUSHBACK_METADATA", "RetryBudget", "RetryPolicy", "pushback_of"]
 
 _MILLISECONDS = re.compile(r"[0-9]{1,9}")
 
 
 class RetryBudget:
-    """Token bucket of one endpoint (gRFC A6, throttling): a retry needs more than half of the tokens."""
+    """Token bucket of one endpoint or service (gRFC A6, throttling): a retry needs more than half of the tokens.
 
-    __slots__ = ("_config", "is_full", "tokens")
+    throttling: the tokens and the ratio of a service config, which replace those of `config`.
+    """
 
-    def __init__(self, config: RetryConfig) -> None:
-        self._config = config
-        self.tokens = config.budget_tokens
+    __slots__ = ("_most", "_ratio", "is_full", "tokens")
+
+    def __init__(self, config: RetryConfig, throttling: tuple[float, float] | None = None) -> None:
+        self._most, self._ratio = throttling or (config.budget_tokens, config.budget_ratio)
+        self.tokens = self._most
         self.is_full = True
 
     @property
     def allows(self) -> bool:
         """Whether a retry is allowed now."""
-        return self._config.budget_tokens == 0 or self.tokens > self._config.budget_tokens / 2
+        return self._most == 0 or self.tokens > self._most / 2
 
     def succeeded(self) -> None:
         """Note a successful call."""
-        self.tokens = min(self._config.budget_tokens, self.tokens + self._config.budget_ratio)
-        self.is_full = self.tokens == self._config.budget_tokens
+        self.tokens = min(self._most, self.tokens + self._ratio)
+        self.is_full = self.tokens == self._most
 
     def failed(self) -> None:
         """Note a failure that might be retried. Call this before you read `allows`."""
@@ -100,20 +101,20 @@ class RetryPolicy:
             return None
         if not budget.allows:
             return None
-        wait = self._pushback(error)
+        wait = pushback_of(error)
         if wait is None:
             wait = self.backoff.after(failures, draw)
         if wait < 0.0 or (remaining is not None and wait >= remaining):
             return None
         return wait
 
-    @staticmethod
-    def _pushback(error: OrbitError) -> float | None:
-        """Return the seconds that the server asked for: negative = it forbids a retry, None = it did not say."""
-        values = [value for name, value in error.metadata if name == PUSHBACK_METADATA]
-        if not values:
-            return None
-        text = values[-1]
-        if len(values) > 1 or not isinstance(text, str) or not _MILLISECONDS.fullmatch(text):
-            return -1.0
-        return int(text) / 1000
+
+def pushback_of(error: OrbitError) -> float | None:
+    """Return the seconds that the server asked for: negative = it forbids a retry, None = it did not say."""
+    values = [value for name, value in error.metadata if name == PUSHBACK_METADATA]
+    if not values:
+        return None
+    text = values[-1]
+    if len(values) > 1 or not isinstance(text, str) or not _MILLISECONDS.fullmatch(text):
+        return -1.0
+    return int(text) / 1000

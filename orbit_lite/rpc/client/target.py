@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import sys
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -65,7 +66,7 @@ class Target:
         self.url = endpoint.url
         self.endpoint = endpoint
         self.tracing = tracing
-        self.max_message_size = config.max_message_size
+        self.max_request_size = self.max_reply_size = config.max_message_size
         self.packed = check_compression(compression) is not None
         self.interceptors = tuple(interceptors)
         self.wait_for_ready = wait_for_ready
@@ -76,6 +77,19 @@ class Target:
         # The key is the path alone, whose hash is cached: hashing all three would cost more than this cache saves.
         self._methods: dict[str, UnaryMethod] = {}
         self._timers: Timers | None = None
+        self._limited: dict[tuple[int | None, int | None], Target] = {}
+
+    def limited(self, request: int | None, reply: int | None) -> Target:
+        """Return the same server with lower limits for the bytes of messages; None = no lower one."""
+        target = self._limited.get((request, reply))
+        if target is None:
+            target = self._limited[request, reply] = copy.copy(self)
+            target._methods, target._limited = {}, {}
+            if request is not None:
+                target.max_request_size = min(request, self.max_request_size)
+            if reply is not None:
+                target.max_reply_size = min(reply, self.max_reply_size)
+        return target
 
     def method(self, path: str, request_type: type, reply_type: type) -> UnaryMethod:
         """Return a unary method. Keeps the latest types for each path, since they hardly ever change."""
@@ -88,7 +102,7 @@ class Target:
             return known
         if len(self._methods) >= _METHODS:
             self._methods.clear()
-        known = UnaryMethod(method_of(path, UNARY, request_type, reply_type), self.max_message_size, packed=self.packed)
+        known = UnaryMethod(method_of(path, UNARY, request_type, reply_type), self.max_request_size, packed=self.packed)
         self._methods[path] = known
         return known
 

@@ -51,9 +51,9 @@ async def reply_of(
     try:
         if not stream.receive_ended:
             await stream.change()
-        message = _whole_reply(stream, target.max_message_size)
+        message = _whole_reply(stream, target.max_reply_size)
     except BaseException:  # the task was cancelled
-        channel.call_ended(None)
+        channel.call_ended(None, stream)
         stream.reset(ErrorCode.CANCEL)
         stream.release()
         raise
@@ -68,11 +68,11 @@ async def reply_of(
     try:
         reply = unary.decode(message)
     except OrbitError as error:
-        channel.call_ended(Status.INTERNAL)
+        channel.call_ended(Status.INTERNAL, stream)
         del framed, message  # otherwise the error's traceback would keep them alive
         forget_frames(error)
         raise undecodable(error).at(peer=target.url, method=method.path) from error
-    channel.call_ended(OK)
+    channel.call_ended(OK, stream)
     return reply
 
 

@@ -26,6 +26,7 @@ class Carrier(Protocol):
     settings: ConnectionSettings
     loop: asyncio.AbstractEventLoop
     peer: Peer
+    last_received: float
     h2: Http2
     inbox: Inbox
     outbox: Outbox

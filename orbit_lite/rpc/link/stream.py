@@ -176,6 +176,11 @@ class Stream:
         return self._connection.peer
 
     @property
+    def received_at(self) -> float:
+        """The loop's time at which the connection last read from its socket."""
+        return self._connection.last_received
+
+    @property
     def is_head_only(self) -> bool:
         """Whether the peer's message is a header block without DATA."""
         return self.receive_ended and self.tail is None and not self._has_body

@@ -14,11 +14,11 @@ import contextlib
 import dataclasses
 import logging
 import socket
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import Any, Protocol, TypeAlias
+from typing import Any
 
 from orbit_lite.errors import ConfigurationError, DrainingError, Status
 from orbit_lite.fast import FAST
@@ -33,11 +33,12 @@ from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.link.timers import Expiry
 from orbit_lite.rpc.link.waiting import Load
-from orbit_lite.rpc.method import CardinalityLike, Method, wrapped_method
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.eager import ParkedTask
 from orbit_lite.rpc.server.failures import status_of
 from orbit_lite.rpc.server.listening import Listeners, most_files
+from orbit_lite.rpc.server.queueing import QueueWatch
+from orbit_lite.rpc.server.routes import Guard, Route, Servable, routes_of
 from orbit_lite.rpc.server.upkeep import PATIENCE, Upkeep
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
@@ -67,47 +68,12 @@ _DRAINING = StatusReply(
 )
 
 
-#: Decides from what is known before the request whether a call may run.
-Guard: TypeAlias = Callable[[ServerCall[Any, Any]], None]
-
-
-class Handler(Protocol):
-    """The entry of one method in `__mapping__`; grpclib.const.Handler fits."""
-
-    @property
-    def func(self) -> Callable[[Any], Awaitable[None]]: ...
-    @property
-    def cardinality(self) -> CardinalityLike: ...
-    @property
-    def request_type(self) -> type: ...
-    @property
-    def reply_type(self) -> type: ...
-
-
-class Servable(Protocol):
-    """A service: methods by path.
-
-    It may also have `__guard__(call: ServerCall)`, which works like `Server`'s guard for this service's methods only.
-    """
-
-    def __mapping__(self) -> Mapping[str, Any]: ...
-
-
 @dataclass(frozen=True, slots=True)
 class DrainResult:
     """How many calls of a drain ended by themselves, and how many were cancelled after the grace."""
 
     finished: int
     cancelled: int
-
-
-@dataclass(slots=True)
-class _Route:
-    method: Method
-    func: Callable[[ServerCall[Any, Any]], Awaitable[None]]
-    guards: tuple[Guard, ...] = ()
-    direct: Callable[[Any], Awaitable[Any]] | None = None
-    served: ServedMethod | None = None  # set by the first call
 
 
 class Server:
@@ -122,6 +88,7 @@ class Server:
         interceptors: Sequence[Interceptor] = (),
         count: bool = True,
         tracing: CallTracing | None = None,
+        utilization: Callable[[], float] | None = None,
     ) -> None:
         """Raises ConfigurationError if two handlers serve the same method.
 
@@ -129,6 +96,7 @@ class Server:
         request is not even decoded. A handler's own `__guard__` comes next.
         interceptors: run around every handler, the first one outermost.
         count: keep statistics of each method, in `stats`. tracing: makes spans for the calls; None = there are none.
+        utilization: returns how busy the server is, 1 = fully, if the CPU does not show it. Implies `report_load`.
         """
         self.config = config or ServerConfig()
         self._interceptors = tuple(interceptors)
@@ -141,10 +109,15 @@ class Server:
         self.stats = CallStats()
         self._counts = count
         self._tracing = tracing
-        self._routes: dict[str, _Route] = {}
-        for servable in handlers:
-            own = getattr(servable, "__guard__", None)
-            self._add(servable.__mapping__(), tuple(one for one in (guard, own) if one is not None))
+        #: Sheds calls under overload, and counts them.
+        self.queue = QueueWatch(self.config.max_queue_time)
+        self._reporter = None
+        if self.config.report_load or utilization is not None:
+            from orbit_lite.rpc.server.reporting import LoadReporter  # noqa: PLC0415  # few servers need its messages
+
+            self._reporter = LoadReporter(self.stats, utilization)
+            handlers = [*handlers, self._reporter]
+        self._routes = routes_of(handlers, guard, None if self._reporter is None else self._reporter.attach)
         self._listeners = Listeners(self.config.handshake_timeout, self.config.max_handshakes)
         self._connections: set[Connection] = set()
         self._make: Callable[[], Connection] | None = None
@@ -161,14 +134,6 @@ class Server:
         self._relief: asyncio.TimerHandle | None = None
         self._look: asyncio.TimerHandle | None = None
         self._parked: list[ParkedTask] = []
-
-    def _add(self, mapping: Mapping[str, Handler], guards: tuple[Guard, ...]) -> None:
-        for path, handler in mapping.items():
-            if path in self._routes:
-                raise ConfigurationError(f"method {path} is served by two handlers")
-            method = Method.of(path, handler.cardinality, handler.request_type, handler.reply_type)
-            direct = wrapped_method(handler.func) if FAST and method.is_unary else None
-            self._routes[path] = _Route(method, handler.func, guards, direct)
 
     # ---------------------------------------------------------------- state
 
@@ -321,11 +286,13 @@ class Server:
                 self._refuse_with(stream, _DRAINING)
             elif head.timeout == 0.0:
                 self._refuse_with(stream, StatusReply(Status.DEADLINE_EXCEEDED, "no time was given"))
+            elif self.queue.is_due and (shed := self.queue.inspect(stream, block)) is not None:
+                self._refuse_with(stream, shed, head.path)
             else:
                 self._start(stream, head)
 
-    def _refuse_with(self, stream: Stream, reply: StatusReply) -> None:
-        self.stats.method(OTHER_METHOD).failed(reply.status.name, 0.0)
+    def _refuse_with(self, stream: Stream, reply: StatusReply, method: str = OTHER_METHOD) -> None:
+        self.stats.method(method).failed(reply.status.name, 0.0)
         self._refuse(stream, RESPONSE_HEAD + trailer_headers(reply))
 
     def _refuse(self, stream: Stream, headers: Headers) -> None:
@@ -375,7 +342,7 @@ class Server:
         self._parked.append(parked)
         return True
 
-    async def _serve(self, call: ServerCall[Any, Any], route: _Route, stream: Stream) -> None:
+    async def _serve(self, call: ServerCall[Any, Any], route: Route, stream: Stream) -> None:
         """Run a call's handler, and end the call with the result."""
         call.has_begun = True
         try:
@@ -411,7 +378,7 @@ class Server:
         finally:
             self._ended(call)
 
-    async def _intercepted(self, call: ServerCall[Any, Any], route: _Route) -> None:
+    async def _intercepted(self, call: ServerCall[Any, Any], route: Route) -> None:
         async with contextlib.AsyncExitStack() as around:
             for interceptor in self._interceptors:
                 await around.enter_async_context(interceptor(call))
@@ -449,6 +416,8 @@ class Server:
         self._listeners.stop()
         for connection in list(self._connections):
             connection.go_away(final=False)
+        if self._reporter is not None:
+            self._reporter.stop()
         running = set(self._calls)
         if running:
             _, late = await asyncio.wait(running, timeout=grace)
@@ -467,6 +436,7 @@ class Server:
         for timer in (self._look, self._relief):
             if timer is not None:
                 timer.cancel()
+        self.queue.close()
         self._listeners.stop()
         self._end_calls(list(self._calls), "the server is shutting down")
         if self._expiry is not None:

@@ -37,6 +37,11 @@ _NAME = re.compile(r"[0-9a-z_.-]+")
 _TEXT = re.compile("[\x20-\x7e\x80-\xff]*")
 _UNSAFE_IN_MESSAGE = re.compile(rb"[^\x20-\x24\x26-\x7e]|\A | \Z")
 
+#: The two headers of gRPC that applications may see and set (gRFC A6). By the first, a server sets the delay of a retry
+#: in milliseconds; other values forbid it. The second tells the server how many attempts came before this one.
+PUSHBACK_METADATA = "grpc-retry-pushback-ms"
+ATTEMPTS_METADATA = "grpc-previous-rpc-attempts"
+
 # Headers that define the call itself, and those that HTTP/2 forbids or uses itself (RFC 9113 §8.2.2).
 _RESERVED = frozenset({
     "connection",
@@ -194,7 +199,7 @@ def _is_name(name: object) -> bool:
 
 
 def _is_reserved(name: str) -> bool:
-    return name.startswith((":", "grpc-")) or name in _RESERVED
+    return (name.startswith((":", "grpc-")) and name not in (PUSHBACK_METADATA, ATTEMPTS_METADATA)) or name in _RESERVED
 
 
 def _decode_binary(text: str) -> bytes | None:

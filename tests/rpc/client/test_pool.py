@@ -69,11 +69,11 @@ async def settle() -> None:
 def dials(monkeypatch: pytest.MonkeyPatch) -> Dials:
     dials = Dials()
 
-    async def dial(dialer: Dialer) -> Connection:
+    async def dial(dialer: Dialer, on_leave: Any = None) -> Connection:
         one = Dial(asyncio.get_running_loop().create_future())
         dials.made.append(one)
         await one.dial
-        one.connection = dialer.make()
+        one.connection = dialer.make(on_leave)
         return one.connection
 
     monkeypatch.setattr(Dialer, "dial", dial)

@@ -1,0 +1,90 @@
+"""Where a client has found its actors. Without I/O.
+
+Only entrances, the nodes in the client's configuration, can name homes. A node that was itself learned from another one
+is not believed, so that nobody can send a client from one made-up address to the next.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from math import inf
+from typing import Generic, TypeVar
+
+from orbit_lite.errors import ParseError
+from orbit_lite.rpc.endpoint import Endpoint
+
+__all__ = ["KnownHomes", "Way"]
+
+#: Most actors whose homes are remembered, and most learned nodes.
+MAX_HOMES = 10_000
+MAX_LEARNED = 1_000
+
+P = TypeVar("P")
+
+
+@dataclass(slots=True, eq=False)
+class Way(Generic[P]):
+    """A node that takes calls. peer: the object that makes them."""
+
+    endpoint: Endpoint
+    peer: P
+    is_entrance: bool = True
+    away_until: float = 0.0
+    """Until this monotonic time, its actors' calls go to any entrance; inf = nobody has verified who answers there."""
+
+
+class KnownHomes(Generic[P]):
+    """entrance: returns the way to an endpoint if that is an entrance."""
+
+    def __init__(self, entrance: Callable[[Endpoint], Way[P] | None]) -> None:
+        self.of_actor: dict[Hashable, Way[P]] = {}
+        #: By the URL under which an entrance named them.
+        self.learned: dict[str, Way[P]] = {}
+        self._entrance = entrance
+
+    def passed_on(self, key: Hashable, way: Way[P], url: str) -> Endpoint | None:
+        """Note that the node passed the call on to `url`. Return the endpoint if it is new and may be learned."""
+        self.of_actor.pop(key, None)
+        if not way.is_entrance:
+            return None
+        home = self.learned.get(url)
+        if home is None:
+            endpoint = _endpoint(url, way.endpoint)
+            if endpoint is None:
+                return None
+            home = self._entrance(endpoint)
+            if home is None:
+                return endpoint if len(self.learned) < MAX_LEARNED else None
+        if len(self.of_actor) >= MAX_HOMES:
+            del self.of_actor[next(iter(self.of_actor))]
+        self.of_actor[key] = home
+        return None
+
+    def learn(self, url: str, endpoint: Endpoint, peer: P) -> Way[P]:
+        """Remember a node. Calls go there once its `away_until` is 0."""
+        way = self.learned[url] = Way(endpoint, peer, is_entrance=False, away_until=inf)
+        return way
+
+
+def _endpoint(url: str, said_by: Endpoint) -> Endpoint | None:
+    """Return the endpoint of a home if the client may go there because that node said so: never to the client's own
+    machine, nor without the TLS that the client uses."""
+    try:
+        endpoint = Endpoint.parse(url)
+    except ParseError:
+        return None
+    if endpoint.host is None or endpoint.tls is not said_by.tls:
+        return None
+    return endpoint if not _is_own_machine(endpoint) or _is_own_machine(said_by) else None
+
+
+def _is_own_machine(endpoint: Endpoint) -> bool:
+    if endpoint.host is None or endpoint.host == "localhost" or endpoint.host.endswith(".localhost"):
+        return True
+    try:
+        address = ipaddress.ip_address(endpoint.host.partition("%")[0])
+    except ValueError:
+        return False
+    return address.is_loopback or address.is_unspecified

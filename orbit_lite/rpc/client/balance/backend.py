@@ -1,0 +1,99 @@
+"""What a balancer knows of one endpoint. Without I/O; times are monotonic seconds."""
+
+from __future__ import annotations
+
+import enum
+from math import inf
+from typing import Protocol
+
+from orbit_lite.rpc.client.balance.rules import Weighting
+from orbit_lite.rpc.client.breaker import Breaker
+from orbit_lite.rpc.config import BreakerConfig
+
+__all__ = ["Backend", "Link", "Locality"]
+
+#: An endpoint is slow if its latency is so many times that of another.
+SLOW = 5.0
+#: Weight of a new sample in the moving average of latencies.
+_SMOOTHING = 0.3
+#: A latency is believed for so many times itself, within these bounds in seconds. Then the endpoint gets a call again.
+_MEMORY, _SHORTEST_MEMORY, _LONGEST_MEMORY = 50.0, 1.0, 30.0
+#: Weights outside these bounds come from a broken report.
+_LIGHTEST, _HEAVIEST = 1e-12, 1e15
+
+
+class Locality(enum.IntEnum):
+    """How near an endpoint is. Nearer ones are preferred."""
+
+    HOST = 0
+    ZONE = 1
+    OTHER = 2
+
+
+class Link(Protocol):
+    """The pool's side of an endpoint, which all channels share."""
+
+    @property
+    def open_calls(self) -> int: ...
+
+    def share(self, now: float) -> float:
+        """Return the part of its usual calls that the endpoint should get; 0 = it refuses them."""
+
+
+class Backend:
+    """One endpoint of a balancer."""
+
+    def __init__(self, link: Link, config: BreakerConfig) -> None:
+        self.link = link
+        self.locality = Locality.OTHER
+        #: Whether it is connected and, if health is checked, serving.
+        self.is_ready = False
+        #: While it is not ready: until when calls wait for it rather than go elsewhere; inf = it was not dialled yet.
+        self.awaited_until = inf
+        #: Open while the endpoint is ejected. It then gets only calls that no other endpoint can take.
+        self.ejection = Breaker(config)
+        #: For outlier detection: the calls in this interval, and the factor of the next ejection's time.
+        self.successes = self.failures = self.multiplier = 0
+        #: Moving average over unary calls; 0 = unknown.
+        self.latency = 0.0
+        self._latency_until = -inf
+        self._weight = 0.0
+        self._reported_at = self._reporting_since = -inf
+
+    # ------------------------------------------------------------ latency
+
+    def is_slow_beside(self, other: Backend, now: float) -> bool:
+        """Return whether its recent calls took many times as long as those of the other endpoint."""
+        return now < self._latency_until and self.latency > SLOW * other.latency > 0
+
+    def note_latency(self, latency: float, now: float, *, is_complete: bool) -> None:
+        """Note the duration of a call. One that failed or was cancelled can only show that the endpoint is slow."""
+        if not is_complete and latency <= self.latency:
+            return
+        if now - latency < self._latency_until:
+            latency = self.latency + _SMOOTHING * (latency - self.latency)
+        self.latency = latency
+        self._latency_until = now + min(_LONGEST_MEMORY, _SHORTEST_MEMORY + _MEMORY * latency)
+
+    # ------------------------------------------------------------ weight (gRFC A58)
+
+    def weight(self, now: float, rules: Weighting) -> float:
+        """Return the calls a second that the endpoint could serve, by its own reports; 0 = unknown."""
+        is_valid = self._reporting_since + rules.blackout <= now < self._reported_at + rules.expiration
+        return self._weight if is_valid else 0.0
+
+    def note_load(self, now: float, rules: Weighting, *, qps: float, eps: float, utilization: float) -> None:
+        """Note a load report. Ignores one that is empty or makes no sense."""
+        if not (qps > 0 and utilization > 0 and eps >= 0):
+            return
+        weight = qps / (utilization + eps / qps * rules.error_penalty)
+        if _LIGHTEST < weight < _HEAVIEST:
+            if now - self._reported_at >= rules.expiration:
+                self._reporting_since = now
+            self._weight, self._reported_at = weight, now
+
+    def disconnected(self) -> None:
+        """Note the end of a connection. Another process may answer next, so its reports begin anew."""
+        if self.is_ready:
+            self.is_ready, self.awaited_until = False, inf
+        self._reported_at = -inf

@@ -1,0 +1,161 @@
+"""BalancedChannel: one channel to all endpoints of a service."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine, Mapping
+from math import inf
+from time import monotonic
+from types import TracebackType
+from typing import Any, Self, TypeVar
+
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.rpc.client.balance.call import BalancedCall
+from orbit_lite.rpc.client.balance.course import Course, Plan
+from orbit_lite.rpc.client.balance.group import EndpointGroup
+from orbit_lite.rpc.client.balance.resolve import TargetLike
+from orbit_lite.rpc.client.balance.rules import Hedging
+from orbit_lite.rpc.client.pool import ConnectionPool
+from orbit_lite.rpc.client.pooled_channel import PooledChannel
+from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
+from orbit_lite.rpc.config import RetryConfig
+from orbit_lite.rpc.context import call_deadline
+from orbit_lite.rpc.method import CardinalityLike, method_of
+from orbit_lite.rpc.tls import FixedCredentials, TlsLike
+from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
+
+__all__ = ["BalancedChannel"]
+
+Q = TypeVar("Q")
+R = TypeVar("R")
+
+#: Most methods whose plans a channel remembers.
+_PLANS = 4096
+
+
+class BalancedChannel:
+    """Spreads calls over several endpoints, and avoids those that fail. Use it with `async with`, or `close` it.
+
+    target: `dns:///HOST:PORT`, an endpoint, an `Address` with its zone, a resolver function, or a list of those.
+    policy: least_request, round_robin, pick_first or weighted; None = that of the service config, else the pool's.
+    service_config: gRPC's service config, as JSON text or parsed; None = the pool's.
+    retry: names the idempotent methods, and when to hedge them; None = the pool's.
+    zone: the caller's. Calls then prefer endpoints on this host, next those in this zone. None = the pool's.
+    ssl: TLS for all endpoints but `http://` and `unix:` ones. True = trust the system's certificate authorities.
+    pool: has the connections, breakers, credentials and all other settings; None = the channel has its own.
+
+    Raises ParseError and ConfigurationError.
+    """
+
+    def __init__(
+        self,
+        target: TargetLike,
+        *,
+        policy: str | None = None,
+        service_config: str | Mapping[str, Any] | None = None,
+        retry: RetryConfig | None = None,
+        zone: str | None = None,
+        ssl: TlsLike | bool | None = None,
+        pool: ConnectionPool | None = None,
+    ) -> None:
+        if pool is not None and ssl:
+            raise ConfigurationError("ssl: a channel uses the credentials of its pool; give them to the pool")
+        #: Has the statistics and the metrics of the channel.
+        self.pool = pool or ConnectionPool(ssl=FixedCredentials(None) if ssl is True else ssl or None)
+        self._owns_pool = pool is None
+        self._group = EndpointGroup(target, self.pool, policy=policy, service_config=service_config, zone=zone)
+        self._policy = self.pool.policy if retry is None else RetryPolicy(self.pool.config, retry)
+        self._budget = RetryBudget(self._policy.config, self._group.config.throttling)
+        self._plans: dict[str, Plan] = {}
+
+    def request(
+        self,
+        name: str,
+        cardinality: CardinalityLike,
+        request_type: type[Q],
+        reply_type: type[R],
+        *,
+        timeout: float | None = None,
+        deadline: object | None = None,
+        metadata: MetadataLike | Metadata | None = None,
+    ) -> BalancedCall[Q, R]:
+        """Return a call, see `Channel.request`. The service config's timeout applies as well."""
+        method = method_of(name, cardinality, request_type, reply_type)
+        return BalancedCall(self._course(name, timeout, deadline, metadata, is_unary=method.is_unary), method)
+
+    def unary_unary(
+        self,
+        name: str,
+        request: object,
+        reply_type: type[R],
+        *,
+        timeout: float | None = None,
+        deadline: object | None = None,
+        metadata: MetadataLike | Metadata | None = None,
+    ) -> Coroutine[Any, Any, R]:
+        """Return the reply of a unary call, see `Channel.unary_unary`."""
+        course = self._course(name, timeout, deadline, metadata, is_unary=True)
+        return course.unary(
+            lambda one: one.unary_unary(name, request, reply_type, timeout=course.timeout, metadata=course.metadata)
+        )
+
+    def _course(
+        self,
+        path: str,
+        timeout: float | None,
+        deadline: object | None,
+        metadata: MetadataLike | Metadata | None,
+        *,
+        is_unary: bool,
+    ) -> Course:
+        plan = self._plans.get(path) or self._plan(path)
+        if (longest := plan.rules.timeout) is not None:
+            timeout = longest if timeout is None else min(timeout, longest)
+        elif is_unary and timeout is None and deadline is None:
+            timeout = self.pool.config.request_timeout
+        effective = call_deadline(timeout, deadline)
+        return Course(plan, inf if effective is None else effective.at, as_metadata(metadata))
+
+    def _plan(self, path: str) -> Plan:
+        config, own, budget = self._group.config, self._policy.config, self._budget
+        rules = config.of_method(path)
+        is_idempotent = path in own.idempotent_methods or rules.hedging is not None
+        if rules.retry is not None or rules.hedging is not None:
+            budget = budget if config.throttling else RetryBudget(own, (0.0, 0.0))  # gRPC has none by default
+        elif is_idempotent and own.hedging_delay is not None:
+            # One hedge at most: when all endpoints are slow, each further one adds the whole load again.
+            rules = rules._replace(hedging=Hedging(2, own.hedging_delay, own.retryable_codes))
+        if len(self._plans) >= _PLANS:
+            self._plans.clear()
+        plan = self._plans[path] = Plan(path, self._group, rules, self._policy, budget, is_idempotent)
+        return plan
+
+    async def pick(self) -> PooledChannel:
+        """Return a channel to one connected endpoint, for calls that belong together. It does not retry.
+
+        Raises ConnectError if no endpoint is ready, and DeadlineExceeded if the current deadline passes first.
+        """
+        deadline = call_deadline(None, None)
+        member = await self._group.wait(self._group.pick_now(monotonic()), inf if deadline is None else deadline.at)
+        return member.channel
+
+    def eject(self, picked: PooledChannel) -> None:
+        """Prefer the other endpoints for a while, since the answers of this one show a problem."""
+        self._group.eject(picked.endpoint)
+
+    async def close(self) -> None:
+        """Take no more calls. Running calls fail if the pool is the channel's own, and go on otherwise."""
+        await (self.pool if self._owns_pool else self._group).close()
+
+    async def __aenter__(self) -> Self:
+        if self._owns_pool:
+            self.pool.start_background_tasks()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    def __repr__(self) -> str:
+        states = "".join(f", {count} {state}" for state, count in self._group.states().items() if count)
+        return f"<BalancedChannel {self._group.name}: {self._group.rules.policy}{states}>"

@@ -1,0 +1,168 @@
+"""The course of one balanced call: picks the endpoint of each attempt, and waits or hedges as `attempts` decides."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable, Coroutine
+from math import inf
+from time import monotonic
+from typing import Any, NamedTuple, TypeVar
+
+from orbit_lite.errors import Executed, OrbitError
+from orbit_lite.rpc.client.balance.attempts import Hedges, Retries
+from orbit_lite.rpc.client.balance.group import EndpointGroup
+from orbit_lite.rpc.client.balance.member import Member
+from orbit_lite.rpc.client.balance.rules import Hedging, MethodRules
+from orbit_lite.rpc.client.pooled_channel import PooledChannel
+from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
+from orbit_lite.rpc.wire.metadata import ATTEMPTS_METADATA, Metadata
+
+__all__ = ["Course", "Plan"]
+
+log = logging.getLogger("orbit_lite.rpc")
+
+T = TypeVar("T")
+
+
+class Plan(NamedTuple):
+    """What all calls of one method on one channel share."""
+
+    path: str
+    group: EndpointGroup
+    rules: MethodRules
+    policy: RetryPolicy
+    budget: RetryBudget
+    is_idempotent: bool
+
+
+class Course:
+    """One call. deadline: monotonic seconds, or inf."""
+
+    __slots__ = ("_may_have_run", "_metadata", "_retries", "_tried", "deadline", "plan")
+
+    def __init__(self, plan: Plan, deadline: float, metadata: Metadata) -> None:
+        self.plan = plan
+        self.deadline = deadline
+        self._metadata = metadata
+        self._tried: list[Member] = []
+        self._retries: Retries | None = None
+        self._may_have_run = False
+
+    @property
+    def timeout(self) -> float | None:
+        """The seconds that are left."""
+        return None if self.deadline == inf else self.deadline - monotonic()
+
+    @property
+    def metadata(self) -> Metadata:
+        """The metadata of the attempt that was picked last."""
+        if not (before := len(self._tried) - 1):
+            return self._metadata
+        own = (pair for pair in self._metadata.items() if pair[0] != ATTEMPTS_METADATA)
+        return Metadata([*own, (ATTEMPTS_METADATA, str(before))])
+
+    async def pick(self) -> PooledChannel:
+        """Return the channel for the next attempt. Raises ConnectError and DeadlineExceeded."""
+        group, rules = self.plan.group, self.plan.rules
+        member = group.pick_now(monotonic(), self._tried)
+        if member is None or not member.is_ready:
+            member = await group.wait(member, self.deadline, self._tried, for_ready=rules.wait_for_ready)
+        self._tried.append(member)
+        channel = PooledChannel(member.pooled)
+        if rules.max_request_bytes is not None or rules.max_reply_bytes is not None:
+            channel.target = channel.target.limited(rules.max_request_bytes, rules.max_reply_bytes)
+        return channel
+
+    async def run(self, attempt: Callable[[PooledChannel], Awaitable[T]]) -> T:
+        """Return the result of the first attempt that succeeds. Raises the error of the last one."""
+        while True:
+            channel = None
+            try:
+                result = await attempt(channel := await self.pick())
+            except OrbitError as error:
+                if (delay := self.failed(error, channel)) is None:
+                    raise
+            else:
+                if not self.plan.budget.is_full:
+                    self.plan.budget.succeeded()
+                return result
+            await asyncio.sleep(delay)
+
+    def failed(self, error: OrbitError, channel: PooledChannel | None) -> float | None:
+        """Return the seconds before the next attempt, or None: raise the error. channel: None = none was picked."""
+        plan = self.plan
+        if self._retries is None:
+            self._retries = Retries(plan.policy, plan.rules.retry, plan.budget, idempotent=plan.is_idempotent)
+        others = (one for one in plan.group.members.values() if one not in self._tried and not one.problem)
+        delay = self._retries.delay(
+            error,
+            remaining=self.deadline - monotonic(),
+            has_other=channel is not None and any(others),
+            is_committed=channel is not None and channel.is_committed,
+            draw=random.random(),
+        )
+        self._complete(error)
+        if delay is not None:
+            plan.group.counts["retries"] += 1
+            log.info("%s; next attempt in %.3f s", error, delay, extra={"code": error.orb_code})
+        return delay
+
+    def _complete(self, error: OrbitError) -> OrbitError:
+        """Make an attempt's error speak for the whole call: an earlier attempt may have run."""
+        if error.executed is not Executed.NO:
+            self._may_have_run = True
+        elif self._may_have_run:
+            error.executed = Executed.MAYBE
+        return error.at(method=self.plan.path, attempt=len(self._tried) if len(self._tried) > 1 else None)
+
+    async def hedge(self, rule: Hedging, attempt: Callable[[PooledChannel], Awaitable[T]]) -> T:
+        """Do as `run`, but begin further attempts while earlier ones run. The first result cancels the others."""
+
+        async def once() -> T:
+            return await attempt(await self.pick())
+
+        hedges = Hedges(rule, self.plan.budget)
+        running: set[asyncio.Task[T]] = set()
+        try:
+            hedges.begin(monotonic())
+            running.add(asyncio.create_task(once()))
+            while True:
+                pause = hedges.next_at - monotonic() if hedges.next_at < self.deadline else None
+                done, _ = await asyncio.wait(running, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
+                if done:
+                    task = min(done, key=lambda one: one.exception() is not None)
+                    running.remove(task)
+                    if not isinstance(error := task.exception(), OrbitError):
+                        self.plan.budget.succeeded()
+                        return task.result()
+                    begins = await self._after_hedge(hedges, error, has_others=bool(running))
+                else:
+                    begins = hedges.begin(monotonic())
+                if begins:
+                    self.plan.group.counts["hedges"] += 1
+                    running.add(asyncio.create_task(once()))
+        finally:
+            for task in running:
+                task.cancel()
+            await asyncio.gather(*running, return_exceptions=True)
+
+    async def _after_hedge(self, hedges: Hedges, error: OrbitError, *, has_others: bool) -> bool:
+        """Return whether another attempt begins after one has failed. Raises its error if that ends the call."""
+        if not hedges.survives(error, monotonic()):
+            self._may_have_run |= has_others
+            raise self._complete(error)
+        self._complete(error)
+        if has_others:
+            return False
+        if hedges.next_at < self.deadline:
+            await asyncio.sleep(hedges.next_at - monotonic())
+            if hedges.begin(max(hedges.next_at, monotonic())):
+                return True
+        raise error
+
+    def unary(self, attempt: Callable[[PooledChannel], Awaitable[T]]) -> Coroutine[Any, Any, T]:
+        """Return the result of a unary call: hedged if its rules say so, else retried."""
+        hedging = self.plan.rules.hedging
+        return self.run(attempt) if hedging is None else self.hedge(hedging, attempt)

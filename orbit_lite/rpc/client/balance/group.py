@@ -1,0 +1,216 @@
+"""The endpoints of one service in a pool: follows the resolvers, and lets calls wait for an endpoint that is ready.
+
+An endpoint is dialled when a policy first considers it. A call waits a quarter of a second for that dial, and then goes
+elsewhere. Endpoints that are down are dialled in the background for as long as calls are made.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections import Counter
+from collections.abc import Callable, Container, Coroutine, Iterator, Mapping
+from contextlib import suppress
+from contextvars import Context
+from math import inf
+from time import monotonic
+from typing import Any
+
+from orbit_lite.errors import ConnectError, Executed
+from orbit_lite.rpc.client.balance.balancer import Balancer
+from orbit_lite.rpc.client.balance.member import Member
+from orbit_lite.rpc.client.balance.outliers import eject_outliers
+from orbit_lite.rpc.client.balance.resolve import TargetLike, locality_of, sources_of
+from orbit_lite.rpc.client.balance.rules import Balancing, ServiceConfig
+from orbit_lite.rpc.client.balance.service_config import read_service_config
+from orbit_lite.rpc.client.pool import ConnectionPool
+from orbit_lite.rpc.config import PoolConfig
+from orbit_lite.rpc.endpoint import Endpoint
+from orbit_lite.rpc.wire.errors import DeadlineExceeded
+from orbit_lite.telemetry.metrics import Sample
+
+__all__ = ["EndpointGroup"]
+
+log = logging.getLogger("orbit_lite.rpc")
+
+#: Seconds after which a waiting call looks again: breakers and limits admit calls again without any event.
+_RECHECK = 0.1
+#: Most problems that an error names.
+_SHOWN = 3
+
+
+class EndpointGroup:
+    """Arguments: see BalancedChannel. Raises ParseError and ConfigurationError. The first pick starts it."""
+
+    def __init__(
+        self,
+        target: TargetLike,
+        pool: ConnectionPool,
+        *,
+        policy: str | None = None,
+        service_config: str | Mapping[str, Any] | None = None,
+        zone: str | None = None,
+    ) -> None:
+        given = pool.pool_config.service_config if service_config is None else service_config
+        self.config = ServiceConfig() if given is None else read_service_config(given)
+        self.rules = self.config.balancing or Balancing(pool.pool_config.policy)
+        if policy is not None:
+            self.rules = self.rules._replace(policy=PoolConfig(policy=policy).policy)
+        self.health_service = self.config.health_service
+        self.members: dict[Endpoint, Member] = {}
+        #: Ejections, retries and hedges, by the names of their metrics.
+        self.counts = Counter(ejections=0, retries=0, hedges=0)
+        self._pool = pool
+        self._zone = zone or pool.zone
+        self._sources = sources_of(target, pool.credentials)
+        self._unstarted = [source for source in self._sources if not source.is_fixed]
+        #: Called with each member that no resolver names any more.
+        self.on_removed: Callable[[Member], None] = lambda _: None
+        self.name = ", ".join(source.name for source in self._sources)
+        self._balancer: Balancer[Member] = Balancer(self.rules, random.random)
+        self._sweep_at = -inf
+        self._news = asyncio.Event()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_closed = False
+        self._update()
+        pool.groups.add(self)
+
+    # ------------------------------------------------------------ picking
+
+    def pick_now(self, now: float, tried: Container[Member] = ()) -> Member | None:
+        """Return the member for a call. If it is None or not ready, go on with `wait`."""
+        if now >= self._sweep_at:
+            self._sweep(now)
+        member = self._balancer.pick(now, tried)
+        if wanted := self._balancer.wanted:
+            for other in wanted:
+                other.connect(now)
+            wanted.clear()
+        return member
+
+    async def wait(
+        self, member: Member | None, deadline: float, tried: Container[Member] = (), *, for_ready: bool = False
+    ) -> Member:
+        """Return a member that is ready. If all of those refuse calls, return one whose refusal will say why.
+
+        member: the result of `pick_now`. deadline: monotonic seconds. for_ready: wait even if all have failed.
+        Raises ConnectError and DeadlineExceeded.
+        """
+        began = now = monotonic()
+        while member is None or not member.is_ready:
+            if self._is_closed:
+                raise ConnectError("the channel is closed", peer=self.name, retryable=False)
+            if member is None and not for_ready:
+                if (refusing := next((one for one in self.members.values() if one.is_ready), None)) is not None:
+                    return refusing
+                if not self._is_pending(began):
+                    self.refresh()
+                    raise ConnectError(self._problems(), peer=self.name)
+            if now >= deadline:
+                raise DeadlineExceeded(f"the deadline passed: {self._problems()}", executed=Executed.NO, peer=self.name)
+            with suppress(TimeoutError):
+                until = min(deadline, now + _RECHECK if member is None else member.awaited_until)
+                async with asyncio.timeout(min(until - now, 1.0)):
+                    await self._news.wait()
+            now = monotonic()
+            if member is None or not (member.is_ready or now < member.awaited_until < inf):
+                member = self.pick_now(now, tried)
+        return member
+
+    def _is_pending(self, since: float) -> bool:
+        """Return whether a resolver or a dial may still bring an endpoint."""
+        if any(source.found is None and not source.problem for source in self._sources):
+            return True
+        return any(member.is_pending(since) for member in self.members.values())
+
+    def _problems(self) -> str:
+        problems = [source.problem for source in self._sources if source.problem]
+        problems += [f"{endpoint}: {one.problem or 'it takes no calls yet'}" for endpoint, one in self.members.items()]
+        more = f"; and {len(problems) - _SHOWN} more" if len(problems) > _SHOWN else ""
+        return f"no endpoint is ready: {'; '.join(problems[:_SHOWN]) or 'the resolver has given no address'}{more}"
+
+    def eject(self, endpoint: Endpoint, at_least: float = 0.0) -> None:
+        """Prefer the other endpoints for a while, which grows if this happens again. at_least: seconds."""
+        if (member := self.members.get(endpoint)) is not None:
+            self.counts["ejections"] += not member.ejection.is_open
+            member.ejection.open(monotonic(), random.random(), at_least=at_least)
+
+    def _sweep(self, now: float) -> None:
+        while self._unstarted:
+            interval, timeout = self._pool.pool_config.resolve_interval, self._pool.config.connect_timeout
+            self.spawn(self._unstarted.pop().follow(self._update, interval=interval, timeout=timeout), "resolve")
+        self._sweep_at = now + self.rules.outliers.interval
+        for member in eject_outliers(list(self.members.values()), self.rules.outliers, now, random.random):
+            self.counts["ejections"] += 1
+            url, seconds = member.pooled.endpoint.url, member.ejection.probe_at - now
+            log.warning("%s fails too often, and is ejected for %.0f s", url, seconds, extra={"peer": url})
+
+    # ------------------------------------------------------------ members
+
+    def _update(self) -> None:
+        """Make the members those that the sources have found. Running calls of the others go on."""
+        sources = () if self._is_closed else self._sources
+        zones = {endpoint: zone for source in sources for endpoint, zone in (source.found or {}).items()}
+        old, self.members = self.members, {}
+        for endpoint, zone in zones.items():
+            if (member := old.pop(endpoint, None)) is None:
+                member = Member(self, self._pool.hold(endpoint))
+                member.pooled.observers.append(member)
+            member.locality = locality_of(endpoint, zone, self._zone)
+            self.members[endpoint] = member
+        for member in old.values():
+            member.stop()
+            self.on_removed(member)
+            member.pooled.observers.remove(member)
+            self._pool.let_go(member.pooled)
+        self._balancer.update(list(self.members.values()))
+        self.wake()
+
+    def wake(self) -> None:
+        """Let the waiting calls look again."""
+        self._news.set()
+        self._news.clear()
+
+    def refresh(self) -> None:
+        """Poll the resolvers soon."""
+        for source in self._sources:
+            source.refresh()
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        """Run a task until `close`, without the deadline of the present call."""
+        task = asyncio.get_running_loop().create_task(work, name=name, context=Context())
+        self._tasks.add(task)
+        task.add_done_callback(self._task_ended)
+        return task
+
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            log.error("%s failed for %s", task.get_name(), self.name, exc_info=error)
+
+    def states(self) -> Counter[str]:
+        """Return how many endpoints are ready, ejected, down (or unhealthy), and idle: not dialled yet."""
+        counts = Counter(ready=0, ejected=0, down=0, idle=0)
+        for one in self.members.values():
+            is_out = one.ejection.is_open or one.pooled.admission.breaker.is_open
+            counts["down" if one.problem else "ejected" if is_out else "ready" if one.is_ready else "idle"] += 1
+        return counts
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield the states and counts as metrics."""
+        for state, count in self.states().items():
+            yield Sample("orbit_balancer_endpoints", count, {"target": self.name, "state": state})
+        for name, count in self.counts.items():
+            yield Sample(f"orbit_balancer_{name}_total", count, {"target": self.name})
+
+    async def close(self) -> None:
+        """Stop resolving, dialling and watching. Waiting calls fail with ConnectError."""
+        self._is_closed = True
+        self._unstarted.clear()
+        self._pool.groups.discard(self)
+        self._update()
+        for task in self._tasks:
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks)

@@ -1,0 +1,148 @@
+"""One endpoint of a group: dials it in the background, follows its health, and learns from its calls."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Coroutine
+from math import inf
+from time import monotonic
+from typing import Any, Protocol
+
+from orbit_lite.errors import DrainingError, OrbitError, Status
+from orbit_lite.rpc.client.balance.backend import Backend
+from orbit_lite.rpc.client.balance.rules import Balancing
+from orbit_lite.rpc.client.balance.watches import watch_health, watch_load
+from orbit_lite.rpc.client.breaker import is_fault
+from orbit_lite.rpc.client.dial import ATTEMPT_DELAY
+from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
+from orbit_lite.rpc.client.pooled_channel import PooledChannel
+from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.wire.headers import OK, read_outcome
+from orbit_lite.rpc.wire.orca import LOAD_METADATA, LoadReport, read_report
+
+__all__ = ["Member"]
+
+log = logging.getLogger("orbit_lite.rpc")
+
+#: Least seconds between two dials that fail. The pool's backoff applies as well.
+_PAUSE = 0.05
+
+
+class Group(Protocol):
+    """An EndpointGroup, as its members see it."""
+
+    rules: Balancing
+    health_service: str | None
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]: ...
+    def wake(self) -> None: ...
+    def refresh(self) -> None: ...
+
+
+class Member(Backend):
+    """A backend with its connections. It observes all calls of the pool to its endpoint."""
+
+    def __init__(self, group: Group, pooled: PoolEndpoint) -> None:
+        super().__init__(pooled, pooled.admission.config)
+        self.pooled = pooled
+        self.channel = PooledChannel(pooled)
+        #: Why it was last found down or unhealthy, and when; "" since it is ready.
+        self.problem = ""
+        self.failed_at = -inf
+        self._group = group
+        self._reads_trailers = group.rules.policy == "weighted" and group.rules.weighting.stream_period is None
+        self._dialling: asyncio.Task[None] | None = None
+        self._watches: list[asyncio.Task[None]] = []
+
+    # ------------------------------------------------------------ connection and health
+
+    def is_pending(self, since: float) -> bool:
+        """Return whether it is being connected, and has not failed after `since`."""
+        if self._dialling is not None:
+            return self.failed_at < since
+        return bool(self._watches) and not self.is_ready and not self.problem
+
+    def connect(self, now: float) -> None:
+        """Begin to make it ready, unless that is under way."""
+        if self._dialling is None and not self._watches:
+            self.awaited_until = min(self.awaited_until, now + ATTEMPT_DELAY)
+            self._dialling = self._group.spawn(self._dial(), f"connect {self.pooled.endpoint}")
+
+    async def _dial(self) -> None:
+        group, channel = self._group, self.channel
+        if self.problem:
+            await asyncio.sleep(_PAUSE)
+        try:
+            await channel.connect()
+            problem = "" if channel.is_connected else "the server closed the connection at once"
+        except OrbitError as error:
+            problem = error.message
+        self._dialling, self.problem = None, problem
+        if not problem and (period := group.rules.weighting.stream_period) is not None:
+            self._watches.append(group.spawn(watch_load(channel, period, self._reported), "watch load"))
+        if not problem and (service := group.health_service) is not None:
+            self._watches.append(group.spawn(watch_health(channel, service, self._checked), "watch health"))
+        else:
+            self._found(problem)
+
+    def _checked(self, problem: str) -> None:
+        if bool(problem) != bool(self.problem):
+            url = self.pooled.endpoint.url
+            log.info("%s: %s", url, problem or "it is serving again", extra={"peer": url})
+        self._found(problem)
+
+    def _found(self, problem: str) -> None:
+        self.is_ready, self.problem = not problem, problem
+        if problem:
+            self.awaited_until, self.failed_at = -inf, monotonic()
+            self._group.refresh()
+        self._group.wake()
+
+    def connection_left(self) -> None:
+        """End the watches, for which a draining server would wait. The next call that wants the endpoint dials it."""
+        self.disconnected()
+        while self._watches:
+            self._watches.pop().cancel()
+        self._group.refresh()
+        self._group.wake()
+
+    def stop(self) -> None:
+        """Stop dialling and watching, for good."""
+        self.is_ready, self.awaited_until = False, -inf
+        for task in filter(None, (self._dialling, *self._watches)):
+            task.cancel()
+
+    # ------------------------------------------------------------ calls
+
+    def call_ended(
+        self, status: Status | None, stream: Stream, error: OrbitError | None, started: float, is_unary: bool
+    ) -> None:
+        """Learn from a call that was sent; see `pool_endpoint.Observer`."""
+        now = monotonic()
+        if is_unary:
+            self.note_latency(now - started, now, is_complete=status is OK)
+        if self._reads_trailers and stream.receive_ended:
+            data = read_outcome(stream.head if stream.is_head_only else stream.tail).metadata.get(LOAD_METADATA)
+            if isinstance(data, bytes) and (report := read_report(data)) is not None:
+                self._reported(report)
+        if status is None:
+            return
+        config = self.pooled.admission.config
+        if error is not None and (self._group.rules.outliers.counts_all_errors or is_fault(error, config)):
+            self.failures += 1
+            if self.ejection.is_open:
+                self.ejection.failed(started, now, random.random())
+        elif isinstance(error, DrainingError):
+            self.ejection.open(now, random.random())
+        else:
+            self.successes += 1
+            if self.ejection.is_open and (error is None or not error.retryable):
+                self.ejection.succeeded(started, now)
+
+    def _reported(self, report: LoadReport) -> None:
+        utilization = report.application_utilization or report.cpu_utilization
+        self.note_load(
+            monotonic(), self._group.rules.weighting, qps=report.qps, eps=report.eps, utilization=utilization
+        )

@@ -1,0 +1,172 @@
+"""Find the addresses of a service, and follow their changes.
+
+A resolver is a function without arguments. An `async def` that returns addresses is polled: at intervals, and soon
+after a connection fails. One that yields them pushes each change. If a resolver fails, its last addresses stay in use,
+and it is called again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import logging
+import random
+import socket
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import lru_cache, partial
+from itertools import islice
+from typing import NamedTuple, TypeAlias
+
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import ConfigurationError, ParseError, quote
+from orbit_lite.rpc.client.balance.backend import Locality
+from orbit_lite.rpc.client.credentials import Credentials
+from orbit_lite.rpc.endpoint import Endpoint
+
+__all__ = ["Address", "Resolver", "Source", "TargetLike", "locality_of", "sources_of"]
+
+log = logging.getLogger("orbit_lite.rpc")
+
+#: Most addresses that one resolver may give.
+MAX_ADDRESSES = 10_000
+#: Least seconds between two polls, however many connections fail.
+COOLDOWN = 1.0
+#: Delays before a resolver that failed is called again.
+AFTER_FAILURE = Backoff(0.2, 10.0)
+
+
+class Address(NamedTuple):
+    """An endpoint, or a `dns:///` name, with the zone in which it is."""
+
+    url: str | Endpoint
+    zone: str | None = None
+
+
+Addresses: TypeAlias = Iterable[str | Address]
+Resolver: TypeAlias = Callable[[], Awaitable[Addresses] | AsyncIterator[Addresses]]
+TargetLike: TypeAlias = str | Address | Resolver | Sequence[str | Address | Resolver]
+
+
+def sources_of(target: TargetLike, credentials: Credentials) -> list[Source]:
+    """Return the sources of a target, in its order. Raises ParseError, and ConfigurationError if it is empty."""
+    if isinstance(target, str):
+        target = [part.strip() for part in target.split(",")]
+    parts = [target] if isinstance(target, Address) or callable(target) else target
+    if not parts:
+        raise ConfigurationError("the list of endpoints is empty: name at least one")
+    return [Source(Address(part) if isinstance(part, str) else part, credentials) for part in parts]
+
+
+class Source:
+    """A fixed address, a DNS name or a resolver."""
+
+    def __init__(self, given: Address | Resolver, credentials: Credentials) -> None:
+        self._credentials = credentials
+        self._resolver: Resolver | None = None
+        self._is_stale = asyncio.Event()
+        #: The latest endpoints with their zones; None before the first answer.
+        self.found: dict[Endpoint, str | None] | None = None
+        #: Why the last attempt failed, or "".
+        self.problem = ""
+        if not isinstance(given, Address):
+            self.name, self._resolver = str(getattr(given, "__name__", "resolver")), given
+        elif (text := str(given.url)).startswith("dns:") and not text[4:].isdigit():  # a host may be called "dns"
+            self.name, self._resolver = text, partial(_look_up, self._endpoint(_dns_name(text)), given.zone)
+        else:
+            self.name = self._endpoint(given.url).url
+            self._take([given])
+
+    @property
+    def is_fixed(self) -> bool:
+        """Whether its endpoints never change."""
+        return self._resolver is None
+
+    def refresh(self) -> None:
+        """Poll again soon."""
+        self._is_stale.set()
+
+    async def follow(self, changed: Callable[[], None], *, interval: float, timeout: float) -> None:
+        """Keep `found` up to date until cancelled. interval: seconds between polls. timeout: seconds for one."""
+        failures = 0
+        while self._resolver is not None:
+            try:
+                answer = self._resolver()
+                if isinstance(answer, AsyncIterator):
+                    await self._listen(answer, changed)
+                else:
+                    async with asyncio.timeout(timeout):
+                        self._take(await answer)
+            except Exception as error:  # noqa: BLE001  # a user's resolver may raise anything; it is logged
+                failures = failures + 1 if self.problem else 1
+                self.problem = f"cannot resolve {self.name}: {quote(str(error)) or type(error).__name__}"
+                log.log(logging.DEBUG if failures > 1 else logging.WARNING, "%s", self.problem)
+                changed()
+                await asyncio.sleep(AFTER_FAILURE.after(failures, random.random()))
+                continue
+            self._is_stale.clear()
+            changed()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(interval):
+                    await asyncio.sleep(COOLDOWN)
+                    await self._is_stale.wait()
+
+    async def _listen(self, pushed: AsyncIterator[Addresses], changed: Callable[[], None]) -> None:
+        try:
+            async for addresses in pushed:
+                self._take(addresses)
+                changed()
+        finally:
+            if isinstance(pushed, AsyncGenerator):
+                await pushed.aclose()
+
+    def _take(self, addresses: Addresses) -> None:
+        given = [Address(one) if isinstance(one, str) else one for one in islice(addresses, MAX_ADDRESSES + 1)]
+        if len(given) > MAX_ADDRESSES:
+            raise ParseError(f"there are more than {MAX_ADDRESSES} addresses")
+        self.found, self.problem = {self._endpoint(one.url): one.zone for one in given}, ""
+
+    def _endpoint(self, url: str | Endpoint) -> Endpoint:
+        if isinstance(url, str):
+            return self._credentials.member(url)
+        return replace(url, tls=True) if self._credentials.tls.is_required else url
+
+
+def _dns_name(text: str) -> str:
+    """Return `HOST:PORT` of `dns:///HOST[:PORT]` or `dns:HOST[:PORT]`. The default port is gRPC's."""
+    name = text.removeprefix("dns:").removeprefix("///")
+    if name.startswith("/"):
+        raise ParseError(f"{quote(text)!r}: write dns:///HOST:PORT, with three slashes; the system's resolver is used")
+    return name if ":" in name.rpartition("]")[2] else f"{name}:443"
+
+
+async def _look_up(named: Endpoint, zone: str | None) -> list[Address]:
+    found = await asyncio.get_running_loop().getaddrinfo(named.host, named.port, type=socket.SOCK_STREAM)
+    hosts = (str(address[0]) for *_, address in found)
+    return [
+        Address(named if host == named.host else replace(named, host=host, name=named.host), zone) for host in hosts
+    ]
+
+
+def locality_of(endpoint: Endpoint, zone: str | None, own_zone: str | None) -> Locality:
+    """Return how near an endpoint is. A caller without a zone prefers none."""
+    if own_zone is None or zone not in (None, own_zone):
+        return Locality.OTHER
+    if endpoint.host is None or _is_this_host(endpoint.host):
+        return Locality.HOST
+    return Locality.OTHER if zone is None else Locality.ZONE
+
+
+@lru_cache(MAX_ADDRESSES)
+def _is_this_host(host: str) -> bool:
+    try:
+        family = socket.AF_INET6 if isinstance(ipaddress.ip_address(host), ipaddress.IPv6Address) else socket.AF_INET
+    except ValueError:
+        return host in ("localhost", socket.gethostname().lower())
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((host, 0))  # only the machine's own addresses can be bound
+    except OSError:
+        return False
+    return True

@@ -1,0 +1,117 @@
+"""The circuit breaker of one endpoint. Without I/O; times are monotonic seconds.
+
+    CLOSED ── failures in a row ──► OPEN ── its time passes ──► HALF_OPEN ── a probe succeeds ──► RECOVERING ──► CLOSED
+                                     ▲───────── a probe fails ──────┘
+
+An open breaker admits no call, a half-open one admits a probe now and then. A recovering one admits all calls, but asks
+balancers for a share that grows. The time open doubles until the endpoint has recovered fully.
+"""
+
+from __future__ import annotations
+
+import enum
+from math import inf
+
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import ConnectError, ConnectionLost, OrbitError, OverloadedError
+from orbit_lite.rpc.config import BreakerConfig
+from orbit_lite.rpc.wire.errors import CODE_METADATA, EXECUTED_METADATA
+
+__all__ = ["Breaker", "BreakerState", "is_fault"]
+
+#: The share of its calls with which an endpoint returns.
+FIRST_SHARE = 0.1
+
+
+class BreakerState(enum.IntEnum):
+    """The values of `orbit_breaker_state`."""
+
+    CLOSED = 0
+    OPEN = 1
+    HALF_OPEN = 2
+    RECOVERING = 3
+
+
+def is_fault(error: OrbitError, config: BreakerConfig) -> bool:
+    """Return whether the endpoint is to blame for a call's error.
+
+    Failed dials have their own backoff, and overload has the concurrency limit. A node that names the class of its
+    error works: the error is about an actor, or about another node.
+    """
+    if isinstance(error, ConnectionLost):
+        return True
+    if error.code not in config.failure_codes or isinstance(error, ConnectError | OverloadedError):
+        return False
+    return not any(name in (CODE_METADATA, EXECUTED_METADATA) for name, _ in error.metadata)
+
+
+class Breaker:
+    """Counts failures in a row. `started` is always the time at which a call began, `draw` a random number in 0..1."""
+
+    __slots__ = ("_config", "_failed_at", "_lapses_at", "_streak", "failures", "is_open", "probe_at", "recovered_at")
+
+    def __init__(self, config: BreakerConfig) -> None:
+        self._config = config
+        #: Failures in a row. Calls that were in flight together count once: one lost connection ends them all.
+        self.failures = 0
+        #: Whether it is open or half open.
+        self.is_open = False
+        #: No call is admitted before this time.
+        self.probe_at = -inf
+        self.recovered_at = -inf
+        self._failed_at = -inf
+        self._lapses_at = inf  # finite while probes are out
+        self._streak = 0  # openings without a full recovery between them
+
+    def state(self, now: float) -> BreakerState:
+        """Return the state."""
+        if self.is_open:
+            return BreakerState.OPEN if now < self.probe_at and self._lapses_at == inf else BreakerState.HALF_OPEN
+        return BreakerState.RECOVERING if now < self.recovered_at else BreakerState.CLOSED
+
+    def share(self, now: float) -> float:
+        """Return the part of its usual calls that the endpoint should get, from 0 to 1."""
+        if now < self.probe_at:
+            return 0.0
+        if self.is_open or now >= self.recovered_at:
+            return 1.0
+        return max(FIRST_SHARE, 1.0 - (self.recovered_at - now) / self._config.recovery_time)
+
+    def admit(self, now: float) -> bool:
+        """Return whether a call may begin. If the breaker is half open, the call is its probe."""
+        if now < self.probe_at:
+            return False
+        if now >= self._lapses_at:  # no probe has failed; they may be streams that never end
+            self._close(now)
+        elif self.is_open:
+            self.probe_at = now + self._config.open_time
+            self._lapses_at = min(self._lapses_at, now + self._config.max_open_time)
+        return True
+
+    def succeeded(self, started: float, now: float) -> None:
+        """Note a call that the endpoint has served."""
+        if not self.is_open:
+            self.failures = 0
+        elif started >= self._failed_at and self._lapses_at < inf:
+            self._close(now)
+
+    def failed(self, started: float, now: float, draw: float) -> None:
+        """Note a call that failed by the endpoint's fault."""
+        if started >= self._failed_at and self._config.failures is not None:
+            self._failed_at = now
+            self.failures += 1
+            if self.is_open or self.failures >= self._config.failures:
+                self.open(now, draw)
+
+    def open(self, now: float, draw: float, *, at_least: float = 0.0) -> None:
+        """Admit no calls for a while. at_least: seconds."""
+        if self.state(now) is not BreakerState.OPEN:
+            self._streak = self._streak + 1 if self.is_open or now < self.recovered_at else 1
+            backoff = Backoff(self._config.open_time, self._config.max_open_time, growth=2.0, high=1.0)
+            self.probe_at = now + backoff.after(self._streak, draw)
+        self.probe_at = max(self.probe_at, now + at_least)
+        self.is_open, self._failed_at, self._lapses_at = True, now, inf
+
+    def _close(self, now: float) -> None:
+        self.is_open, self.failures, self.probe_at, self._lapses_at = False, 0, -inf, inf
+        self.recovered_at = now + self._config.recovery_time

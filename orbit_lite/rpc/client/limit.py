@@ -1,0 +1,72 @@
+"""The adaptive limit of concurrent unary calls to one endpoint. Without I/O; times are monotonic seconds.
+
+It works like TCP's congestion window: each round of calls lowers it by a quarter if the endpoint shows overload, and
+else raises it by its square root. There is no limit before the first overload. The signs of overload are a shed call
+and, if a tolerance is set, a latency far above the endpoint's best.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+__all__ = ["ConcurrencyLimit"]
+
+LOWEST = 8
+DECREASE = 0.75
+#: Seconds without overload after which a limit that is hardly used is lifted.
+CALM = 10.0
+#: Calls whose mean latency makes one sample.
+WINDOW = 20
+
+
+class ConcurrencyLimit:
+    """tolerance: the multiple of the best latency that means overload; None = latency means nothing."""
+
+    __slots__ = ("_best", "_cut_at", "_latencies", "_tolerance", "in_flight", "value")
+
+    def __init__(self, tolerance: float | None) -> None:
+        self.value = inf
+        #: Calls that count against the limit. The caller keeps this number.
+        self.in_flight = 0
+        self._tolerance = tolerance
+        self._cut_at = -inf
+        self._best = inf
+        self._latencies: list[float] = []
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it needs to hear of calls that succeed."""
+        return self.value < inf or self._tolerance is not None
+
+    def has_room(self, now: float) -> bool:
+        """Return whether another call may begin."""
+        if now - self._cut_at >= CALM and 2 * self.in_flight < self.value:
+            self.value = inf
+        return self.in_flight + 1 <= self.value
+
+    def overloaded(self, started: float, now: float, calls: int) -> None:
+        """Lower the limit, once for all calls that were in flight together. calls: those in flight now."""
+        if started >= self._cut_at:
+            self._cut_at = now
+            self.value = max(LOWEST, DECREASE * (calls if self.value == inf else self.value))
+
+    def succeeded(self, started: float, now: float) -> None:
+        """Note a call that the endpoint has served."""
+        if started < self._cut_at:
+            return
+        is_slow = self._tolerance is not None and now - started > self._tolerance * self._best
+        if not is_slow and 2 * self.in_flight >= self.value:  # a limit that is not used proves nothing
+            self.value += self.value**-0.5
+        if self._tolerance is None:
+            return
+        self._latencies.append(now - started)
+        if len(self._latencies) < WINDOW:
+            return
+        latency = sum(self._latencies) / WINDOW
+        self._latencies.clear()
+        if latency <= self._tolerance * self._best:
+            self._best = min(self._best, latency)
+        elif min(self.value, self.in_flight) * DECREASE <= LOWEST:  # so few calls are no queue: the work has changed
+            self._best = latency
+        else:
+            self.overloaded(started, now, self.in_flight)

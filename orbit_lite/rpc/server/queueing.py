@@ -1,0 +1,83 @@
+"""Measure how long calls wait for the event loop, and shed them as `shedding` decides.
+
+A call waits in two places. Its connection handles a few requests in each turn of the loop, so it waits from the moment
+its bytes were read. Before that it waits in the socket while the loop is busy, which an overdue timer shows.
+
+A server that keeps up inspects one call for each tick of that timer, and an idle server has no timer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextvars import Context
+from math import inf
+
+from orbit_lite.errors import LoadShed
+from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.server.shedding import Shedder
+from orbit_lite.rpc.wire.errors import StatusReply
+from orbit_lite.rpc.wire.overload import is_critical, shed_reply
+
+__all__ = ["QueueWatch"]
+
+log = logging.getLogger("orbit_lite.rpc")
+
+#: In multiples of the limit: the time between two ticks, the queue time from which every call is inspected, and for how
+#: long.
+_TICK, _NOTABLE, _ALERT = 0.1, 0.25, 3.0
+#: Seconds between two warnings.
+_WARNINGS = 10.0
+
+
+class QueueWatch:
+    """The queue time of one server. limit: seconds; None = shed nothing."""
+
+    def __init__(self, limit: float | None) -> None:
+        #: Whether the server must pass the next call to `inspect`.
+        self.is_due = limit is not None
+        #: Number of calls that were shed.
+        self.shed = 0
+        self._shedder = Shedder(inf if limit is None else limit)
+        self._timer: asyncio.TimerHandle | None = None
+        self._tick_at = inf
+        self._alert_until = self._warned_at = -inf
+
+    def inspect(self, stream: Stream, head: HeaderBlock) -> StatusReply | None:
+        """Return the status with which to shed a new call, or None if it may start."""
+        now = stream.loop.time()
+        arrived = min(stream.received_at, self._tick_at)
+        self.is_due = self._is_alert(now - arrived, now)
+        if self._timer is None:
+            self._arm(stream.loop, now)
+        if is_critical(head.fields) or self._shedder.admit(arrived, now):
+            return None
+        self.shed += 1
+        if now - self._warned_at >= _WARNINGS:
+            self._warned_at = now
+            text = "overloaded: shedding calls that wait longer than max_queue_time, %g s; %d so far"
+            log.warning(text, self._shedder.limit, self.shed, extra={"code": LoadShed.orb_code})
+        return shed_reply(now - arrived)
+
+    def _is_alert(self, waited: float, now: float) -> bool:
+        if waited > _NOTABLE * self._shedder.limit:
+            self._alert_until = now + _ALERT * self._shedder.limit
+        return now < self._alert_until
+
+    def _arm(self, loop: asyncio.AbstractEventLoop, now: float) -> None:
+        self._tick_at = now + _TICK * self._shedder.limit
+        self._timer = loop.call_at(self._tick_at, self._tick, loop, context=Context())
+
+    def _tick(self, loop: asyncio.AbstractEventLoop) -> None:
+        now = loop.time()
+        self.is_due = True
+        if self._is_alert(now - self._tick_at, now):
+            self._arm(loop, now)
+        else:
+            self._timer, self._tick_at = None, inf
+
+    def close(self) -> None:
+        """Stop the timer."""
+        if self._timer is not None:
+            self._timer.cancel()

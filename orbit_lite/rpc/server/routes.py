@@ -1,0 +1,65 @@
+"""The methods that a server has: from the services that it was given to what it runs for each path."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeAlias
+
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.fast import FAST
+from orbit_lite.rpc.method import CardinalityLike, Method, wrapped_method
+from orbit_lite.rpc.server.call import ServedMethod, ServerCall
+
+__all__ = ["Guard", "Route", "Servable", "routes_of"]
+
+#: Decides from what is known before the request whether a call may run.
+Guard: TypeAlias = Callable[[ServerCall[Any, Any]], None]
+
+
+class Handler(Protocol):
+    """The entry of one method in `__mapping__`; grpclib.const.Handler fits."""
+
+    @property
+    def func(self) -> Callable[[Any], Awaitable[None]]: ...
+    @property
+    def cardinality(self) -> CardinalityLike: ...
+    @property
+    def request_type(self) -> type: ...
+    @property
+    def reply_type(self) -> type: ...
+
+
+class Servable(Protocol):
+    """A service: methods by path.
+
+    It may also have `__guard__(call: ServerCall)`, which works like `Server`'s guard for this service's methods only.
+    """
+
+    def __mapping__(self) -> Mapping[str, Any]: ...
+
+
+@dataclass(slots=True)
+class Route:
+    """One method. direct: the service's own method, if the server can call it without `func`."""
+
+    method: Method
+    func: Callable[[ServerCall[Any, Any]], Awaitable[None]]
+    guards: tuple[Guard, ...] = ()
+    direct: Callable[[Any], Awaitable[Any]] | None = None
+    served: ServedMethod | None = None  # set by the first call
+
+
+def routes_of(services: Iterable[Servable], first: Guard | None, last: Guard | None) -> dict[str, Route]:
+    """Return the routes by path. first, last: guards around a service's own. Raises ConfigurationError."""
+    routes: dict[str, Route] = {}
+    for service in services:
+        guards = tuple(one for one in (first, getattr(service, "__guard__", None), last) if one is not None)
+        handlers: Mapping[str, Handler] = service.__mapping__()
+        for path, handler in handlers.items():
+            if path in routes:
+                raise ConfigurationError(f"method {path} is served by two handlers")
+            method = Method.of(path, handler.cardinality, handler.request_type, handler.reply_type)
+            direct = wrapped_method(handler.func) if FAST and method.is_unary else None
+            routes[path] = Route(method, handler.func, guards, direct)
+    return routes

@@ -1,0 +1,43 @@
+"""Decide which calls an overloaded server sheds, by their queue time. Without I/O.
+
+As in CoDel (RFC 8289), only a standing queue is overload; a burst or a pause is not. A call is shed if
+
+- it has waited longer than the limit,
+- calls have done so again and again, at STRIKES moments that are at least one limit apart, and
+- at least AHEAD calls started while it waited. So one slow handler sheds nothing, and the server always makes progress.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+
+__all__ = ["Shedder"]
+
+STRIKES = 5
+AHEAD = 16
+#: The queue has cleared when no call was late for so many times the limit.
+_CLEAR = 2
+
+
+class Shedder:
+    """The queue of one server. limit: seconds that a call may wait."""
+
+    def __init__(self, limit: float) -> None:
+        self.limit = limit
+        self._starts = deque([-inf] * AHEAD, maxlen=AHEAD)
+        self._strikes = 0
+        self._struck_at = self._late_at = -inf
+
+    def admit(self, arrived: float, now: float) -> bool:
+        """Return whether a call that is next in the queue may start. Times are monotonic seconds."""
+        if now - arrived > self.limit:
+            if arrived - self._late_at > _CLEAR * self.limit:
+                self._strikes = 0
+            self._late_at = now
+            if now - self._struck_at >= self.limit:
+                self._strikes, self._struck_at = self._strikes + 1, now
+            if self._strikes >= STRIKES and self._starts[0] >= arrived:
+                return False
+        self._starts.append(now)
+        return True

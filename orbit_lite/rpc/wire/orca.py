@@ -1,0 +1,48 @@
+"""Load reports of servers (ORCA, gRFC A51), as far as weighted balancing uses them.
+
+This module declares the messages privately, since rpc imports no generated code.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import lru_cache
+
+import betterproto
+
+from orbit_lite import codec
+from orbit_lite.errors import SerializationError
+
+__all__ = ["LOAD_METADATA", "STREAM_LOAD", "LoadReport", "LoadRequest", "read_report"]
+
+#: Trailing metadata with the report of one call.
+LOAD_METADATA = "endpoint-load-metrics-bin"
+#: The method that streams reports out of band.
+STREAM_LOAD = "/xds.service.orca.v3.OpenRcaService/StreamCoreMetrics"
+
+
+@dataclass(eq=False, repr=False)
+class LoadReport(betterproto.Message):
+    """xds.data.orca.v3.OrcaLoadReport. Utilization 1 = fully used. qps, eps: calls and errors a second."""
+
+    cpu_utilization: float = betterproto.double_field(1)
+    qps: float = betterproto.double_field(6)
+    eps: float = betterproto.double_field(7)
+    application_utilization: float = betterproto.double_field(9)
+
+
+@dataclass(eq=False, repr=False)
+class LoadRequest(betterproto.Message):
+    """xds.service.orca.v3.OrcaLoadReportRequest."""
+
+    report_interval: timedelta = betterproto.message_field(1)  # noqa: RUF009  # betterproto's own form
+
+
+@lru_cache(128)  # a server repeats its report until it has a new one
+def read_report(data: bytes) -> LoadReport | None:
+    """Return the report in a call's trailers, or None if it is malformed: that must not fail the call."""
+    try:
+        return codec.decode(LoadReport, data)
+    except SerializationError:
+        return None

@@ -1,0 +1,428 @@
+"""A balanced channel with real servers."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+import sys
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+from grpclib.const import Cardinality, Handler
+
+from orbit_lite.errors import BreakerOpen, ConnectError, Executed, LoadShed, OrbitError, ParseError
+from orbit_lite.rpc import (
+    Address,
+    BalancedChannel,
+    BreakerConfig,
+    Cancelled,
+    ConnectionPool,
+    DeadlineExceeded,
+    Endpoint,
+    NotFound,
+    PoolConfig,
+    ResourceExhausted,
+    RetryConfig,
+    Server,
+    TransportConfig,
+    Unavailable,
+)
+from orbit_lite.rpc.client.balance.backend import Locality
+from orbit_lite.rpc.client.balance.resolve import locality_of
+from orbit_lite.services import GrpcHealthService, HealthState
+from orbit_lite.services.health import ServingStatus
+
+PATH = "/test.Who/UNARY_UNARY"
+NOBODY = "127.0.0.1:1"
+IDEMPOTENT = RetryConfig(idempotent_methods=frozenset({PATH}))
+RETRY = {
+    "maxAttempts": 3,
+    "initialBackoff": "0.001s",
+    "maxBackoff": "0.001s",
+    "backoffMultiplier": 1,
+    "retryableStatusCodes": ["UNAVAILABLE"],
+}
+HEALTH = {"healthCheckConfig": {"serviceName": ""}}
+
+
+class Replica:
+    """Answers with its name when its gate is open, or raises its error."""
+
+    def __init__(self, name: str, **options: Any) -> None:
+        self.name, self.url, self.calls = name, "", 0
+        self.error: OrbitError | None = None
+        self.gate = asyncio.Event()
+        self.gate.set()
+        self.health = HealthState()
+        self.server = Server([self, GrpcHealthService(self.health)], **options)
+
+    async def answer(self, call: Any) -> None:
+        self.calls += 1
+        await self.gate.wait()
+        if self.error is not None:
+            raise self.error
+        await call.send_message(self.name.encode())
+
+    def __mapping__(self) -> dict[str, Handler]:
+        return {f"/test.Who/{kind.name}": Handler(self.answer, kind, bytes, bytes) for kind in Cardinality}
+
+
+@pytest.fixture
+async def start(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Any]:
+    monkeypatch.setattr("orbit_lite.rpc.client.balance.member.ATTEMPT_DELAY", 30.0)  # the machine may be slow
+    monkeypatch.setattr("orbit_lite.rpc.client.balance.resolve.COOLDOWN", 0.0)
+    monkeypatch.setattr("orbit_lite.rpc.client.pool.LINGER", 0.001)
+    async with AsyncExitStack() as stack:
+
+        async def begin(name: str, *, port: int = 0, tls: Any = None, **options: Any) -> Replica:
+            replica = Replica(name, **options)
+            await stack.enter_async_context(replica.server)
+            await replica.server.start("127.0.0.1", port, ssl=tls)
+            replica.url = replica.server.addresses[0]
+            return replica
+
+        yield begin
+
+
+def for_all(**rules: Any) -> dict[str, Any]:
+    return {"loadBalancingPolicy": "round_robin", "methodConfig": [{"name": [{}], **rules}]}
+
+
+async def who(channel: Any, count: int = 1, **options: Any) -> str:
+    return "".join([(await channel.unary_unary(PATH, b"?", bytes, **options)).decode() for _ in range(count)])
+
+
+async def by_request(channel: BalancedChannel, kind: Cardinality = Cardinality.UNARY_UNARY) -> str:
+    """Call as betterproto's own stubs do."""
+    async with channel.request(f"/test.Who/{kind.name}", kind, bytes, bytes) as call:
+        await call.send_message(b"?", end=True)
+        return "".join([reply.decode() async for reply in call])
+
+
+async def until(condition: Callable[[], object]) -> None:
+    while not condition():  # noqa: ASYNC110  # nothing tells of these changes
+        await asyncio.sleep(0.001)
+
+
+# ---------------------------------------------------------------- endpoints that come and go
+
+
+@pytest.mark.parametrize("kind", Cardinality)
+async def test_calls_of_every_kind_take_turns_and_skip_a_dead_endpoint(start: Any, kind: Cardinality) -> None:
+    a, b = await start("a"), await start("b")
+    async with BalancedChannel([a.url, NOBODY, b.url], policy="round_robin") as channel:
+        assert [await by_request(channel, kind) for _ in range(4)] == list("abab")
+        assert repr(channel).endswith("round_robin, 2 ready, 1 down>")
+
+
+async def test_no_call_waits_out_the_dial_of_a_silent_endpoint(start: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit_lite.rpc.client.balance.member.ATTEMPT_DELAY", 0.01)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        urls = [f"127.0.0.1:{silent.getsockname()[1]}", (await start("a")).url]
+        async with ConnectionPool(TransportConfig(connect_timeout=3600)) as pool:
+            assert await who(BalancedChannel(urls, pool=pool), 3) == "aaa"
+
+
+async def test_an_endpoint_that_is_back_gets_calls_again(start: Any) -> None:
+    a, b = await start("a"), await start("b")
+    async with BalancedChannel([a.url, b.url], policy="round_robin", retry=IDEMPOTENT) as channel:
+        assert await who(channel, 2) == "ab"
+        port = a.server.port
+        a.server.close()
+        await a.server.wait_closed()
+        assert await who(channel, 4) == "bbbb"
+        await start("c", port=port)
+        while await who(channel) != "c":
+            pass
+
+
+async def test_without_any_endpoint_a_call_says_why_or_waits_for_ready(start: Any) -> None:
+    urls = [NOBODY]
+
+    async def listed() -> list[str]:
+        return urls
+
+    async with ConnectionPool(TransportConfig(retry_attempts=0)) as pool:
+        with pytest.raises(ConnectError, match=f"no endpoint is ready: http://{NOBODY}: .*refused"):
+            await who(BalancedChannel(listed, pool=pool))
+        patient = BalancedChannel(listed, service_config=for_all(waitForReady=True), pool=pool)
+        waiting = asyncio.create_task(who(patient))
+        await until(lambda: "1 down" in repr(patient))
+        urls.append((await start("a")).url)
+        assert await waiting == "a"
+
+
+VICTIM = f"""
+import asyncio, os, types
+from grpclib.const import Cardinality, Handler
+from orbit_lite.rpc import Server
+
+async def hold(call):
+    if server.in_flight == 30:
+        os.kill(os.getpid(), 9)
+    await asyncio.Event().wait()
+
+async def main():
+    await server.start("127.0.0.1", 0)
+    print(server.addresses[0], flush=True)
+    await asyncio.sleep(60)
+
+methods = {{{PATH!r}: Handler(hold, Cardinality.UNARY_UNARY, bytes, bytes)}}
+server = Server([types.SimpleNamespace(__mapping__=lambda: methods)])
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize(("retry", "lost"), [(IDEMPOTENT, 0), (None, 30)])
+async def test_a_killed_endpoint_loses_no_idempotent_call_and_no_other_runs_twice(
+    start: Any, retry: RetryConfig | None, lost: int
+) -> None:
+    a, b = await start("a"), await start("b")
+    victim = await asyncio.create_subprocess_exec(sys.executable, "-c", VICTIM, stdout=asyncio.subprocess.PIPE)
+    assert victim.stdout is not None
+    urls = [(await victim.stdout.readline()).decode().strip(), a.url, b.url]
+    async with BalancedChannel(urls, policy="round_robin", retry=retry) as channel:
+        results = await asyncio.gather(*(who(channel) for _ in range(90)), return_exceptions=True)
+    await victim.communicate()
+    assert victim.returncode == -9
+    assert [one.executed for one in results if isinstance(one, OrbitError)] == [Executed.MAYBE] * lost
+    assert a.calls + b.calls == 90 - lost
+
+
+# ---------------------------------------------------------------- resolvers
+
+
+async def test_a_pushed_change_moves_new_calls_and_lets_running_ones_finish(start: Any) -> None:
+    a, b = await start("a"), await start("b")
+    a.gate.clear()
+
+    async def pushed() -> AsyncIterator[list[str]]:
+        yield [a.url]
+        await until(lambda: a.calls)
+        yield [b.url]
+        await asyncio.Event().wait()
+
+    async with BalancedChannel(pushed) as channel:
+        running = asyncio.create_task(who(channel))
+        await until(lambda: len(channel.pool.stats.endpoints) == 2)
+        assert await who(channel, 20) == "b" * 20
+        a.gate.set()
+        assert await running == "a"
+        await until(lambda: not a.server.connections and len(channel.pool.stats.endpoints) == 1)
+
+
+async def test_the_last_addresses_outlive_a_resolver_that_fails(start: Any, caplog: pytest.LogCaptureFixture) -> None:
+    answers = [[(await start("a")).url]]
+
+    async def registry() -> list[str]:
+        return answers.pop()
+
+    async with ConnectionPool(pool=PoolConfig(resolve_interval=0.01)) as pool:
+        assert await who(channel := BalancedChannel(registry, pool=pool)) == "a"
+        await until(lambda: "cannot resolve registry: pop from empty list" in caplog.text)
+        assert await who(channel) == "a"
+
+
+async def test_tls_verifies_the_dns_name_not_its_address(start: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    look_up = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, *rest: look_up("127.0.0.1", *rest))
+    pem = Path(__file__).parents[2] / "localhost.pem"
+    served = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    served.load_cert_chain(pem)
+    port = (await start("a", tls=served)).server.port
+    async with ConnectionPool(ssl=ssl.create_default_context(cafile=pem)) as pool:
+        one = await BalancedChannel(f"dns:///localhost:{port}", pool=pool).pick()
+        assert await who(one) == "a"
+        assert one.endpoint == Endpoint.parse(f"https://127.0.0.1:{port} (localhost)")
+        with pytest.raises(ConnectError, match="not valid for 'other'"):
+            await BalancedChannel(f"dns:///other:{port}", pool=pool).pick()
+
+
+def test_a_dns_name_needs_three_slashes() -> None:
+    with pytest.raises(ParseError, match="three slashes"):
+        BalancedChannel("dns://ledger:50051")
+
+
+@pytest.mark.parametrize(
+    ("url", "zone", "own", "locality"),
+    [
+        ("127.0.0.1:1", None, None, Locality.OTHER),
+        ("127.0.0.1:1", None, "a", Locality.HOST),
+        ("unix:/run/x", "a", "a", Locality.HOST),
+        ("far.example:1", "a", "a", Locality.ZONE),
+        ("far.example:1", "b", "a", Locality.OTHER),
+    ],
+)
+def test_a_caller_with_a_zone_knows_what_is_near(url: str, zone: str, own: str, locality: Locality) -> None:
+    assert locality_of(Endpoint.parse(url), zone, own) is locality
+
+
+# ---------------------------------------------------------------- health, load, breakers
+
+
+async def test_calls_leave_the_zone_only_while_its_endpoint_is_unhealthy(start: Any) -> None:
+    a, b = await start("a"), await start("b")
+    b.health.set("", ServingStatus.NOT_SERVING)
+    target = [Address(a.url, "far"), Address(b.url, "near")]
+    async with BalancedChannel(target, zone="near", service_config=HEALTH) as channel:
+        assert await who(channel, 3) == "aaa"
+        b.health.set("", ServingStatus.SERVING)
+        await until(lambda: "2 ready" in repr(channel))
+        assert await who(channel, 3) == "bbb"
+        assert not (await b.server.drain(30.0)).cancelled  # the watch does not hold it up
+        assert await who(channel, 3) == "aaa"
+
+
+@pytest.mark.parametrize("out_of_band", [False, True])
+async def test_weights_follow_the_reports(start: Any, out_of_band: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit_lite.rpc.server.reporting.PERIOD", 0.02)
+    a, b = await start("a", utilization=lambda: 0.01), await start("b", utilization=lambda: 0.9)
+    times = dict.fromkeys(("blackoutPeriod", "weightUpdatePeriod", "oobReportingPeriod"), "0s")
+    config = {"loadBalancingConfig": [{"weighted_round_robin": {"enableOobLoadReport": out_of_band, **times}}]}
+    async with BalancedChannel([a.url, b.url], service_config=config) as channel:
+        while (await who(channel, 40)).count("a") < 36:
+            pass
+
+
+async def test_a_breaker_opens_for_faults_but_not_for_errors_of_the_application(start: Any) -> None:
+    a, b = await start("a"), await start("b")
+    async with ConnectionPool(breaker=BreakerConfig(open_time=3600, max_open_time=3600)) as pool:
+        single = pool.channel(a.url, retry=False)
+        for a.error in [NotFound("no order")] * 10 + [Unavailable("no database")] * 5:
+            with pytest.raises(type(a.error)):
+                await who(single)
+        with pytest.raises(BreakerOpen, match="no database") as refused:
+            await who(single)
+        assert refused.value.executed is Executed.NO
+        assert [sample.value for sample in pool.samples() if sample.name == "orbit_breaker_state"] == [1]
+        assert await who(BalancedChannel([a.url, b.url], pool=pool), 4) == "bbbb"
+        assert await single.unary_unary("/grpc.health.v1.Health/Check", b"", bytes)
+        a.error = None
+        assert await who(pool.reserve(a.url)) == "a"  # Raft's lane
+
+
+async def test_a_probe_closes_the_breaker(start: Any, caplog: pytest.LogCaptureFixture) -> None:
+    a = await start("a")
+    a.error = Unavailable("no database")
+    async with ConnectionPool(breaker=BreakerConfig(failures=1, open_time=0.001, recovery_time=3600)) as pool:
+        with pytest.raises(Unavailable):
+            await who(pool.channel(a.url))
+        a.error = None
+        assert await who(pool.channel(a.url), 5) == "aaaaa"
+        assert [sample.value for sample in pool.samples() if sample.name == "orbit_breaker_state"] == [3]
+
+
+async def test_outlier_detection_of_a_service_config_counts_every_error(start: Any) -> None:
+    a, b = await start("a"), await start("b")
+    a.error = NotFound("its disk is empty")
+    criterion = {"minimumHosts": 1, "requestVolume": 1}
+    rules = {"interval": "0s", "failurePercentageEjection": criterion, "childPolicy": [{"round_robin": {}}]}
+    config = {"loadBalancingConfig": [{"outlier_detection": rules}]}
+    async with BalancedChannel([a.url, b.url], service_config=config) as channel:
+        with pytest.raises(NotFound):
+            await who(channel)
+        assert await who(channel, 4) == "bbbb"
+        assert [one.value for one in channel.pool.samples() if one.name == "orbit_balancer_ejections_total"] == [1]
+
+
+# ---------------------------------------------------------------- attempts
+
+
+@pytest.mark.parametrize("kind", [Cardinality.UNARY_UNARY, Cardinality.UNARY_STREAM])
+@pytest.mark.parametrize(
+    ("error", "rules"),
+    [(LoadShed("busy", metadata={"orbit-executed": "no"}), {}), (Unavailable("down"), {"retryPolicy": RETRY})],
+)
+async def test_a_retry_goes_elsewhere(start: Any, kind: Cardinality, error: OrbitError, rules: Any) -> None:
+    a, b = await start("a"), await start("b")
+    a.error = error
+    async with BalancedChannel([a.url, b.url], service_config=for_all(**rules)) as channel:
+        assert await by_request(channel, kind) == "b"
+        assert a.calls == 1
+        assert not any(endpoint.open_streams for endpoint in channel.pool.stats.endpoints)
+
+
+async def test_a_refusal_does_not_hide_that_an_earlier_attempt_may_have_run(start: Any) -> None:
+    a = await start("a")
+    a.error = Unavailable("down")
+    async with ConnectionPool(breaker=BreakerConfig(failures=1, open_time=60, max_open_time=60)) as pool:
+        with pytest.raises(OrbitError) as failed:
+            await who(BalancedChannel(a.url, service_config=for_all(retryPolicy=RETRY), pool=pool))
+    assert failed.value.executed is Executed.MAYBE
+
+
+@pytest.mark.parametrize("ask", [who, by_request])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"retry": RetryConfig(idempotent_methods=frozenset({PATH}), hedging_delay=0.01)},
+        {"service_config": for_all(hedgingPolicy={"maxAttempts": 2})},
+    ],
+)
+async def test_a_hedge_answers_for_a_stuck_endpoint_and_cancels_it(start: Any, ask: Any, options: Any) -> None:
+    a, b = await start("a"), await start("b")
+    a.gate.clear()
+    async with BalancedChannel([a.url, b.url], **options) as channel:
+        assert await ask(channel) == "b"
+        await until(lambda: not a.server.in_flight)
+
+
+async def test_a_hedged_call_fails_when_all_attempts_have(start: Any) -> None:
+    a = await start("a")
+    a.error = Unavailable("down")
+    hedging = {"maxAttempts": 3, "hedgingDelay": "20s", "nonFatalStatusCodes": [14]}
+    async with BalancedChannel(a.url, service_config=for_all(hedgingPolicy=hedging)) as channel:
+        with pytest.raises(Unavailable, match="attempt 3"):
+            await who(channel)
+
+
+async def test_other_methods_are_not_hedged_and_the_shorter_timeout_counts(start: Any) -> None:
+    a, b = await start("a"), await start("b")
+    a.gate.clear()
+    config, retry = for_all(timeout="0.05s"), RetryConfig(hedging_delay=0)
+    async with BalancedChannel([a.url, b.url], service_config=config, retry=retry) as channel:
+        with pytest.raises(DeadlineExceeded):
+            await who(channel, timeout=3600)
+    assert not b.calls
+
+
+@pytest.mark.parametrize(("field", "calls"), [("maxRequestMessageBytes", 0), ("maxResponseMessageBytes", 1)])
+async def test_a_message_above_its_limit_fails_without_retry(start: Any, field: str, calls: int) -> None:
+    a = await start("a")
+    config = for_all(retryPolicy={**RETRY, "retryableStatusCodes": [8]}, **{field: 0})
+    async with BalancedChannel(a.url, service_config=config) as channel:
+        with pytest.raises(ResourceExhausted):
+            await who(channel)
+        assert a.calls == calls
+        assert await who(await channel.pick()) == "a"
+
+
+@pytest.mark.parametrize("kind", Cardinality)
+async def test_cancelling_ends_all_attempts(start: Any, kind: Cardinality) -> None:
+    a = await start("a")
+    a.gate.clear()
+    async with BalancedChannel(a.url, service_config=for_all(hedgingPolicy={"maxAttempts": 3})) as channel:
+        task = asyncio.create_task(by_request(channel, kind))
+        await until(lambda: a.calls)
+        async with channel.request(f"/test.Who/{kind.name}", kind, bytes, bytes) as call:
+            await call.send_message(b"?")
+            await call.cancel()
+            with pytest.raises(Cancelled):
+                await call.recv_message()
+        task.cancel()
+        await asyncio.wait([task])
+        assert not channel.pool.stats.endpoints[0].open_streams
+
+
+async def test_closing_fails_waiting_calls_and_leaves_no_task() -> None:
+    before = asyncio.all_tasks()
+    async with BalancedChannel("dns:///localhost:1", service_config=for_all(waitForReady=True)) as channel:
+        waiting = asyncio.create_task(who(channel))
+        await until(lambda: "down" in repr(channel))
+    with pytest.raises(ConnectError, match="closed"):
+        await waiting
+    assert asyncio.all_tasks() == before

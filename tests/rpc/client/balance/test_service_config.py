@@ -1,0 +1,74 @@
+"""gRPC's service config is read as it is."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import ConfigurationError, Status
+from orbit_lite.rpc.client.balance.rules import Balancing, Criterion, Hedging, MethodRules, Outliers, Retry, Weighting
+from orbit_lite.rpc.client.balance.service_config import read_service_config
+
+WHOLE = """{
+  "loadBalancingConfig": [{"grpclb": {}}, {"outlier_detection_experimental": {
+    "interval": "2s", "failurePercentageEjection": {"threshold": 50},
+    "childPolicy": [{"weighted_round_robin": {"enableOobLoadReport": true, "weightUpdatePeriod": "0.001s"}}]}}],
+  "methodConfig": [
+    {"name": [{}], "timeout": "1.5s", "wait_for_ready": true, "maxRequestMessageBytes": "10"},
+    {"name": [{"service": "a.B"}], "retryPolicy": {"maxAttempts": 9, "initialBackoff": "0.1s", "maxBackoff": "1s",
+      "backoffMultiplier": 2, "retryableStatusCodes": ["unavailable", 10]}},
+    {"name": [{"service": "a.B", "method": "Get"}], "hedgingPolicy": {"maxAttempts": 2, "hedgingDelay": "0.5s"}}],
+  "retryThrottling": {"maxTokens": 10, "tokenRatio": 0.1},
+  "healthCheckConfig": {"serviceName": ""},
+  "somethingNew": 1
+}"""
+
+
+def test_every_part_is_read_and_the_most_specific_name_applies() -> None:
+    config = read_service_config(WHOLE)
+    outliers = Outliers(2.0, success_rate=None, failure_percentage=Criterion(50, 50), counts_all_errors=True)
+    weighting = Weighting(update_period=0.1, stream_period=10.0)
+    assert config.balancing == Balancing("weighted", weighting=weighting, outliers=outliers)
+    assert config.of_method("/c.D/Get") == MethodRules(1.5, True, 10)
+    retry = Retry(5, Backoff(0.1, 1.0, 2), frozenset({Status.UNAVAILABLE, Status.ABORTED}))
+    assert config.of_method("/a.B/Put") == MethodRules(retry=retry)
+    assert config.of_method("/a.B/Get") == MethodRules(hedging=Hedging(2, 0.5, frozenset()))
+    assert (config.throttling, config.health_service) == ((10, 0.1), "")
+
+
+@pytest.mark.parametrize(
+    ("right", "wrong", "message"),
+    [
+        ('"1.5s"', '"1500ms"', r"methodConfig\[0\].timeout='1500ms': must be a duration in seconds"),
+        ('"maxAttempts": 9,', "", r"methodConfig\[1\].retryPolicy.maxAttempts is missing"),
+        ('"unavailable"', '"gone"', "retryableStatusCodes"),
+        (', "method": "Get"', "", "only once"),
+        ("weighted_round_robin", "ring_hash", "childPolicy.*least_request"),
+        ('"threshold": 50', '"threshold": 101', "from 0 to 100"),
+        ("true", "True", "must be JSON"),
+    ],
+)
+def test_a_mistake_names_its_field(right: str, wrong: str, message: str) -> None:
+    with pytest.raises(ConfigurationError, match=message):
+        read_service_config(WHOLE.replace(right, wrong))
+
+
+@given(
+    st.data(), st.sampled_from([None, True, [], {}, [{}], [1], {"a": None}]) | st.floats() | st.integers() | st.text()
+)
+def test_any_value_anywhere_is_read_or_refused(data: st.DataObject, value: object) -> None:
+    place: Any = (config := json.loads(WHOLE))
+    while True:
+        key = data.draw(st.sampled_from(list(place) if isinstance(place, dict) else range(len(place))))
+        if not (isinstance(place[key], dict | list) and place[key] and data.draw(st.integers(0, 4))):
+            break
+        place = place[key]
+    place[key] = value
+    with suppress(ConfigurationError):
+        read_service_config(config)

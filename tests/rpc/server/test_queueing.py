@@ -1,0 +1,72 @@
+"""A server under real overload, and its client."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Any
+
+import pytest
+from grpclib.const import Cardinality, Handler
+
+from orbit_lite.errors import Executed, LoadShed
+from orbit_lite.rpc import ConnectionPool, Server, ServerConfig, Unavailable
+from orbit_lite.rpc.wire.overload import is_critical
+from orbit_lite.security.permissions import METHODS
+
+WORK, VOTE = "/test.Busy/Work", "/orbit.consensus.RaftConsensus/RequestVote"
+IMPATIENT = ServerConfig(max_queue_time=0.005)
+
+
+class Busy:
+    """Each call computes for a millisecond."""
+
+    ran = 0
+
+    async def work(self, call: Any) -> None:
+        self.ran += 1
+        until = time.monotonic() + 0.001
+        while time.monotonic() < until:
+            pass
+        await call.send_message(b"")
+
+    def __mapping__(self) -> dict[str, Handler]:
+        return dict.fromkeys((WORK, VOTE), Handler(self.work, Cardinality.UNARY_UNARY, bytes, bytes))
+
+
+async def flood(channels: list[Any], path: str = WORK, **options: Any) -> list[BaseException]:
+    calls = (channels[n % len(channels)].unary_unary(path, b"", bytes, **options) for n in range(96))
+    return [one for one in await asyncio.gather(*calls, return_exceptions=True) if isinstance(one, BaseException)]
+
+
+@pytest.mark.parametrize("connections", [1, 48])
+async def test_late_calls_are_shed_without_running(connections: int) -> None:
+    async with Server([busy := Busy()], config=IMPATIENT) as server, ConnectionPool() as pool:
+        await server.start("127.0.0.1", 0)
+        channels = [pool.reserve(server.addresses[0]) for _ in range(connections)]
+        while not (errors := await flood(channels)):
+            busy.ran = 0
+        assert busy.ran + len(errors) == 96
+        assert server.queue.shed == len(errors)
+        for error in errors:
+            assert isinstance(error, LoadShed)
+            assert isinstance(error, Unavailable)
+            assert error.executed is Executed.NO
+
+
+async def test_a_pool_holds_calls_back_from_a_server_that_sheds_but_no_critical_ones() -> None:
+    async with Server([Busy()], config=IMPATIENT) as server, ConnectionPool() as pool:
+        await server.start("127.0.0.1", 0)
+        channels = [pool.channel(server.addresses[0], retry=False)]
+        while not any("calls at a time" in str(error) for error in await flood(channels)):
+            pass
+        assert not await flood(channels, VOTE)
+        assert not await flood(channels, metadata={"orbit-critical": "1"})
+        samples: dict[str, Any] = {sample.name: sample.value for sample in pool.samples()}
+        assert samples["orbit_pool_concurrency_limit"] < 96
+        assert samples["orbit_breaker_state"] == 0
+
+
+def test_of_all_methods_of_a_node_only_calls_of_actors_are_shed() -> None:
+    shed = {path for path in METHODS if not is_critical([(":path", path)])}
+    assert shed == {"/orbit.lite.Actors/Invoke", "/orbit.lite.Actors/Stream"}
