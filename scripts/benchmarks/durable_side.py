@@ -204,7 +204,7 @@ class Client:
         account = self.client.actor("Account", key)
 
         async def add() -> None:
-            works.check(await account.invoke("add", 1))
+            works.check(await account.invoke("add", 1) is not None)
 
         return add
 
