@@ -1,7 +1,8 @@
 """The records of durable actors: what the cluster keeps of them, on disk and in its log.
 
 `Journal` brings the changes of this node's actors into the log. `RecordsMachine` applies the log on every node. A node
-without consensus has a log of its own, `LoneLog`.
+without consensus has a log of its own, `LoneLog`. The package `postgres` has a database take the place of both log and
+machine.
 """
 
 from orbit_lite.records.administration import RecordsAdministration

@@ -55,6 +55,7 @@ nav:
           - systemd, Docker, Kubernetes: operations/README.md
           - Add, remove and move nodes: guides/change-a-cluster.md
           - Scale a cluster: scaling.md
+          - Keep the state in PostgreSQL: guides/postgresql.md
           - Upgrade: guides/upgrade.md
           - Back up and restore: guides/back-up.md
           - Certificates and access: guides/certificates.md

@@ -45,6 +45,7 @@ CLUSTER = (
     "orbit-lite serve --join ORB1-<digest>-<secret>@10.0.0.1:50051 --node-id node-3 --bind 10.0.0.3 --actors bank",
 )
 
+_DATABASE = "postgresql://orbit@db/shop"
 _TOKEN = re.compile(r"ORB\d-[\w<>]+-[\w<>]+")
 #: Short names of certificate authorities and stores, numbers, and the Python.
 _VARIES = re.compile(r"\b[a-z2-7]{8}\b|\b[0-9a-f]{6}\b|\d[\d.,:]*|CPython|PyPy")
@@ -96,6 +97,7 @@ class Reader:
         self._ports: defaultdict[str, int] = defaultdict(free_port)
         self._running: dict[str, Program] = {}
         self._token = ""
+        self.database = _DATABASE
         self._etcd: LocalEtcd | None = None
         patch.setenv("ORBIT_GRPC_PORT", self._real("50051"))
         self.ask("http://localhost:50051")
@@ -117,7 +119,7 @@ class Reader:
         text = re.sub(r"(?<![\w/])/(?=(var/lib/orbit|etc/orbit|opt/orbit|tls)\b)", f"{self._folder}/", text)
         if "ORB1-<" in text:
             text = _TOKEN.sub(self._find_token(), text)
-        return text
+        return text.replace(_DATABASE, self.database)
 
     def _find_token(self) -> str:
         """Return the last token that was printed. A founder prints its first one soon after its start."""

@@ -18,6 +18,7 @@ with ^C below it. Comments say what happens between the blocks:
     <!-- a cluster runs -->     three nodes, node-1 at 10.0.0.1 and so on, with the bank of the README, where
                                 alice has 1000
     <!-- etcd runs -->          at localhost:2379; without the program, the rest of the page is skipped
+    <!-- PostgreSQL runs -->    at postgresql://orbit@db/shop
     <!-- node-3 is lost -->     its process is killed
 
 `conftest.py` is the reader, and has stand-ins for a few programs, such as pip.
@@ -53,16 +54,16 @@ NEEDS = {
 }
 
 _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-_EVENT = re.compile(r"^<!-- (a cluster runs|etcd runs|\S+ is lost) -->$", re.MULTILINE)
+_EVENT = re.compile(r"^<!-- (a cluster runs|PostgreSQL runs|etcd runs|\S+ is lost) -->$", re.MULTILINE)
 
 
 @pytest.mark.timeout(600)  # some start many processes
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_a_page_can_be_followed(page: Path, reader: Any) -> None:
+def test_a_page_can_be_followed(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
     text = page.read_text(encoding="utf-8")
     for part in sorted((*_BLOCK.finditer(text), *_EVENT.finditer(text)), key=re.Match.start):
         if part.re is _EVENT:
-            happen(reader, part[1])
+            happen(reader, part[1], request)
             continue
         line = text.count("\n", 0, part.start()) + 1
         place = f"{page.relative_to(ROOT)}:{line}"
@@ -107,12 +108,14 @@ def check(reader: Any, place: str, code: str) -> None:
         reader.run(place, f"orbit-lite health {service}", "SERVING")
 
 
-def happen(reader: Any, event: str) -> None:
+def happen(reader: Any, event: str, request: pytest.FixtureRequest) -> None:
     """Let something happen between two blocks."""
     if event == "a cluster runs":
         reader.begin_with_a_cluster()
     elif event == "etcd runs":
         reader.start_etcd()
+    elif event == "PostgreSQL runs":
+        reader.database = request.getfixturevalue("database_url")
     elif event.endswith(" is lost"):
         reader.lose(event.removesuffix(" is lost"))
 

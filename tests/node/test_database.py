@@ -79,6 +79,15 @@ async def test_actors_of_other_nodes_learn_of_a_commit_even_if_the_message_is_lo
         assert await other.actor(Purse, "alice").add(0) == -10
 
 
+async def test_shards_reach_the_database_through_their_node(database_url: str) -> None:
+    async with node_with(database_url, shards=2, shard_carrier="thread") as node:
+
+        async def pay_all() -> list[int]:
+            return [await node.actor(Purse, str(key)).add(1) for key in range(8)]
+
+        assert [await node.transact(pay_all, id=id) for id in "aab"] == [[1] * 8, [1] * 8, [2] * 8]
+
+
 async def test_two_phase_commit_holds_and_releases_an_actor(database_url: str, tmp_path: Path) -> None:
     async with node_with(database_url, data_dir=tmp_path) as node:
         await node.actor(Purse, "alice").add(1)

@@ -26,7 +26,7 @@ from orbit_lite.records.postgres.schema import (
 from orbit_lite.records.state import SPAN_MS, Answer, Head, Recent, Record, RecordsState, Result, StoredCall
 from orbit_proto.orbit import lite
 
-__all__ = ["Excerpt", "Lookup", "key_of", "rows_of", "stored_call"]
+__all__ = ["Excerpt", "Lookup", "key_of", "rows_of"]
 
 #: A query, and what it looks for: one of its `:keys`, or a tuple with the values `:a`, `:b` and `:c`.
 Lookup: TypeAlias = tuple[str, Any]
@@ -57,7 +57,7 @@ def _place_of_result(call: str, actor: str) -> tuple[Table, bytes]:
     return (ANSWERS, _key_within(actor, call)) if actor else (TRANSACTIONS, key_of(call))
 
 
-def stored_call(row: Row) -> StoredCall:
+def _stored_call(row: Row) -> StoredCall:
     """Return the recorded call of a row that ends with actor and body."""
     return row[-2].decode(), lite.RecordedCall.FromString(row[-1])
 
@@ -176,13 +176,13 @@ class Excerpt:
 
     def call(self, number: int) -> StoredCall | None:
         row = self._row(CALLS, number)
-        return None if row is None else stored_call(row)
+        return None if row is None else _stored_call(row)
 
     def number(self, actor: str, name: str) -> int | None:
         return next((row[0] for row in self._rows(_CALL_NAMED, _key_within(actor, name))), None)
 
     def numbers(self, actor: str) -> dict[str, int]:
-        return {stored_call(row)[1].name: row[0] for row in self._rows(_CALLS_OF, key_of(actor))}
+        return {_stored_call(row)[1].name: row[0] for row in self._rows(_CALLS_OF, key_of(actor))}
 
     def due(self) -> Generator[tuple[int, int], None, None]:
         last = 1, 0
@@ -192,7 +192,7 @@ class Excerpt:
                 yield last
 
     def parked(self, limit: int) -> list[StoredCall]:
-        return [stored_call(row) for row in self._rows(_PARKED, (limit,))]
+        return [_stored_call(row) for row in self._rows(_PARKED, (limit,))]
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
         rows = self._rows(_NAMES, (key_of(start)[:_PLAIN], key_of(end)[:_PLAIN] + b"\xff", limit))

@@ -1,6 +1,6 @@
 """The tables of one cluster, and the one statement that writes an entry into them.
 
-The SQL is what CockroachDB and YugabyteDB document, too: no procedures, LISTEN or advisory locks. Texts are UTF-8 in
+The SQL is meant for CockroachDB and YugabyteDB, too: no procedures, LISTEN or advisory locks. Texts are UTF-8 in
 BYTEA, because keys may contain NUL, and must not depend on the encoding or the collation of the database.
 """
 

@@ -27,7 +27,7 @@ from orbit_lite.model import TransactionEnd
 from orbit_lite.records.ports import Counts
 from orbit_lite.records.postgres.connection import Conflict
 from orbit_lite.records.postgres.database import Database
-from orbit_lite.records.postgres.excerpt import Excerpt, key_of, stored_call
+from orbit_lite.records.postgres.excerpt import Excerpt, key_of
 from orbit_lite.records.postgres.schema import MAX_SKEW_MS, NOW_MS, entry_statement
 from orbit_lite.records.state import SPAN_MS, RecordsState, StoredCall
 from orbit_lite.telemetry import Sample
@@ -49,6 +49,7 @@ _EPOCHS: Final = "SELECT id, epoch FROM $schema.records WHERE id = ANY(:keys::BY
 
 #: A lease is for one time of a call, `leased_for`. So it ends when the call is put off or repeats.
 _LEASE_MS: Final = 10_000
+#: It returns only numbers: a server that cannot send a long reply to a frozen node would keep its locks.
 _TAKE: Final = f"""
 WITH chosen AS (
     SELECT id FROM $schema.calls
@@ -56,10 +57,10 @@ WITH chosen AS (
     ORDER BY at_ms, id LIMIT :most FOR UPDATE SKIP LOCKED
 ), taken AS (
     UPDATE $schema.calls SET leased_for = at_ms, leased_ms = {NOW_MS} + {_LEASE_MS}
-    WHERE id = ANY(ARRAY(SELECT id FROM chosen)) RETURNING at_ms, id, actor, body
+    WHERE id = ANY(ARRAY(SELECT id FROM chosen)) RETURNING at_ms, id
 )
 SELECT * FROM taken UNION ALL
-(SELECT at_ms, id, ''::BYTEA, ''::BYTEA FROM $schema.calls WHERE at_ms > :now ORDER BY at_ms, id LIMIT 1)
+(SELECT at_ms, id FROM $schema.calls WHERE at_ms > :now ORDER BY at_ms, id LIMIT 1)
 """
 _RENEW: Final = f"""
 UPDATE $schema.calls SET leased_ms = {NOW_MS} + {_LEASE_MS}
@@ -189,7 +190,12 @@ class PostgresStore:
             rows = await database.reader.run(_TAKE, now=now_ms, most=limit, ours=ours) if limit else []
         except Conflict:  # a server that serializes everything has given the calls to another node
             return []
-        return [stored_call(row) if row[0] <= now_ms else ("", lite.RecordedCall(at_ms=row[0])) for row in sorted(rows)]
+        numbers = [number for at_ms, number in sorted(rows) if at_ms <= now_ms]
+        taken = await self._read(lambda state: [state.call(number) for number in numbers])
+        return [
+            *(stored for stored in taken if stored is not None and 0 < stored[1].at_ms <= now_ms),
+            *(("", lite.RecordedCall(at_ms=at_ms)) for at_ms, _ in rows if at_ms > now_ms),
+        ]
 
     # ------------------------------------------------------------ what other nodes have written
 
