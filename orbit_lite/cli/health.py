@@ -10,7 +10,7 @@ import click
 
 from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json
-from orbit_lite.cli.places import has_cluster_file
+from orbit_lite.cli.places import has_cluster_file, probed
 from orbit_lite.cli.problems import Problem
 from orbit_lite.cli.quick import is_serving
 from orbit_lite.errors import OrbitError, quote
@@ -46,7 +46,7 @@ def health(*, service: str, watch: bool, endpoint: str, timeout: float, as_json:
       0  serving          1  bad arguments      2  no connection
       3  the call failed  4  not serving
     """
-    if not watch and not has_cluster_file() and is_serving(endpoint, service):
+    if not watch and not has_cluster_file() and is_serving(probed(endpoint), service):
         _print(service, "SERVING", (), as_json=as_json)
         return _SERVING
     return run(_health(service, watch=watch, endpoint=endpoint, timeout=timeout, as_json=as_json))

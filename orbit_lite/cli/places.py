@@ -7,7 +7,6 @@ node's address.
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,7 +17,7 @@ import click
 if TYPE_CHECKING:
     from orbit_lite.security.credentials import ClusterCredentials
 
-__all__ = ["DEFAULT_ENDPOINT", "Place", "endpoint_option", "has_cluster_file", "place_of"]
+__all__ = ["DEFAULT_ENDPOINT", "Place", "endpoint_option", "has_cluster_file", "place_of", "probed"]
 
 DEFAULT_ENDPOINT = "http://localhost:50051"
 
@@ -28,8 +27,6 @@ _Function = TypeVar("_Function", bound=Callable[..., Any])
 _KEY = "orbit_lite.cluster_file"
 #: Where the first place is that the verb has asked.
 _FIRST = "orbit_lite.first_place"
-#: Seconds in which a node of this machine accepts a connection.
-_PATIENCE = 0.3
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +79,15 @@ def has_cluster_file() -> bool:
     return click.get_current_context().meta.get(_KEY) is not None
 
 
+def probed(endpoint: str) -> str:
+    """Return where to send a health probe. A node of this machine gets it without TLS, which is much faster to load."""
+    if click.get_current_context().get_parameter_source("endpoint") is not click.core.ParameterSource.DEFAULT:
+        return endpoint
+    from orbit_lite.security.bookmarks import local_node
+
+    return local_node(DEFAULT_ENDPOINT).removeprefix("https://")
+
+
 def place_of(endpoint: str) -> Place:
     """Return the node that a verb asks. endpoint: the value of the option. Raises ParseError, ConfigurationError."""
     context = click.get_current_context(silent=True)
@@ -94,6 +100,7 @@ def place_of(endpoint: str) -> Place:
 
 
 def _find_place(endpoint: str, context: click.Context | None) -> Place:
+    from orbit_lite.security.bookmarks import listens
     from orbit_lite.security.clusters import credentials_of, find, known
 
     given = None if context is None else context.meta.get(_KEY)
@@ -107,24 +114,12 @@ def _find_place(endpoint: str, context: click.Context | None) -> Place:
         if file is None:
             return Place(endpoint, given)
         endpoints = file.endpoints
-        return Place(next(filter(_listens, endpoints), endpoints[0] if endpoints else endpoint), given)
+        return Place(next(filter(listens, endpoints), endpoints[0] if endpoints else endpoint), given)
     if endpoint.startswith("unix:"):
         return Place(endpoint)
-    if not is_default or _listens(endpoint):
+    if not is_default or listens(endpoint):
         return Place(endpoint, find(endpoint))
     for path, cluster in known():
-        if cluster.endpoints and _listens(cluster.endpoints[0]):
+        if cluster.endpoints and listens(cluster.endpoints[0]):
             return Place(cluster.endpoints[0], path)
     return Place(endpoint)
-
-
-def _listens(url: str) -> bool:
-    """Return whether anybody accepts connections at an address."""
-    from orbit_lite.rpc import Endpoint
-
-    endpoint = Endpoint.parse(url)
-    try:
-        with socket.create_connection((endpoint.host or "", endpoint.port or 0), _PATIENCE):
-            return True
-    except OSError:
-        return False

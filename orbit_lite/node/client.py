@@ -24,6 +24,7 @@ from orbit_lite.node.tracing import in_span, in_transaction_span
 from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, PooledChannel, TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
+from orbit_lite.security.bookmarks import local_node
 from orbit_lite.security.clusters import credentials_of, nearby
 from orbit_lite.security.renewal import FileRenewal
 from orbit_lite.services.attendance import Attendance, ClientRun, Coordinator
@@ -52,7 +53,7 @@ def _surroundings() -> tuple[Path | None, Sequence[str] | None]:
     url, file = os.environ.get("ORBIT_ENDPOINT"), os.environ.get("ORBIT_CLUSTER_FILE")
     if file:
         return Path(file), [url] if url else None
-    return nearby(url or _DEFAULT)
+    return nearby(url or local_node(_DEFAULT))
 
 
 def _entrances(

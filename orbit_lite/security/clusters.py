@@ -1,15 +1,10 @@
-"""The clusters that were founded or joined on this machine, for commands and clients of the same user.
-
-A folder in the user's home has a small file for each node, which says where the node's cluster file is. It holds no
-secrets, and whoever removes it loses nothing but comfort.
-"""
+"""Finds the credentials for clusters that this user has founded or joined on this machine, through `bookmarks`."""
 
 from __future__ import annotations
 
 import hashlib
 import ipaddress
 import logging
-import os
 import socket
 import ssl
 import time
@@ -21,6 +16,7 @@ from typing import Final
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Role
 from orbit_lite.rpc import Endpoint
+from orbit_lite.security.bookmarks import bookmarks, folder
 from orbit_lite.security.cluster_file import ClusterFile, read_private
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 
@@ -32,11 +28,6 @@ _log = logging.getLogger("orbit_lite.security")
 _HERE: Final = "localhost"
 #: Seconds in which a server of this machine shakes hands.
 _PATIENCE: Final = 2.0
-
-
-def _folder() -> Path:
-    state = os.environ.get("XDG_STATE_HOME")
-    return (Path(state) if state else Path.home() / ".local" / "state") / "orbit-lite" / "clusters"
 
 
 def credentials_of(path: Path) -> tuple[ClusterFile | None, ClusterCredentials]:
@@ -60,39 +51,29 @@ def remember(path: Path, url: str = "") -> None:
     """
     text = str(path.absolute())
     try:
-        folder = _folder()
-        folder.mkdir(parents=True, exist_ok=True)
+        folder().mkdir(parents=True, exist_ok=True)
         name = hashlib.sha256(text.encode()).hexdigest()[:16]
-        (folder / name).write_text(f"{text}\n{url}", encoding="utf-8")
+        (folder() / name).write_text(f"{text}\n{url}", encoding="utf-8")
     except (OSError, RuntimeError) as error:  # RuntimeError: the user has no home
         _log.info("the command line will need --cluster-file %s: %s", text, error)
 
 
 def known() -> Iterator[tuple[Path, ClusterFile]]:
-    """Yield the cluster files on this machine that this user can read, that of the node which started last first."""
-    try:
-        notes = sorted(_folder().iterdir(), key=lambda note: note.stat().st_mtime_ns, reverse=True)
-    except (OSError, RuntimeError):
-        return
-    for note in notes:
+    """Yield the cluster files on this machine that this user can read, newest first."""
+    for path, url in bookmarks():
         try:
-            name, _, url = note.read_text(encoding="utf-8").partition("\n")
-            if (path := Path(name)).exists():
-                file = ClusterFile.read(path)
-                yield path, replace(file, endpoints=tuple(dict.fromkeys(filter(None, (url, *file.endpoints)))))
-            else:  # the node's folder was removed
-                note.unlink(missing_ok=True)
-        except (OSError, ValueError, OrbitError) as error:
-            _log.info("%s: %s", note, error)
+            file = ClusterFile.read(path)
+        except OrbitError as error:
+            _log.info("%s", error)
+        else:
+            yield path, replace(file, endpoints=tuple(dict.fromkeys(filter(None, (url, *file.endpoints)))))
 
 
 def find(url: str) -> Path | None:
     """Return the cluster file for a node, or None if this machine has none for it.
 
-    One that is valid comes first, then an operator's, then the node's own, then that of the node which started last.
-    That of another node is refused as soon as that node is removed.
-
-    Another node without certificates may have the address by now, if it is one of this machine.
+    Prefer a valid file, then an operator's, then the node's own, then the newest. Return None if a local node without
+    TLS has taken over the address.
     """
     wanted = _place(url)
     found = [(path, file) for path, file in known() if wanted in map(_place, file.endpoints)]

@@ -93,7 +93,7 @@ class SecurityRecord:
     def is_taken(self, name: str, now: float) -> bool:
         """Return whether somebody has a certificate for a name that counts. now: seconds since 1970."""
         valid = (one for one in self._issued.values() if one.expires > now and not one.is_revoked)
-        return any(Identity.parse(one.uri).name == name for one in valid)
+        return any(one.authority in self._authorities and Identity.parse(one.uri).name == name for one in valid)
 
     def late_nodes(self, now: float) -> list[str]:
         """Return the names of the nodes whose certificates are all of older authorities. now: seconds since 1970."""

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from orbit_lite import OrbitClient
+from orbit_lite.cli.main import main
+from orbit_lite.errors import AddressableNotFound
 from orbit_lite.model import Identity, Role
 from orbit_lite.node import OrbitNode
 from orbit_lite.security.authority import Authority
@@ -72,8 +76,6 @@ def test_the_file_of_a_removed_node_is_forgotten(tmp_path: Path) -> None:
 
 
 async def test_a_node_without_certificates_may_have_the_address_by_now(tmp_path: Path) -> None:
-    import asyncio
-
     async with OrbitNode(port=0) as node:
         remember(cluster(tmp_path / "one.pem", node.url.replace("http", "https")))
         assert await asyncio.to_thread(find, node.url) is None
@@ -84,3 +86,17 @@ def test_without_a_home_nothing_is_known(monkeypatch: pytest.MonkeyPatch, tmp_pa
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "file"))
     remember(tmp_path / "one.pem")
     assert list(known()) == []
+
+
+async def test_clients_and_probes_find_a_node_that_is_not_at_the_default_address(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("orbit_lite.node.client._DEFAULT", "http://localhost:1")
+    monkeypatch.setattr("orbit_lite.cli.places.DEFAULT_ENDPOINT", "http://localhost:1")
+    monkeypatch.delattr("orbit_lite.cli.health._health")  # the slow way
+    async with OrbitNode(port=0, new_cluster=True, secure=True, data_dir=tmp_path / "node") as node:
+        remember(node.certificates.file, node.url)
+        assert await asyncio.to_thread(main, ["health", "liveness"]) == 0
+        async with await asyncio.to_thread(OrbitClient) as client:
+            with pytest.raises(AddressableNotFound):
+                await client.actor("Unknown", "a").greet()

@@ -223,3 +223,12 @@ async def test_one_of_two_clients_that_want_a_name_at_once_gets_it(office: Offic
     first, second = (encode(Enrol(token.proof, "shop", "web", serial, NOW, 0)) for serial in "ab")
     assert office.log.record.apply(0, first).startswith(b"orbit://")
     assert office.log.record.apply(0, second).startswith(b"!")
+
+
+async def test_a_client_that_missed_a_rotation_joins_again_under_its_name(office: Office) -> None:
+    registrar, file = await founded(office)
+    assert await registrar.enrol((await registrar.invite(INVITED["client"], 60, once=True)).secret, "web", [])
+    await registrar.rotate(finish=False)
+    await registrar.issue(file.identity, by="1")
+    await registrar.rotate(finish=True)
+    assert await registrar.enrol((await registrar.invite(INVITED["client"], 60, once=True)).secret, "web", [])

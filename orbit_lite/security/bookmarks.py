@@ -1,0 +1,56 @@
+"""Finds the nodes that this user has started on this machine.
+
+Each node leaves a bookmark in the user's home: the path of its cluster file, and its URL. Bookmarks hold no secrets.
+This module imports little, because `orbit-lite health` needs it at every start.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import urlsplit
+
+__all__ = ["bookmarks", "folder", "listens", "local_node"]
+
+#: Seconds in which a node of this machine accepts a connection.
+_TIMEOUT = 0.3
+
+
+def folder() -> Path:
+    """Return the folder of the bookmarks. Raises RuntimeError if the user has no home."""
+    state = os.environ.get("XDG_STATE_HOME")
+    return (Path(state) if state else Path.home() / ".local" / "state") / "orbit-lite" / "clusters"
+
+
+def bookmarks() -> Iterator[tuple[Path, str]]:
+    """Yield each cluster file with its node's URL ("" for a client's), newest first. Delete stale bookmarks."""
+    try:
+        files = sorted(folder().iterdir(), key=lambda file: file.stat().st_mtime_ns, reverse=True)
+    except (OSError, RuntimeError):
+        return
+    for file in files:
+        with suppress(OSError, ValueError):  # without it, commands ask for --cluster-file
+            name, _, url = file.read_text(encoding="utf-8").partition("\n")
+            if Path(name).exists():
+                yield Path(name), url
+            else:
+                file.unlink(missing_ok=True)
+
+
+def local_node(default: str) -> str:
+    """Return `default` if a server listens there, or else the URL of the running node that started last, if any."""
+    urls = [url for _, url in bookmarks() if url]
+    return next(filter(listens, (default, *urls)), default) if urls else default
+
+
+def listens(url: str) -> bool:
+    """Return whether a server accepts connections at `scheme://host:port`."""
+    try:
+        parts = urlsplit(url)
+        with socket.create_connection((parts.hostname, parts.port or 0), _TIMEOUT):
+            return True
+    except (OSError, ValueError):
+        return False
