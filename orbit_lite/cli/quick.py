@@ -1,8 +1,8 @@
-"""One question to a server, before anything slow is loaded: are you serving?
+"""A health check that imports almost nothing.
 
-Orchestrators start `orbit-lite health` every few seconds, and the answer is nearly always yes. So this asks on a plain
-socket, by our HTTP/2 without an event loop or generated messages. Whenever the answer is not a plain yes, the caller
-asks again in the usual way, which knows TLS, other protocols, and how to report errors.
+Orchestrators run `orbit-lite health` every few seconds, and the answer is nearly always SERVING. So this uses a
+blocking socket, without an event loop or generated messages. For any other outcome, the caller retries with the full
+client, which supports TLS and reports errors.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Where a node has its certificates from.
+"""Obtains a node's certificate.
 
-A node that others can reach needs TLS. It has certificates of the user's own authority (`[security]`), or those of the
-cluster's: the founder makes the authority, and others join by a token. Only a node on its own machine may do without.
+It comes from the user's own CA (`[security]`) or from the cluster's: the founder creates that CA, and other nodes join
+with a token. Only a node on loopback, or one with --insecure, runs without TLS.
 """
 
 from __future__ import annotations

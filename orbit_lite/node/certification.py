@@ -1,4 +1,4 @@
-"""A node's part in the certificates of its cluster: it answers those who want one, and renews its own."""
+"""The part of a node that issues certificates to others and renews its own."""
 
 from __future__ import annotations
 

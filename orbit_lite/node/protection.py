@@ -135,21 +135,21 @@ class Protection:
             self._end_expired(time.time())
 
     def refresh(self) -> None:
-        """Take new files now."""
+        """Reload certificates and tokens if their files have changed."""
         if self.credentials is not None:
             self.credentials.refresh()
         if self._tokens is not None:
             self._tokens.refresh()
 
     def watch_over(self, server: Server, pool: ConnectionPool) -> None:
-        """End connections whose peers' certificates stop to count, from now on."""
+        """From now on, close connections when the peer's certificate is revoked or no longer trusted."""
         self._server, self._pool = server, pool
         self._certificates.record.listen(self._end_revoked)
 
     def serve_probes(self, services: Iterable[Servable]) -> Server | None:
-        """Return the server for those who come without TLS, as Kubernetes' probes do. None: all may.
+        """Return a server that answers only health checks, for callers without TLS such as Kubernetes' probes.
 
-        They learn whether the node is healthy. Other calls are refused, and say why.
+        Return None if the node has no TLS.
         """
         if self.credentials is None:
             return None
@@ -192,7 +192,7 @@ class Protection:
             await asyncio.wait([self._watching])
 
     def warnings(self) -> tuple[str, ...]:
-        """Return what will keep the node from its work soon: a certificate that nobody has renewed."""
+        """Return a warning if the renewal of the certificate is overdue."""
         text = "" if self.credentials is None else self.credentials.problem(time.time())
         return (text,) if text else ()
 

@@ -1,4 +1,4 @@
-"""What a node does only while it makes traces."""
+"""Spans for calls of actors and for transactions. A node uses this module only if tracing is on."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Looks at the whole cluster once a second, while somebody watches: pages, `orbit-lite top`.
-
-However many watch, the node asks the others once, and writes the answer down once.
-"""
+"""Polls all members once a second while an admin page or `orbit-lite top` is open. All viewers share one poll."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""What both sides of a TLS connection show each other, and whom they trust.
+"""The provider of TLS credentials.
 
-Every client and every server asks for it anew at each handshake, so certificates can change while connections are open.
+Clients and servers ask it at each handshake, so certificates can change while connections are open.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""The certificate authority of a cluster: it makes keys and certificates for nodes, operators and clients.
+"""The cluster's certificate authority (CA). It issues keys and certificates to nodes, operators and clients.
 
-Every voter keeps a copy of it in a file of its own, so the node that made it may die. The key is in no log, snapshot or
-backup. A new authority has a second certificate, signed by the one before. So those who only know the old one trust
-what the new one signs.
+Every voter keeps a copy in a file, so the founder may fail. The key is in no log, snapshot or backup. The old CA
+cross-signs a new one, so peers that know only the old CA accept the new certificates.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ A file has a line for each client: its name, its roles, and its token. Lines tha
     shop     client            k3Xw…
     backup   operator+client   9fQe…
 
-Tokens are compared by their digests, so how long that takes says nothing about a token.
+Tokens are compared by their digests, so timing reveals nothing about them.
 """
 
 from __future__ import annotations

@@ -62,20 +62,20 @@ IDENTITIES = Kind("table", _read_identities, lambda value: {name: identity.uri f
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SecurityConfig(Config):
-    """Certificates of an authority of your own, and further rules. A cluster that makes its own needs none of it."""
+    """Certificates from your own CA, bearer tokens, and rules for actors. All are optional."""
 
     certificate: Path | None = setting(None, PATH)
-    """File (PEM) with this node's certificate and its chain. The node takes a new one while it runs."""
+    """File (PEM) with this node's certificate and its chain. The node reloads it when it changes."""
 
     key: Path | None = setting(None, PATH)
     """File (PEM) with the key of `certificate`; None = the same file. Others must not be able to read it."""
 
     roots: Path | None = setting(None, PATH)
-    """File (PEM) with the authorities whose certificates count; None = the same file as `certificate`."""
+    """File (PEM) with the trusted CAs; None = the same file as `certificate`."""
 
     identities: Mapping[str, Identity] = setting(dict, IDENTITIES, variable=None)
-    """Who shows a certificate without an identity: a name in the certificate → `orbit://CLUSTER/NAME?roles=node+voter`.
-    Those that are not in the table are clients."""
+    """Maps an alternative name in a certificate to an identity, such as `orbit://CLUSTER/NAME?roles=node+voter`.
+    Certificates with neither an entry nor an identity of their own belong to clients."""
 
     tokens: Path | None = setting(None, PATH)
     """File with a line `NAME ROLE+ROLE TOKEN` for each client that shows a token instead of a certificate."""

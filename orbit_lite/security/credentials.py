@@ -1,12 +1,10 @@
-"""The certificates of a node, a client or an operator, from files that may change at any time.
+"""Loads TLS credentials from files, and reloads them when they change.
 
-A new pair counts only after a handshake with itself has shown that it works: the key fits, the chain leads to a trusted
-authority, and it is valid now. Otherwise the old pair stays in use, and the log says why. Connections keep the
-certificates that they began with.
+A handshake in memory tests each new pair: the key matches, the chain leads to a trusted CA, and it is valid now. If the
+test fails, the old pair stays in use and the log says why. Open connections keep their certificates.
 
-A certificate with an identity (`orbit://…`) belongs to a cluster. Its owner accepts only servers that are nodes of the
-same cluster, whatever their addresses: nodes move, and names can be forged. Certificates without one come from an
-authority of the user's own. Then servers are verified by their host names, and a table says who clients are.
+If our certificate has an identity (`orbit://…`), we accept any node of the same cluster as a server, at any address.
+Otherwise it comes from the user's own CA: we verify servers by host name, and look up identities in a table.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""`orbit.lite.Enrolment`: how machines get their certificates, and voters the authority, over the wire.
+"""`orbit.lite.Enrolment`: gives certificates to machines, and the CA's key to voters.
 
-A machine that joins knows only a token. It connects without trust, and asks for the cluster's authorities. If one has
-the digest in the token, it connects again, trusts that one alone, and shows the secret. So nobody in between learns the
-secret, and nobody else can give out certificates.
+A joining machine has only a token. It first fetches the cluster's CA certificates over an unverified connection. If one
+matches the token's digest, it reconnects, verifies the node against that CA, and sends the secret.
 """
 
 from __future__ import annotations

@@ -70,7 +70,8 @@ class Guard:
             call.identity = self._named(call, client)
         if path not in self._paths(identity.roles):
             wanted = " or ".join(role.value for role in Role if role in self._methods.get(path, ()))
-            raise self._denied(call, f"{quote(identity.name)} is no {wanted or 'caller of this method'}", identity)
+            text = f"{quote(identity.name)} needs the role {wanted}" if wanted else "no role may call this method"
+            raise self._denied(call, text, identity)
 
     def _paths(self, roles: frozenset[Role]) -> frozenset[str]:
         """Return the methods that an identity with these roles may call."""

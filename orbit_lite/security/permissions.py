@@ -1,7 +1,6 @@
-"""Who may call which gRPC method, and which methods of actors.
+"""The roles that may call each gRPC method, and the rules for actors.
 
-A method that is not in the table is for nobody. Each role stands for itself: an operator that also calls actors is a
-client, too.
+A method that is not in the table is denied. No role includes another: an operator needs `client` to call actors.
 """
 
 from __future__ import annotations

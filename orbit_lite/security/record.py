@@ -1,8 +1,7 @@
-"""What all nodes of a cluster know about its certificates: authorities, invitations, what was issued and revoked.
+"""The replicated state machine of CAs, invitations, and issued and revoked certificates.
 
-It is a state machine over the log. So an invitation for one machine lets in only one, whichever nodes are asked; and
-when a name is revoked, so are all certificates that were ever issued for it. A certificate is written down before it is
-signed. One that has expired is forgotten, because TLS refuses it anyway.
+Because it is replicated, a single-use invitation admits one machine whichever nodes are asked, and revoking a name
+covers all its certificates. Expired certificates are dropped, since TLS refuses them anyway.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ __all__ = ["Issued", "SecurityRecord", "parse_roles"]
 _MOST_AUTHORITIES: Final = 4
 _MOST_INVITATIONS: Final = 1_000
 _MOST_CERTIFICATES: Final = 50_000
-#: So nobody uses up the number above by renewing again and again.
+#: Per identity, so that one cannot exhaust the total by renewing.
 _MOST_OF_ONE: Final = 100
 _FORMAT: Final = 1
 
@@ -54,7 +53,7 @@ class SecurityRecord:
         self._invitations: dict[str, Invite] = {}  # by proof
         self._issued: dict[str, Issued] = {}  # by serial
 
-    # ------------------------------------------------------------ what is asked
+    # ------------------------------------------------------------ queries
 
     @property
     def authorities(self) -> Mapping[str, Trust]:
@@ -87,11 +86,11 @@ class SecurityRecord:
         return known is not None and known.is_revoked
 
     def has_valid(self, uri: str) -> bool:
-        """Return whether an identity has a certificate that counts."""
+        """Return whether an identity has a certificate that is not revoked."""
         return any(one.uri == uri and not one.is_revoked for one in self._issued.values())
 
     def is_taken(self, name: str, now: float) -> bool:
-        """Return whether somebody has a certificate for a name that counts. now: seconds since 1970."""
+        """Return whether a valid certificate has this name. now: seconds since 1970."""
         valid = (one for one in self._issued.values() if one.expires > now and not one.is_revoked)
         return any(one.authority in self._authorities and Identity.parse(one.uri).name == name for one in valid)
 
@@ -108,7 +107,7 @@ class SecurityRecord:
         """Call the listener after each change of authorities or revoked certificates. It must not raise."""
         self._listeners.append(listener)
 
-    # ------------------------------------------------------------ what is told
+    # ------------------------------------------------------------ entries
 
     def apply(self, _: int, data: bytes) -> bytes:
         """Apply an entry."""

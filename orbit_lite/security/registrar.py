@@ -1,7 +1,7 @@
-"""The registrar of a cluster: lets machines in, renews and revokes certificates, replaces the authority.
+"""Admits machines, renews and revokes certificates, and rotates the CA.
 
-Every node has one. It signs if the node has the authority and a program for that; otherwise the caller asks another
-node. What it decides is in the replicated record first, and what it signs comes after.
+Every node has a registrar. It signs if the node has the CA's key and a signing tool; otherwise the caller asks another
+node. It commits each certificate to the log before it signs, so that each can be revoked.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ class Registrar:
     # ------------------------------------------------------------ certificates
 
     async def found(self) -> None:
-        """Write down the authority of a new cluster, and the certificate of its first node. Repeating has no effect."""
+        """Commit the CA of a new cluster and the founder's certificate, unless the log has them."""
         async with self._founding:
             if self.authority is None or self._record.authorities:
                 return
@@ -119,7 +119,7 @@ class Registrar:
             await self._propose(Issue(file.identity.uri, f"{file.serial:x}", file.expires, "", _now()))
 
     async def enrol(self, secret: str, name: str, hosts: Sequence[str]) -> ClusterFile | None:
-        """Make credentials for a stranger who knows the secret of an invitation. None: this node cannot sign.
+        """Issue credentials to a machine that has the secret of an invitation. None: this node cannot sign.
 
         Raises AuthenticationError for a wrong secret, OverloadedError, ConfigurationError for a name that is taken.
         """
@@ -197,7 +197,7 @@ class Registrar:
     # ------------------------------------------------------------ for operators
 
     async def invite(self, roles: frozenset[Role], seconds: float, *, once: bool) -> JoinToken:
-        """Return a token that lets others join. seconds: for which it counts. once: for one machine only."""
+        """Return a token that lets others join. seconds: its lifetime. once: for one machine only."""
         await self.found()
         if not self._record.newest:
             raise FailedPrecondition("this cluster has no certificate authority")

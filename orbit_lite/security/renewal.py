@@ -43,14 +43,14 @@ class FileRenewal:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to look after the file."""
+        """Check the file once a minute from now on."""
         # In an empty context: the task must not inherit the deadline of a running call.
         work = self._run()
         self._task = asyncio.get_running_loop().create_task(work, name="cluster file", context=contextvars.Context())
         self._task.add_done_callback(report_failure)
 
     async def close(self) -> None:
-        """End."""
+        """Stop renewing."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

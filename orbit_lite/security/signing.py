@@ -1,7 +1,7 @@
-"""Makes keys and signs certificates, by the `openssl` program or the package `cryptography`.
+"""Generates keys and signs certificates with the `openssl` program or the `cryptography` package.
 
-Never in Python itself: how long its arithmetic takes tells others the key. All functions block for some milliseconds.
-Certificates begin an hour before they are made, so that a machine whose clock is a little behind accepts them.
+Pure Python would leak the key through timing. All functions block for some milliseconds. Certificates are backdated by
+an hour to allow for clock skew.
 """
 
 from __future__ import annotations
@@ -50,8 +50,7 @@ def sign(subject: Subject, now: int, issuer: Pair | None = None, *, key: str = "
 
         return by_package(subject, now - BACKDATED, issuer, key)
     raise ConfigurationError(
-        "only `openssl` can sign certificates, and this machine has none: install the program, or the Python package "
-        "`cryptography`"
+        "this machine cannot sign certificates: install the `openssl` program or the `cryptography` package"
     )
 
 

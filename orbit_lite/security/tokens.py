@@ -1,7 +1,6 @@
-"""The line by which a machine joins a cluster: `ORB1-DIGEST-SECRET@HOST:PORT`.
+"""Join tokens: `ORB1-DIGEST-SECRET@HOST:PORT`.
 
-The digest is that of the cluster's certificate authority. So the new machine recognises the cluster before it shows the
-secret, even if somebody else answers at the address. The secret shows the cluster that the machine is invited.
+The digest identifies the CA, so the joining machine authenticates the cluster. The secret authenticates the machine.
 """
 
 from __future__ import annotations

@@ -76,14 +76,14 @@ class Upkeep:
         record.listen(self._news.set)
 
     def start(self) -> None:
-        """Begin, once the node takes part in its cluster."""
+        """Start renewing. Call this once consensus runs."""
         # In an empty context: the task must not inherit the deadline of a running call.
         work = self._run()
         self._task = asyncio.get_running_loop().create_task(work, name="certificates", context=contextvars.Context())
         self._task.add_done_callback(report_failure)
 
     async def close(self) -> None:
-        """End."""
+        """Stop renewing."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

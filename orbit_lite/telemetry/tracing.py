@@ -1,10 +1,8 @@
-"""Spans through opentelemetry-api: what belongs to one call, from the client to the disk.
+"""Creates spans through opentelemetry-api, from the client's call to the fsync.
 
-OpenTelemetry is a matter of the whole process, and so is this module. It does nothing before `start`. After that, a
-call that belongs to no trace costs two short questions, because OpenTelemetry is asked only about the others: a span
-that its SDK does not sample takes as long as a quarter of a call.
-
-Code that runs in a trace sees it in `opentelemetry.context`, like code of any other library.
+The state is global to the process, as OpenTelemetry's is, and nothing happens before `start`. We sample calls
+ourselves, because even a span that the SDK drops costs a quarter of a call. Traced code finds its span in
+`opentelemetry.context`, as with any other library.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Which requests of browsers the admin port answers. It listens where any web page can send requests to.
+"""Protects the admin port from other web pages in the operator's browser.
 
-A browser keeps the answers of other sites from a page, unless the page's own name leads to this port (DNS rebinding).
-So a request must name this node in its Host header. An address is always fine: no page has it as its name.
+DNS rebinding lets a page reach this port under the page's own host name. So the Host header must be a name of this
+node, or an IP address.
 """
 
 from __future__ import annotations

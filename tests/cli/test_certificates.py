@@ -78,7 +78,7 @@ def test_a_cluster_on_several_machines_lets_in_only_whom_it_invites(
     assert orbit("cert", "export", client, "-e", urls["node-2"]).status == 0
     assert orbit("invoke", "Echo", "a", "echo", "hi", "--cluster-file", client).document == "hi"
     told = orbit("drain", "--cluster-file", client, "-e", urls["node-1"])
-    assert "web is no operator" in told.err
+    assert "web needs the role operator" in told.err
 
     # An invitation for one machine lets in one machine, and names no other cluster.
     invitation = orbit("invite", "--once", "--role", "client", "-e", urls["node-1"]).out.split()[-1]

@@ -10,7 +10,6 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from orbit_lite.cli import places
 from orbit_lite.cli.places import DEFAULT_ENDPOINT, Place, endpoint_option, place_of
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.authority import Authority
@@ -29,7 +28,7 @@ def listening(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> set[str]:
     """The addresses at which somebody listens."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     found: set[str] = set()
-    monkeypatch.setattr(places, "_listens", found.__contains__)
+    monkeypatch.setattr("orbit_lite.security.bookmarks.listens", found.__contains__)
     return found
 
 

@@ -99,4 +99,4 @@ async def test_clients_and_probes_find_a_node_that_is_not_at_the_default_address
         assert await asyncio.to_thread(main, ["health", "liveness"]) == 0
         async with await asyncio.to_thread(OrbitClient) as client:
             with pytest.raises(AddressableNotFound):
-                await client.actor("Unknown", "a").greet()
+                await client.actor("Unknown", "a").invoke("greet")

@@ -1,8 +1,7 @@
-"""The TLS handshakes that a server has begun and not ended.
+"""Limits a server's pending TLS handshakes, which any peer can start.
 
-A stranger can begin any number of them. So each one has little time, and if there are too many, the host that has most
-of them loses its oldest. Together they get only a part of the event loop: one costs about a millisecond, as much as 50
-calls.
+Each has a deadline. If there are too many, the host with the most loses its oldest. Together they get only a share of
+the event loop, because one costs about a millisecond, as much as 50 calls.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """TLS between a socket and a connection.
 
-This does what asyncio's TLS does, but only for our connections, and so in less time. It also does more: each handshake
-gets the certificates that are valid then, a client resumes the session of its last connection, and a server limits its
-handshakes (`Handshakes`) and makes the HTTP/2 connection only after them.
+It is faster than asyncio's TLS, and adds three things: each handshake uses the current certificates, clients resume
+sessions, and servers limit handshakes (`Handshakes`) and create the HTTP/2 connection only afterwards.
 """
 
 from __future__ import annotations
