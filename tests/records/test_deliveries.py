@@ -9,8 +9,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from orbit_lite import OrbitNode
 from orbit_lite.errors import ClusterError, InvocationFailed
 from orbit_lite.model import AddressableReference, Change, ChangeSet, InvocationRequest, LaterCall
+from orbit_lite.node.actions import perform
 from orbit_lite.raft import StoreFailed
 from orbit_lite.records import Deliveries, Journal, LoneLog, RecordsAdministration, RecordsMachine
 from orbit_lite.records import deliveries as deliveries_module
@@ -125,6 +127,19 @@ async def test_an_operator_finds_parked_calls_and_begins_all_attempts_anew(world
     made = [await world.soon(), await world.at(world.now + DAY), await world.at(world.now + DAY)]
     assert made == [["remind"]] * 3
     assert world.left() == []
+
+
+async def test_the_admin_page_retries_parked_calls_and_no_others(world: World) -> None:
+    def fail() -> None:
+        raise InvocationFailed.because("no")
+
+    world.answer = fail
+    await world.commit(later("remind", world.now), later("renew", world.now + 365 * DAY))
+    for _ in range(ATTEMPTS):
+        await world.at(world.now + DAY)
+    records = RecordsAdministration(world.journal, world.machine)
+    assert await perform(OrbitNode(), records, "ann", {"do": "retry"}) == "Parked calls retried: 1."
+    assert await world.soon() == ["remind"]
 
 
 async def test_an_operator_cancels_a_call_with_its_repetitions(world: World) -> None:

@@ -47,7 +47,7 @@ def test_an_identity_needs_the_right_role(guard: Guard) -> None:
     guard(call(INVOKE, CLIENT))
     guard(call(HEALTH, CLIENT))
     for path in (DRAIN, "/unknown.Service/Method", INVOKE + "/", INVOKE.lower()):
-        with pytest.raises(AuthenticationError, match="shop needs the role|no role may") as caught:
+        with pytest.raises(AuthenticationError, match=r"shop needs the role|no role may") as caught:
             guard(call(path, CLIENT))
         assert caught.value.code is Status.PERMISSION_DENIED
 
