@@ -63,6 +63,7 @@ class LocalEtcd:
         self._command = [program, "--logger=zap", "--log-level=error", *timing.split(), *options]
         self._held: dict[tuple[str, int], socket.socket] = {}
         self._children: dict[int, subprocess.Popen[bytes]] = {}
+        self._guards: dict[int, subprocess.Popen[bytes]] = {}
         self._paused: set[int] = set()
 
     @property
@@ -94,12 +95,12 @@ class LocalEtcd:
 
     async def kill(self, *members: int) -> None:
         """Send SIGKILL, and return when the processes have ended."""
-        children = [self._children.pop(member) for member in members]
+        children = [group.pop(member) for member in members for group in (self._guards, self._children)]
         self._paused.difference_update(members)
         for child in children:
             child.kill()
         for child in children:
-            child.wait()
+            child.communicate()
 
     def pause(self, member: int) -> None:
         """Send SIGSTOP: the member stops answering, and its connections stay open."""
@@ -177,3 +178,6 @@ class LocalEtcd:
             self._children[member] = subprocess.Popen(  # noqa: S603  # the caller names the program
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, start_new_session=True
             )
+        # Kills the member when this process ends without `close`, which closes the pipe.
+        guard = ["/bin/sh", "-c", f"read line; kill -9 {self._children[member].pid}"]
+        self._guards[member] = subprocess.Popen(guard, stdin=subprocess.PIPE, start_new_session=True)  # noqa: S603

@@ -56,6 +56,7 @@ nav:
           - Add, remove and move nodes: guides/change-a-cluster.md
           - Scale a cluster: scaling.md
           - Keep the state in PostgreSQL: guides/postgresql.md
+          - Rebalance actors: guides/rebalancing.md
           - Upgrade: guides/upgrade.md
           - Back up and restore: guides/back-up.md
           - Certificates and access: guides/certificates.md
