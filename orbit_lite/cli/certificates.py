@@ -119,7 +119,7 @@ def status(*, endpoint: str, timeout: float, as_json: bool) -> None:
     print_table(["certificate for", "expires in", "authority", "state"], certificates, empty="no certificate")
     if report.invitations:
         print()
-        rows = [
+        invitations = [
             (
                 one.proof[:ID_LENGTH],
                 one.roles.replace("+", ", "),
@@ -128,7 +128,7 @@ def status(*, endpoint: str, timeout: float, as_json: bool) -> None:
             )
             for one in report.invitations
         ]
-        print_table(["invitation", "roles", "expires in", "for"], rows)
+        print_table(["invitation", "roles", "expires in", "for"], invitations)
 
 
 async def _report(endpoint: str, timeout: float) -> lite.CertificateReport:

@@ -40,7 +40,7 @@ class Connection(H11Protocol):
 
     @property
     def _is_idle(self) -> bool:
-        return self.cycle is None or self.cycle.response_complete
+        return getattr(self.cycle, "response_complete", True)  # there is no cycle before the first request
 
     def _await_request(self) -> None:
         if self._waiting is not None:
