@@ -43,7 +43,7 @@ class Tenancy:
             await self._release(reference, epoch)
         home = await self._homes.resolve_addressable(reference)
         if was_forwarded and node_of(home) != node_of(self._node_id):
-            await self._homes.refresh()
+            await self._homes.refresh(reference)
             home = await self._homes.resolve_addressable(reference)
         return home
 

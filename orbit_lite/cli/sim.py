@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import signal
 import sys
@@ -26,8 +27,10 @@ __all__ = ["sim"]
 _PROGRESS_INTERVAL = 1.0  # seconds
 
 
-@click.command(short_help="Test Raft or actors in simulated clusters with many faults.")
+@click.command(short_help="Test Raft, actors or the directory in simulated clusters.")
 @click.option("--actors", is_flag=True, help="Simulate a bank of durable actors on top of a simulated log.")
+@click.option("--directory", is_flag=True, help="Simulate the directory on etcd.")
+@click.option("--fleet", type=WholeNumber(2, 10_000), help="Measure the directory on etcd with this many nodes.")
 @click.option("--seeds", type=WholeNumber(1), default=100, show_default=True, help="Number of runs.")
 @click.option("--first-seed", type=WholeNumber(0), default=0, show_default=True, help="Seed of the first run.")
 @click.option("--nodes", type=WholeNumber(1, 9), help="Founders of each cluster. Default: 3 and 5 by turns.")
@@ -38,6 +41,8 @@ _PROGRESS_INTERVAL = 1.0  # seconds
 def sim(
     *,
     actors: bool,
+    directory: bool,
+    fleet: int | None,
     seeds: int,
     first_seed: int,
     nodes: int | None,
@@ -54,13 +59,23 @@ def sim(
 
     With --actors, customers of a bank move money between actors, in transactions, by recorded calls and to a database,
     while nodes die, stop and lose each other. No money may appear or disappear, and no call may count twice.
+
+    With --directory, nodes find actors while they fail, and while etcd is down, wiped or restored. No actor may run on
+    two nodes. --fleet 1000 takes a large cluster through failures and an upgrade, and prints what each costs.
     """
     from orbit_lite.testing.simulation import RULES, SimulationConfig, Summary, explain, run_seed, run_seeds
     from orbit_lite.testing.simulation.actors import BANK_FAULTS, BANK_RULES, run_bank
+    from orbit_lite.testing.simulation.directory import DIRECTORY_FAULTS, DIRECTORY_RULES, run_directory
 
+    if actors and (directory or fleet):
+        raise click.UsageError("--actors and the directory are separate simulations: choose one")
+    if fleet is not None:
+        return _measure(fleet, first_seed, as_json=as_json)
     config = SimulationConfig(steps=steps)
     run, rules = (run_bank, BANK_RULES) if actors else (run_seed, RULES)
     summary, began = Summary(expected=tuple(BANK_FAULTS)) if actors else Summary(), time.monotonic()
+    if directory:
+        run, rules, summary = run_directory, DIRECTORY_RULES, Summary(expected=tuple(DIRECTORY_FAULTS))
     shown = began
     failed = None
     jobs = min(seeds, jobs or os.cpu_count() or 1)
@@ -81,8 +96,38 @@ def sim(
     if as_json:
         print_json(_document(summary, elapsed, shortest))
     else:
-        _print(summary, elapsed, shortest, rules, "--actors " if actors else "")
+        _print(summary, elapsed, shortest, rules, "--actors " if actors else "--directory " if directory else "")
     return FAILED if failed is not None else 0
+
+
+def _measure(nodes: int, seed: int, *, as_json: bool) -> int:
+    from orbit_lite.testing.simulation.directory import run_fleet
+
+    phases = []
+    with closing(run_fleet(nodes, seed)) as run:
+        for phase in run:
+            phases.append(phase)
+            if is_terminal(sys.stderr):
+                print(f"simulated: {phase.name}", file=sys.stderr)
+    if as_json:
+        print_json({"phases": [dataclasses.asdict(phase) for phase in phases]})
+        return 0
+    counts = ("activations", "etcd_calls", "etcd_writes", "watched", "reports", "lookups")
+    print_table(
+        ["phase", ">nodes", ">leases", *(">" + name.replace("_", " ") for name in counts), ">MiB"],
+        [
+            (
+                phase.name,
+                phase.nodes,
+                f"{phase.leases:.2f}",
+                *(f"{getattr(phase, name):,}" for name in counts),
+                f"{phase.memory_bytes / 2**20:.1f}",
+            )
+            for phase in phases
+        ],
+    )
+    print("\nNo actor ran on two nodes. leases: until all nodes agree. MiB: the directory of the fullest node.")
+    return 0
 
 
 @contextmanager

@@ -2,6 +2,10 @@
 
 All nodes that see the same hosts choose the same one without communication. When a node joins or leaves, only the
 actors that it gains or loses move: the others keep their highest score.
+
+Among many hosts only a sample is scored, so that a choice among 1,000 costs no more than one among 20. Hosts hash to
+buckets, and each actor visits the buckets in an order of its own until it has enough hosts. A change of the hosts then
+moves about twice as many actors as it must.
 """
 
 from __future__ import annotations
@@ -13,6 +17,11 @@ from orbit_lite.model import AddressableReference, NodeId
 
 __all__ = ["Placement"]
 
+#: Up to this many hosts, all are scored.
+_MANY = 64
+_SAMPLE = 16
+_BUCKETS = 256
+
 
 class Placement:
     """Chooses a node for an actor.
@@ -22,11 +31,12 @@ class Placement:
     reachable, such as those of Orbit-RS.
     """
 
-    __slots__ = ("_explicit", "_node_texts")
+    __slots__ = ("_buckets", "_explicit", "_node_texts")
 
     def __init__(self, explicit: Mapping[str, NodeId] | None = None) -> None:
         self._explicit = dict(explicit or {})
         self._node_texts: dict[NodeId, bytes] = {}
+        self._buckets: dict[str, tuple[tuple[NodeId, ...], list[list[NodeId]]]] = {}
 
     def place(self, reference: AddressableReference, hosts: Sequence[NodeId]) -> NodeId | None:
         """Return the actor's node, or None without hosts. The order of the hosts does not matter."""
@@ -38,7 +48,23 @@ class Placement:
         if len(hosts) < 2:
             return hosts[0] if hosts else None
         prefix = hashlib.blake2b(name.encode("utf-8", "surrogatepass") + b"\0", digest_size=8)
+        if len(hosts) > _MANY:
+            hosts = self._sample(reference.addressable_type, tuple(hosts), prefix.digest())
         return max(hosts, key=lambda node: (self._score(prefix, node), node))
+
+    def _sample(self, addressable_type: str, hosts: tuple[NodeId, ...], digest: bytes) -> list[NodeId]:
+        known, buckets = self._buckets.get(addressable_type, ((), []))
+        if known is not hosts and known != hosts:
+            buckets, empty = [[] for _ in range(_BUCKETS)], hashlib.blake2b(digest_size=1)
+            for node in hosts:
+                buckets[self._score(empty, node)[0]].append(node)
+        self._buckets[addressable_type] = hosts, buckets
+        sample: list[NodeId] = []
+        index = digest[0]
+        while len(sample) < _SAMPLE:
+            sample += buckets[index % _BUCKETS]
+            index += digest[1] | 1  # an odd step reaches every bucket
+        return sample
 
     def _score(self, prefix: hashlib.blake2b, node: NodeId) -> bytes:
         text = self._node_texts.get(node)

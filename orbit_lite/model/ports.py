@@ -70,8 +70,8 @@ class Homes(ActorResolver, Protocol):
         """Return what this node waits for before it can find actors of this type, or None."""
         ...
 
-    async def refresh(self) -> None:
-        """Wait until this node knows all that the cluster had decided before the call."""
+    async def refresh(self, reference: AddressableReference | None = None) -> None:
+        """Wait until this node knows all that the cluster had decided before the call, or at least about this actor."""
         ...
 
 

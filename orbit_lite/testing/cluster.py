@@ -27,7 +27,7 @@ from orbit_lite.testing.clock import Deadlock
 from orbit_lite.testing.simulation.actors.log import Log
 from orbit_lite.testing.simulation.actors.member import Member, call_actor
 from orbit_lite.testing.simulation.actors.network import Carried, Network
-from orbit_lite.testing.simulation.actors.process import Process, repeatable
+from orbit_lite.testing.simulation.process import Process, repeatable
 from orbit_lite.testing.simulation.world import World
 
 __all__ = ["MemoryCluster"]

@@ -48,7 +48,7 @@ class Everywhere:
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
         return self.home_of(addressable)
 
-    async def refresh(self) -> None:
+    async def refresh(self, reference: AddressableReference | None = None) -> None:
         """Do nothing: no other node knows more."""
 
     def awaited(self, addressable_type: str) -> str | None:

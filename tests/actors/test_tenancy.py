@@ -46,7 +46,7 @@ class Agreement:
     def awaited(self, addressable_type: str) -> str | None:
         return None if self.answers.is_set() else "nobody leads the cluster"
 
-    async def refresh(self) -> None:
+    async def refresh(self, reference: AddressableReference | None = None) -> None:
         self.refreshed += 1
         if self.hidden is not None:
             self.homes[ALICE] = self.hidden

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from random import Random
 from typing import Any, Protocol
 
 import pytest
@@ -18,6 +19,8 @@ from orbit_lite.raft import RaftConsensus
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import run
 from orbit_lite.testing.network import MemoryNetwork
+from orbit_lite.testing.simulation.directory.network import Network
+from orbit_lite.testing.simulation.directory.node import Node
 
 A, B, C = NAMES = tuple(NodeId(name) for name in "abc")
 ACTORS = [AddressableReference.of("Account", number) for number in range(12)]
@@ -112,6 +115,29 @@ class Replicated:
             await node.stop()
 
 
+class OnEtcd:
+    """The nodes share an etcd in memory."""
+
+    def __init__(self) -> None:
+        self.network = Network(asyncio.get_running_loop().call_later, Random(0), LEASE)
+        self.nodes: dict[NodeId, Node] = {}
+
+    async def start(self, name: NodeId, *types: str) -> Directory:
+        node = self.nodes[name] = Node(info(name, types), self.network, asyncio.get_running_loop().call_soon)
+        node.actors = dict.fromkeys(ACTORS, 0)  # else it would release them, as actors that never started
+        return node.directory
+
+    async def leave(self, name: NodeId) -> None:
+        await self.nodes[name].shut_down()
+
+    async def kill(self, name: NodeId) -> None:
+        self.nodes[name].kill()
+
+    async def stop(self) -> None:
+        for node in self.nodes.values():
+            await node.directory.stop()
+
+
 def for_every_directory(scenario: Callable[[Any], Awaitable[None]]) -> Callable[[type[Cluster]], None]:
     async def play(make: Callable[[], Cluster]) -> None:
         cluster = make()
@@ -120,7 +146,7 @@ def for_every_directory(scenario: Callable[[Any], Awaitable[None]]) -> Callable[
         finally:
             await cluster.stop()
 
-    @pytest.mark.parametrize("kind", [Announced, Replicated])
+    @pytest.mark.parametrize("kind", [Announced, Replicated, OnEtcd])
     def test(kind: type[Cluster]) -> None:
         run(play(kind))
 

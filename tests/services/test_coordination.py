@@ -87,7 +87,7 @@ class Homes:
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
         return self._home(addressable)
 
-    async def refresh(self) -> None:
+    async def refresh(self, reference: AddressableReference | None = None) -> None:
         """Do nothing: both nodes agree."""
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:

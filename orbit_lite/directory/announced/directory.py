@@ -114,7 +114,7 @@ class AnnouncedDirectory:
         """Return None: this node never waits before it answers."""
         return None
 
-    async def refresh(self) -> None:
+    async def refresh(self, reference: AddressableReference | None = None) -> None:
         """Do nothing: nobody knows more than this node."""
 
     def __repr__(self) -> str:

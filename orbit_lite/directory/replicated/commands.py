@@ -7,26 +7,30 @@ refused. Only `Tick` carries time.
 from __future__ import annotations
 
 import enum
-import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias, TypeVar
 
+from orbit_lite.directory.documents import (
+    LONGEST_LEASE_MS,
+    SHORTEST_LEASE_MS,
+    dump,
+    info_from_json,
+    info_to_json,
+    integer,
+    text,
+)
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import (
     AddressableReference,
-    NodeCapabilities,
     NodeId,
     NodeInfo,
-    NodeStatus,
 )
 from orbit_lite.model.json import parse_json
 from orbit_lite.model.references import reference_from_json, reference_to_json
 
 __all__ = [
-    "LONGEST_LEASE_MS",
     "LONGEST_TICK_MS",
-    "SHORTEST_LEASE_MS",
     "ActorPlacement",
     "Command",
     "Place",
@@ -50,10 +54,6 @@ __all__ = [
 #: Most time that one Tick adds to the cluster's clock, even after the leader was suspended.
 LONGEST_TICK_MS: Final = 2_000
 
-SHORTEST_LEASE_MS: Final = 1_000
-LONGEST_LEASE_MS: Final = 3_600_000
-
-_LARGEST = (1 << 63) - 1
 
 _V = TypeVar("_V")
 
@@ -165,22 +165,18 @@ Reply: TypeAlias = Ticked | Registered | ActorPlacement | Released | Refused
 # ---------------------------------------------------------------- JSON
 
 
-def _dump(document: object) -> bytes:
-    return json.dumps(document, ensure_ascii=False, separators=(",", ":"), sort_keys=True).encode()
-
-
 def encode_command(command: Command) -> bytes:
     """Return the command as JSON."""
     match command:
         case Tick(term, elapsed_ms):
-            return _dump({"op": "tick", "term": term, "elapsed_ms": elapsed_ms})
+            return dump({"op": "tick", "term": term, "elapsed_ms": elapsed_ms})
         case Register():
-            return _dump({"op": "register", **register_to_json(command)})
+            return dump({"op": "register", **register_to_json(command)})
         case Place(reference, node_id):
-            return _dump({"op": "place", "actor": reference_to_json(reference), "node": str(node_id)})
+            return dump({"op": "place", "actor": reference_to_json(reference), "node": str(node_id)})
         case Release(reference, node_id, epoch):
             actor = reference_to_json(reference)
-            return _dump({"op": "release", "actor": actor, "node": str(node_id), "epoch": epoch})
+            return dump({"op": "release", "actor": actor, "node": str(node_id), "epoch": epoch})
 
 
 def decode_command(data: bytes) -> Command:
@@ -191,14 +187,14 @@ def decode_command(data: bytes) -> Command:
 def _command(document: Any) -> Command:
     match document["op"]:
         case "tick":
-            return Tick(_integer(document, "term"), _integer(document, "elapsed_ms"))
+            return Tick(integer(document, "term"), integer(document, "elapsed_ms"))
         case "register":
             return register_from_json(document)
         case "place":
-            return Place(reference_from_json(document["actor"]), NodeId.parse(_text(document, "node")))
+            return Place(reference_from_json(document["actor"]), NodeId.parse(text(document, "node")))
         case "release":
             reference = reference_from_json(document["actor"])
-            return Release(reference, NodeId.parse(_text(document, "node")), _integer(document, "epoch"))
+            return Release(reference, NodeId.parse(text(document, "node")), integer(document, "epoch"))
         case other:
             raise ParseError(f"op {quote(repr(other))} is not known")
 
@@ -207,15 +203,15 @@ def encode_reply(reply: Reply) -> bytes:
     """Return the reply as JSON."""
     match reply:
         case Ticked(now_ms):
-            return _dump({"now_ms": now_ms})
+            return dump({"now_ms": now_ms})
         case Registered(expires_ms):
-            return _dump({"registered": expires_ms})
+            return dump({"registered": expires_ms})
         case ActorPlacement(node_id, epoch):
-            return _dump({"node": str(node_id), "epoch": epoch})
+            return dump({"node": str(node_id), "epoch": epoch})
         case Released(was_held):
-            return _dump({"released": was_held})
+            return dump({"released": was_held})
         case Refused(reason, message):
-            return _dump({"refused": reason.value, "message": message})
+            return dump({"refused": reason.value, "message": message})
 
 
 def decode_reply(data: bytes) -> Reply:
@@ -225,14 +221,14 @@ def decode_reply(data: bytes) -> Reply:
 
 def _reply(document: Any) -> Reply:
     if "now_ms" in document:
-        return Ticked(_integer(document, "now_ms"))
+        return Ticked(integer(document, "now_ms"))
     if "registered" in document:
-        return Registered(_integer(document, "registered"))
+        return Registered(integer(document, "registered"))
     if "epoch" in document:
-        return ActorPlacement(NodeId.parse(_text(document, "node")), _integer(document, "epoch"))
+        return ActorPlacement(NodeId.parse(text(document, "node")), integer(document, "epoch"))
     if "released" in document:
         return Released(document["released"] is True)
-    return Refused(Refusal(document["refused"]), _text(document, "message"))
+    return Refused(Refusal(document["refused"]), text(document, "message"))
 
 
 def _decode(data: bytes, read: Callable[[Any], _V], write: Callable[[_V], bytes]) -> _V:
@@ -247,38 +243,13 @@ def _decode(data: bytes, read: Callable[[Any], _V], write: Callable[[_V], bytes]
     raise ParseError(f"directory: {quote(repr(data))} is not in canonical form")
 
 
-def _integer(document: Mapping[str, Any], name: str, least: int = 0, most: int = _LARGEST) -> int:
-    value = document[name]
-    if type(value) is not int or not least <= value <= most:
-        raise ParseError(f"{name} {quote(repr(value))}: must be an integer from {least} to {most}")
-    return value
-
-
-def _text(document: Mapping[str, Any], name: str) -> str:
-    value = document[name]
-    if type(value) is not str:
-        raise ParseError(f"{name} {quote(repr(value))}: must be text")
-    return value
-
-
-def _all_texts(values: Any) -> bool:
-    return all(type(value) is str for value in values)
-
-
 # ---------------------------------------------------------------- the model's values
 
 
 def register_to_json(register: Register) -> dict[str, Any]:
     """Return the fields of the command."""
-    info, capabilities = register.info, register.info.capabilities
     return {
-        "node": str(info.id),
-        "url": info.url,
-        "port": info.port,
-        "types": list(capabilities.addressable_types),
-        "max": capabilities.max_addressables,
-        "tags": dict(capabilities.tags),
-        "status": info.status.name.lower(),
+        **info_to_json(register.info),
         "incarnation": register.incarnation,
         "revision": register.revision,
         "lease_ms": register.lease_ms,
@@ -287,22 +258,9 @@ def register_to_json(register: Register) -> dict[str, Any]:
 
 def register_from_json(document: Mapping[str, Any]) -> Register:
     """Parse a registration. Raises ParseError, or another error for a document of another shape."""
-    types, tags = document["types"], document["tags"]
-    if type(types) is not list or not _all_texts(types):
-        raise ParseError("types: must be a list of texts")
-    if type(tags) is not dict or not _all_texts(tags.values()):
-        raise ParseError("tags: must be texts by name")
-    limit = None if document["max"] is None else _integer(document, "max", most=(1 << 32) - 1)
-    info = NodeInfo(
-        NodeId.parse(_text(document, "node")),
-        _text(document, "url"),
-        _integer(document, "port", most=65535),
-        NodeCapabilities(tuple(types), limit, tags),
-        NodeStatus[_text(document, "status").upper()],
-    )
     return Register(
-        info,
-        _integer(document, "incarnation"),
-        _integer(document, "revision"),
-        _integer(document, "lease_ms", SHORTEST_LEASE_MS, LONGEST_LEASE_MS),
+        info_from_json(document),
+        integer(document, "incarnation"),
+        integer(document, "revision"),
+        integer(document, "lease_ms", SHORTEST_LEASE_MS, LONGEST_LEASE_MS),
     )

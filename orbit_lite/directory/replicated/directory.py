@@ -16,11 +16,12 @@ from types import TracebackType
 from typing import Any, Protocol, Self
 
 from orbit_lite.directory.cold_start import ColdStart
+from orbit_lite.directory.documents import check_lease
+from orbit_lite.directory.lease import CLOCK_DRIFT
 from orbit_lite.directory.placement import Placement
+from orbit_lite.directory.questions import Questions
 from orbit_lite.directory.replicated.commands import (
-    LONGEST_LEASE_MS,
     LONGEST_TICK_MS,
-    SHORTEST_LEASE_MS,
     ActorPlacement,
     Command,
     Place,
@@ -33,14 +34,12 @@ from orbit_lite.directory.replicated.commands import (
     encode_command,
 )
 from orbit_lite.directory.replicated.machine import Change, DirectoryMachine, NodeChange, Resync
-from orbit_lite.directory.replicated.questions import Questions
-from orbit_lite.directory.replicated.registration import CLOCK_DRIFT, NodeSuperseded, Registration
+from orbit_lite.directory.replicated.registration import NodeSuperseded, Registration
 from orbit_lite.directory.watch import Watch
 from orbit_lite.errors import (
     AddressableNotFound,
     ClusterError,
     ConfigurationError,
-    DrainingError,
     InternalError,
     NetworkError,
     NodeNotFound,
@@ -131,9 +130,7 @@ class ReplicatedDirectory:
         grace: float = 0.0,
         on_lease_lost: Callable[[float], None] | None = None,
     ) -> None:
-        least, most = SHORTEST_LEASE_MS / 1000, LONGEST_LEASE_MS / 1000
-        if not least <= lease_duration <= most:
-            raise ConfigurationError(f"lease_duration={lease_duration}: must be from {least:g} to {most:g} seconds")
+        check_lease(lease_duration)
         if not 0 < tick_interval <= LONGEST_TICK_MS / 1000:
             raise ConfigurationError(
                 f"tick_interval={tick_interval}: must be above 0, up to {LONGEST_TICK_MS / 1000:g} s"
@@ -152,8 +149,8 @@ class ReplicatedDirectory:
             grace=grace,
         )
         self._registration.on_lease_lost = on_lease_lost
-        #: See `Registration.permit`. This is the method itself, because every call of an actor needs it.
-        self.permit = self._registration.permit
+        #: See `Homes.permit`. This is the method itself, because every call of an actor needs it.
+        self.permit = self._registration.lease.permit
         self._lease_duration = lease_duration
         self._tick_interval = tick_interval
         self._placement = placement or Placement()
@@ -197,7 +194,7 @@ class ReplicatedDirectory:
             if tasks:
                 await self.leave(timeout)
         finally:
-            self._registration.end_lease()
+            self._registration.lease.end()
             if self._unlisten is not None:
                 self._unlisten()
                 self._unlisten = None
@@ -270,7 +267,7 @@ class ReplicatedDirectory:
     @property
     def lease_ends(self) -> float:
         """See `Directory`."""
-        return self._registration.lease_ends
+        return self._registration.lease.ends
 
     def epoch_of(self, reference: AddressableReference) -> int | None:
         """Return the epoch under which this node may act in the actor's name now, or None if it may not."""
@@ -358,13 +355,7 @@ class ReplicatedDirectory:
         """
         if (home := self.known_home(addressable)) is not None:
             return home
-        try:
-            return await self._placing.ask(addressable)
-        except asyncio.CancelledError:
-            task = asyncio.current_task()
-            if task is None or task.cancelling():
-                raise
-            raise DrainingError(f"{addressable}: the directory was stopped before a home was found") from None
+        return await self._placing.ask(addressable)
 
     def awaited(self, addressable_type: str) -> str | None:
         """Return what this node waits for before it knows where such actors live, or None."""
@@ -453,7 +444,7 @@ class ReplicatedDirectory:
         """Follow the changes of the directory, see `Watch`; each has been applied on this node."""
         return Watch(self.machine, max_waiting=max_waiting)
 
-    async def refresh(self) -> None:
+    async def refresh(self, reference: AddressableReference | None = None) -> None:
         """Return once this node knows everything that the cluster had decided at the call. Raises NotLeader."""
         await self._log.read(self._request_timeout)
 

@@ -11,28 +11,23 @@ import asyncio
 import builtins
 import contextlib
 import logging
-import math
-import time
 from collections.abc import Callable
 from typing import Protocol
 
+from orbit_lite.directory.lease import LocalLease
 from orbit_lite.directory.replicated.commands import Command, Refusal, Refused, Register, Registered, Reply
 from orbit_lite.directory.replicated.machine import Change, DirectoryMachine, NodeChange, NodeFull, PlacementChange
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, OverloadedError, Status
 from orbit_lite.model import NodeId, NodeInfo, NodeStatus
 
-__all__ = ["CLOCK_DRIFT", "Ask", "NodeSuperseded", "Registration"]
+__all__ = ["Ask", "NodeSuperseded", "Registration"]
 
 _log = logging.getLogger("orbit_lite.directory")
 
-#: Share by which the node ends its lease early, because its clock may be this much slower than the leader's.
-CLOCK_DRIFT = 0.1
 #: Share of the lease after which the registration is renewed: two renewals may fail.
 _RENEWAL = 1 / 3
 #: Failures in a row before a warning: at first, and right after a leader was lost, there is none.
 _PATIENCE = 5
-#: Seconds for methods to end once their actors may live elsewhere.
-_CUT_GRACE = 0.1
 
 
 class NodeSuperseded(ClusterError):
@@ -80,13 +75,7 @@ class Registration:
         self._revision = 0
         self._lease_duration = lease_duration
         self._request_timeout = min(request_timeout, lease_duration * _RENEWAL)
-        self._grace = grace
-        self._lease_ends: float | None = None  # loop time, `grace` before others may act; None without a lease
-        #: The loop's clock once there is a lease. Each actor call asks it, and to find the loop costs a system call.
-        self._now = time.monotonic
-        self._lease_timer: asyncio.TimerHandle | None = None
-        self._vacant_from = 0.0  # loop time; work of the last lease may run until then
-        self._permit = 0
+        self.lease = LocalLease(lease_duration, grace, self._lease_lost)
         self._renew = asyncio.Event()
         self._registering = asyncio.Lock()
 
@@ -142,7 +131,7 @@ class Registration:
                 raise ConfigurationError("this directory was made without a node to register")
             if self.failure is not None:
                 raise self.failure
-            wait = self._vacant_from - asyncio.get_running_loop().time()
+            wait = self.lease.vacant_from - asyncio.get_running_loop().time()
             if wait > 0 and info.status is not NodeStatus.STOPPED:
                 await asyncio.sleep(wait)
             asked = asyncio.get_running_loop().time()
@@ -150,16 +139,17 @@ class Registration:
             reply = await self._ask(register, timeout=self._request_timeout)
             match reply:
                 case Registered() if info.status is NodeStatus.STOPPED:
-                    self.end_lease()
+                    self.lease.end()
                 case Registered():
                     self.has_begun.set()
-                    self._grant(asked, register.incarnation)
+                    if register.incarnation == self.incarnation:  # else the lease was lost meanwhile
+                        self.lease.extend(asked)
                 case Refused(Refusal.SUPERSEDED, message) if not self.has_begun.is_set():
                     self._follow_up(info.id)
                     raise ClusterError(f"{info.id} is registered as a later start than this: {message}", retryable=True)
                 case Refused(Refusal.SUPERSEDED, message):
                     self.failure = NodeSuperseded(message)
-                    self._lose_lease()
+                    self.lease.lose()
                     raise self.failure
                 case Refused(Refusal.FULL, message):
                     raise OverloadedError(f"{info.id} cannot be registered: {message}")
@@ -186,39 +176,12 @@ class Registration:
 
     # ------------------------------------------------------------ the lease
 
-    def _grant(self, asked: float, incarnation: int) -> None:
-        """Start or extend the lease, which began no earlier than it was asked for."""
-        loop = asyncio.get_running_loop()
-        if self._lease_ends is not None and self._lease_ends <= loop.time():
-            self._lose_lease()  # this process was suspended, and handles the answer before the timer
-        if incarnation != self.incarnation:
-            return  # the lease was lost meanwhile
-        self._end_timer()
-        end = asked + self._lease_duration * (1 - CLOCK_DRIFT) - self._grace
-        if end > loop.time():
-            self._lease_ends = end
-            self._now = loop.time
-            self._lease_timer = loop.call_at(end, self._lose_lease)
-
-    def _end_timer(self) -> None:
-        timer, self._lease_timer = self._lease_timer, None
-        if timer is not None:
-            timer.cancel()
-
-    def end_lease(self) -> None:
-        """Give up the lease: this node no longer acts in any actor's name."""
-        self._end_timer()
-        self._lease_ends = None
-
-    def _lose_lease(self) -> None:
+    def _lease_lost(self, left: float) -> None:
         """Stop acting in the actors' names, and register a new life once that has certainly ended."""
-        if (end := self._lease_ends) is None or self.info is None:
+        if self.info is None:
             return
-        self.end_lease()
-        now = asyncio.get_running_loop().time()
-        left = 0.0 if self.failure else max(0.0, end + self._grace - now)
+        left = 0.0 if self.failure else left
         self.incarnation += 1
-        self._vacant_from = now + max(left, _CUT_GRACE)
         self._renew.set()
         _log.error("the lease of %s is over: its actors may live elsewhere in %.1f s", self.info.id, left)
         if self.on_lease_lost is not None:
@@ -230,17 +193,7 @@ class Registration:
     @property
     def has_lease(self) -> bool:
         """Whether the cluster certainly trusts this node now."""
-        return self.permit() is not None
-
-    @property
-    def lease_ends(self) -> float:
-        """See `Directory`."""
-        return -math.inf if self._lease_ends is None else self._lease_ends
-
-    def permit(self) -> int | None:
-        """Return a number that changes whenever an epoch of this node may have ended, or None without a lease."""
-        end = self._lease_ends
-        return self._permit if end is not None and self._now() < end else None
+        return self.lease.permit() is not None
 
     def follow(self, change: Change) -> None:
         """Take a change of the directory's machine."""
@@ -251,4 +204,4 @@ class Registration:
                 return
             case NodeFull():
                 return
-        self._permit += 1
+        self.lease.number += 1

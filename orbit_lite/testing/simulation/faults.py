@@ -8,9 +8,10 @@ their frequency (swarm testing, Groce et al. 2012), because faults hide each oth
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import combinations
+from random import Random
 from typing import Protocol
 
 from orbit_lite.model import NodeId
@@ -21,7 +22,7 @@ from orbit_lite.testing.simulation.network import Link, Network, Weather
 from orbit_lite.testing.simulation.node import TRAPS, SimulatedNode
 from orbit_lite.testing.simulation.world import World
 
-__all__ = ["Action", "Cluster", "Faults", "draw_actions"]
+__all__ = ["Action", "Cluster", "Faults", "draw_actions", "draw_weighted"]
 
 ACTED = 8  # kind of step
 
@@ -36,6 +37,17 @@ class Action:
 
     def __str__(self) -> str:
         return f"{self.time:9.4f}  {self.kind} {' '.join(f'{draw:.3f}' for draw in self.draws)}"
+
+
+def draw_weighted(
+    random: Random, weights: Mapping[str, float], intervals: Sequence[float], begin: float, end: float
+) -> Iterator[Action]:
+    """Yield the faults of a seed: some of the kinds, at one of the average intervals."""
+    kinds = [kind for kind in weights if random.random() < 0.6] or ["kill"]
+    interval, time = random.choice(intervals), begin
+    while (time := time + random.expovariate(1 / interval)) < end:
+        kind = random.choices(kinds, [weights[kind] for kind in kinds])[0]
+        yield Action(time, kind, (random.random(), random.random(), random.random()))
 
 
 class Cluster(Protocol):

@@ -177,7 +177,7 @@ class Homes:
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
         return self.home_of(addressable)
 
-    async def refresh(self) -> None:
+    async def refresh(self, reference: AddressableReference | None = None) -> None:
         """Do nothing: all nodes agree."""
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:

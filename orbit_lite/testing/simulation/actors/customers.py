@@ -18,7 +18,7 @@ from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, N
 from orbit_lite.testing.simulation.actors.bank import BOOK, KINDS, Operation, draw_operation
 from orbit_lite.testing.simulation.actors.member import Member, call_actor
 from orbit_lite.testing.simulation.actors.network import Carried, Network
-from orbit_lite.testing.simulation.actors.process import Process
+from orbit_lite.testing.simulation.process import Process
 
 __all__ = ["TILL", "VAULT", "Customers"]
 

@@ -18,7 +18,7 @@ from orbit_lite.model import NodeId
 from orbit_lite.raft import NotLeader, ProposalLost
 from orbit_lite.records import ACTORS
 from orbit_lite.testing.simulation.actors.network import Network
-from orbit_lite.testing.simulation.actors.process import Process
+from orbit_lite.testing.simulation.process import Process
 
 __all__ = ["Log", "Replica"]
 

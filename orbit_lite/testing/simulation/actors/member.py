@@ -37,7 +37,7 @@ from orbit_lite.records import ACTORS, ActorResource, Deliveries, HoldingJournal
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.testing.simulation.actors.log import Log, Replica
 from orbit_lite.testing.simulation.actors.network import Carried, Network
-from orbit_lite.testing.simulation.actors.process import Process
+from orbit_lite.testing.simulation.process import Process
 from orbit_lite.transactions import DECISIONS, CommitOwn, DecisionMachine, Resource, TwoPhaseCommit
 
 __all__ = ["Member", "call_actor"]

@@ -16,7 +16,7 @@ from orbit_lite.errors import ConnectError, ConnectionLost, Executed, OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.rpc import status_of
 from orbit_lite.rpc.wire.errors import DeadlineExceeded, rpc_error
-from orbit_lite.testing.simulation.actors.process import Process
+from orbit_lite.testing.simulation.process import Process
 from orbit_lite.testing.simulation.world import World
 
 __all__ = ["Host", "Network"]

@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import cache
-from random import Random
 
 from orbit_lite.actors import ActorRegistry
-from orbit_lite.errors import OrbitError
 from orbit_lite.model import LiteKind, NodeId
 from orbit_lite.records import ACTORS, RecordsMachine
 from orbit_lite.testing.simulation.actors.bank import BOOK, Account, Operation
@@ -18,11 +14,11 @@ from orbit_lite.testing.simulation.actors.customers import TILL, VAULT, Customer
 from orbit_lite.testing.simulation.actors.log import Log
 from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.actors.network import Network
-from orbit_lite.testing.simulation.actors.process import repeatable
 from orbit_lite.testing.simulation.actors.rules import Witness
 from orbit_lite.testing.simulation.actors.vault import Vault
 from orbit_lite.testing.simulation.config import SimulationConfig
-from orbit_lite.testing.simulation.faults import Action, duration
+from orbit_lite.testing.simulation.faults import Action, draw_weighted, duration
+from orbit_lite.testing.simulation.process import quiet, repeatable
 from orbit_lite.testing.simulation.run import Plan, Report
 from orbit_lite.testing.simulation.world import Violation, World
 from orbit_lite.transactions import DECISIONS
@@ -92,7 +88,7 @@ class BankSimulation:
     def run(self) -> Report:
         """Run to the end, or to the first broken rule."""
         rule = problem = ""
-        with _quiet(self._broken, self.world), repeatable(self.world):
+        with quiet(self._broken, self.world), repeatable(self.world):
             try:
                 self._begin()
                 self._advance(lambda: self.world.now >= _TROUBLE or self.world.steps >= self.plan.steps)
@@ -143,8 +139,8 @@ class BankSimulation:
             self._network.loss = luck.choice((0.0, 0.002, 0.02))
             self._log.trouble = luck.choice((0.0, 0.05, 0.3))
             self._log.delay = luck.choice((0.001, 0.005, 0.05))
-        actions = _draw_actions(self.world.stream("faults")) if self.plan.actions is None else self.plan.actions
-        for action in actions:
+        drawn = draw_weighted(self.world.stream("faults"), BANK_FAULTS, (0.5, 1.0, 2.0, 4.0), 1.0, _TROUBLE)
+        for action in drawn if self.plan.actions is None else self.plan.actions:
             self.world.at(action.time, self._act, action)
         self._customers.begin(self.plan.clients)
 
@@ -301,15 +297,6 @@ def _registry() -> ActorRegistry:
     return registry
 
 
-def _draw_actions(random: Random) -> Iterator[Action]:
-    """Yield the faults of a seed: some kinds, in the seed's own frequency."""
-    kinds = [kind for kind in BANK_FAULTS if random.random() < 0.6] or ["kill"]
-    interval, time = random.choice((0.5, 1.0, 2.0, 4.0)), 1.0
-    while (time := time + random.expovariate(1 / interval)) < _TROUBLE:
-        kind = random.choices(kinds, [BANK_FAULTS[kind] for kind in kinds])[0]
-        yield Action(time, kind, (random.random(), random.random(), random.random()))
-
-
 def _state_of(member: Member) -> tuple[object, ...]:
     """Return the state of a node's replica in a form that can be compared."""
     records: RecordsMachine = member.machines[ACTORS]
@@ -317,37 +304,3 @@ def _state_of(member: Member) -> tuple[object, ...]:
     rows = recent.records, recent.repeated, recent.results, recent.calls
     decisions = b"".join(member.machines[DECISIONS].snapshot())
     return (records.state.head, *rows, member.machines[LiteKind.DIRECTORY].snapshot(), decisions)
-
-
-class _Defects(logging.Handler):
-    """Takes an error in the log that no peer and no fault can cause for a broken rule."""
-
-    def __init__(self, broken: list[Violation], world: World) -> None:
-        super().__init__(logging.ERROR)
-        self._broken = broken
-        self._world = world
-
-    def emit(self, record: logging.LogRecord) -> None:
-        error = record.exc_info[1] if record.exc_info else None
-        if error is not None and (not isinstance(error, OrbitError) or type(error).__name__ == "InternalError"):
-            problem = f"{record.getMessage()}: {type(error).__name__}: {error}"
-            self._broken.append(Violation("no crash", problem, time=self._world.now))
-
-
-@contextmanager
-def _quiet(broken: list[Violation], world: World) -> Iterator[None]:
-    """Keep the nodes' log to ourselves, and look for defects in it."""
-    log, asyncios = logging.getLogger("orbit_lite"), logging.getLogger("asyncio")
-    before = [(logger, logger.level, logger.propagate) for logger in (log, asyncios)]
-    defects = _Defects(broken, world)
-    for logger in (log, asyncios):
-        logger.addHandler(defects)
-        logger.setLevel(logging.ERROR)
-        logger.propagate = False
-    try:
-        yield
-    finally:
-        for logger, level, propagate in before:
-            logger.removeHandler(defects)
-            logger.setLevel(level)
-            logger.propagate = propagate

@@ -7,6 +7,8 @@ import contextvars
 from collections.abc import Callable, Coroutine, Hashable
 from typing import Any, Generic, TypeVar
 
+from orbit_lite.errors import DrainingError
+
 __all__ = ["Questions"]
 
 _K = TypeVar("_K", bound=Hashable)
@@ -25,7 +27,7 @@ class Questions(Generic[_K, _V]):
         self._tasks: set[asyncio.Task[_V]] = set()
 
     async def ask(self, key: _K) -> _V:
-        """Return the answer. Raises what `find` raises, and CancelledError after `close`."""
+        """Return the answer. Raises what `find` raises, and DrainingError at `close`."""
         question = self._open.get(key)
         if question is None:
             # It runs in an empty context, because it serves all callers and must not have the first one's deadline.
@@ -36,6 +38,11 @@ class Questions(Generic[_K, _V]):
         question.askers += 1
         try:
             return await asyncio.shield(question.task)
+        except asyncio.CancelledError:
+            caller = asyncio.current_task()
+            if caller is None or caller.cancelling():
+                raise
+            raise DrainingError(f"{key}: the directory was stopped before it had an answer") from None
         finally:
             question.askers -= 1
             if not question.askers and not question.task.done():

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from orbit_lite.directory.replicated.questions import Questions
-from orbit_lite.errors import NodeNotFound
+from orbit_lite.directory.questions import Questions
+from orbit_lite.errors import DrainingError, NodeNotFound
 
 
 class Oracle:
@@ -82,6 +82,6 @@ async def test_close_leaves_no_task_behind() -> None:
     waiting = asyncio.create_task(questions.ask("a"))
     await settle()
     await questions.close()
-    with pytest.raises(asyncio.CancelledError):
+    with pytest.raises(DrainingError):
         await waiting
     assert asyncio.all_tasks() == {asyncio.current_task()}

@@ -7,6 +7,7 @@ others go on.
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import random
 import secrets
@@ -17,10 +18,11 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
+from orbit_lite.errors import OrbitError
 from orbit_lite.testing.clock import VirtualTimeLoop
-from orbit_lite.testing.simulation.world import World
+from orbit_lite.testing.simulation.world import Violation, World
 
-__all__ = ["Process", "repeatable"]
+__all__ = ["Process", "quiet", "repeatable"]
 
 #: Unix time when a run begins.
 _BEGIN = 1_800_000_000
@@ -132,3 +134,37 @@ def repeatable(world: World) -> Iterator[None]:
             yield
         finally:
             random.setstate(state)
+
+
+class _Defects(logging.Handler):
+    """Takes an error in the log that no peer and no fault can cause for a broken rule."""
+
+    def __init__(self, broken: list[Violation], world: World) -> None:
+        super().__init__(logging.ERROR)
+        self._broken = broken
+        self._world = world
+
+    def emit(self, record: logging.LogRecord) -> None:
+        error = record.exc_info[1] if record.exc_info else None
+        if error is not None and (not isinstance(error, OrbitError) or type(error).__name__ == "InternalError"):
+            problem = f"{record.getMessage()}: {type(error).__name__}: {error}"
+            self._broken.append(Violation("no crash", problem, time=self._world.now))
+
+
+@contextmanager
+def quiet(broken: list[Violation], world: World) -> Iterator[None]:
+    """Keep the nodes' log to ourselves, and look for defects in it."""
+    log, asyncios = logging.getLogger("orbit_lite"), logging.getLogger("asyncio")
+    before = [(logger, logger.level, logger.propagate) for logger in (log, asyncios)]
+    defects = _Defects(broken, world)
+    for logger in (log, asyncios):
+        logger.addHandler(defects)
+        logger.setLevel(logging.ERROR)
+        logger.propagate = False
+    try:
+        yield
+    finally:
+        for logger, level, propagate in before:
+            logger.removeHandler(defects)
+            logger.setLevel(level)
+            logger.propagate = propagate

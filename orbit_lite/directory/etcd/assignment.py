@@ -1,0 +1,44 @@
+"""Decides which member owns which partition. A move costs a call to every node, so few partitions move."""
+
+from __future__ import annotations
+
+from orbit_lite.directory.etcd.keys import Owner
+from orbit_lite.directory.etcd.view import View
+from orbit_lite.model import NodeStatus
+
+__all__ = ["assign"]
+
+
+def assign(view: View, unix_time: float) -> tuple[Owner, ...]:
+    """Return the owners that the partitions should have. Shares differ by one at most, unless there are suspects.
+
+    unix_time: lets terms, and so epochs, grow even after etcd has lost them.
+    """
+    shares: dict[int, list[int]] = {life: [] for life in _candidates(view)}
+    if not shares:
+        return view.owners
+    vacant: list[int] = []
+    for partition, owner in enumerate(view.owners):
+        shares.get(owner.life, vacant).append(partition)
+    for partition in vacant:
+        min(shares.values(), key=len).append(partition)
+    while not view.suspects:  # a new owner would have to wait for them, while the present one serves
+        least, most = min(shares.values(), key=len), max(shares.values(), key=len)
+        if len(most) - len(least) <= 1:
+            break
+        least.append(most.pop())
+    term = max(int(unix_time), *(owner.term + 1 for owner in view.owners))
+    owners = list(view.owners)
+    for life, partitions in shares.items():
+        for partition in partitions:
+            if view.needs_terms or owners[partition].life != life:
+                owners[partition] = Owner(life, term)
+    return tuple(owners)
+
+
+def _candidates(view: View) -> list[int]:
+    """Return the lives that may own partitions, the youngest first: a rolling upgrade has passed those already."""
+    members = sorted(view.live.values(), key=lambda member: member.seniority, reverse=True)
+    active = [member for member in members if member.info.status is NodeStatus.ACTIVE]
+    hosts = [member for member in active if member.info.capabilities.addressable_types]
+    return [member.life for member in hosts or active or members]

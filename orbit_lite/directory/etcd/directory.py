@@ -1,0 +1,367 @@
+"""The `Directory` of a node on etcd: it asks the owners of partitions where actors live, and caches their answers.
+
+A cached home is only a hint. A node that gets a call for an actor which it does not hold asks the owner itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import contextvars
+import itertools
+import logging
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from typing import Any
+
+from orbit_lite.actors.routing import check_names
+from orbit_lite.converters.records import actor_to_text
+from orbit_lite.directory.etcd.keys import Member, member_key, partition_of
+from orbit_lite.directory.etcd.partitions import Partitions, most_holdings
+from orbit_lite.directory.etcd.ports import Host, Peer, Store
+from orbit_lite.directory.etcd.session import PATIENCE, Session
+from orbit_lite.directory.placement import Placement
+from orbit_lite.directory.questions import Questions
+from orbit_lite.directory.replicated.directory import PlacementUnavailable
+from orbit_lite.errors import AddressableNotFound, NodeNotFound, OrbitError, OverloadedError, quote
+from orbit_lite.model import AddressableReference, NodeId, NodeStatus, NodeView
+from orbit_lite.telemetry import Sample
+from orbit_lite.telemetry.logs import report_failure
+
+__all__ = ["EtcdDirectory"]
+
+_log = logging.getLogger("orbit_lite.directory")
+
+#: Homes of other nodes' actors in each of the cache's two generations. A generation lasts a lease.
+_CACHED = 100_000
+#: Leases that a call waits for a home. That outlasts the failure of a node.
+_LONGEST_WAIT = 2
+
+
+class EtcdDirectory:
+    """Directory on etcd.
+
+    Args:
+        store: the cluster's keys in etcd.
+        connect: returns the directory of the node at a URL. Serve `partitions` to the other nodes.
+        host: this node.
+        incarnation: number of this start of the node, larger than all before.
+        lease_duration: seconds for which the node may run actors without word from etcd.
+        placement: chooses a host for an actor, and pins actors to nodes.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        connect: Callable[[str], Peer],
+        host: Host,
+        *,
+        incarnation: int,
+        lease_duration: float,
+        placement: Placement | None = None,
+    ) -> None:
+        self._placement = placement or Placement()
+        self.session = Session(
+            store,
+            host,
+            incarnation=incarnation,
+            lease_duration=lease_duration,
+            changed=self._changed,
+            lost=lambda left: self.spawn(host.give_way(left), "end actors"),
+        )
+        self.partitions = Partitions(self.session, self._placement, connect, self.spawn)
+        #: Addresses of nodes that do not register, such as those of Orbit-RS.
+        self.seeds: Mapping[NodeId, str] = {}
+        #: See `Homes.permit`. This is the method itself, because every call of an actor needs it.
+        self.permit = self.session.lease.permit
+        self.next_change = self.session.next_change
+        self._host = host
+        self._view = self.session.view
+        self._cache: dict[AddressableReference, Member] = {}
+        self._old_cache: dict[AddressableReference, Member] = {}
+        self._unchecked: dict[AddressableReference, bool] = {}  # granted lately, or maybe; they may never start
+        self._waits: dict[str, str] = {}  # by type
+        self._listed: list[NodeView] | None = None
+        self._lookups = 0
+        self._placing = Questions(self._place)
+        self._reading: Questions[str, int] = Questions(lambda _: store.newest(self._view.revision))
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._staying: asyncio.Task[None] | None = None
+
+    # ------------------------------------------------------------ life
+
+    def start(self) -> None:
+        """Begin to register this node. Returns at once; see `permit`."""
+        info = self._host.info
+        self._node_id, self._most_holdings = info.id, most_holdings(info)
+        self.spawn(self.session.follow(), "follow etcd")
+        self.spawn(self.session.coordinate(), "assign partitions")
+        self.spawn(self._sweep(), "sweep the directory")
+        self._staying = self.spawn(self.session.stay(), "directory registration")
+
+    async def leave(self, timeout: float = 2.0) -> None:
+        """Report that all actors of this node have ended, in at most `timeout` seconds. Again has no effect."""
+        staying, self._staying = self._staying, None
+        if staying is None:
+            return
+        staying.cancel()
+        await asyncio.wait([staying])
+        try:
+            async with asyncio.timeout(timeout):
+                await self.session.leave()
+        except (OrbitError, builtins.TimeoutError) as error:
+            reason = str(error) or f"etcd did not confirm it within {timeout:g} s"
+            _log.warning("%s could not be deregistered; its lease expires by itself: %s", self._node_id, reason)
+
+    async def stop(self, timeout: float = 2.0) -> None:
+        """Leave, and end all tasks. Calls that wait for a home fail."""
+        try:
+            await self.leave(timeout)
+        finally:
+            self.session.lease.end()
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.gather(*self._tasks, self._placing.close(), self._reading.close(), return_exceptions=True)
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        """Run a task until the directory stops."""
+        task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(report_failure)
+        return task
+
+    def _changed(self) -> None:
+        self._listed = None
+        self.partitions.follow()
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield the directory's metrics."""
+        tables = self.partitions.tables.values()
+        for state, is_complete in (("serving", True), ("rebuilding", False)):
+            count = sum(len(table.partitions) for table in tables if table.is_complete == is_complete)
+            yield Sample("orbit_directory_partitions", count, {"state": state})
+        yield Sample("orbit_directory_placements", sum(sum(map(len, table.partitions.values())) for table in tables))
+        yield Sample("orbit_directory_members", len(self._view.live))
+        yield Sample("orbit_directory_has_lease", int(self.permit() is not None))
+        yield Sample("orbit_directory_leases_lost_total", self.session.leases_lost)
+        yield Sample("orbit_directory_lookups_total", self._lookups)
+        yield Sample("orbit_directory_listings_total", self._view.listings)
+
+    # ------------------------------------------------------------ nodes
+
+    def members(self) -> Sequence[NodeView]:
+        """See `Directory`. A member is reachable while it has its key in etcd."""
+        if self._listed is None:
+            self._listed = [NodeView(node=member.info, reachable=True) for member in self._view.live.values()]
+        now, info = asyncio.get_running_loop().time(), self._host.info
+        departed = [
+            NodeView(
+                node=member.info,
+                reachable=False,
+                last_seen=now - since,
+                last_error="" if member.info.status is NodeStatus.STOPPED else "its lease in etcd has ended",
+            )
+            for member, since in self._view.departed.values()
+        ]
+        others = [view for view in self._listed + departed if view.node.id != info.id]
+        others.sort(key=lambda view: (view.node.id.key, view.node.id.namespace))
+        return [NodeView(node=info, reachable=True, is_self=True), *others]
+
+    def hosts_of(self, addressable_type: str) -> Sequence[NodeId]:
+        """See `Directory`."""
+        return self._view.hosts_of(addressable_type)
+
+    async def resolve_node(self, node_id: NodeId) -> str:
+        """Return the node's registered endpoint, else its configured one. Raises NodeNotFound, PlacementUnavailable."""
+        if (url := self._url(node_id)) is None:
+            await self._catch_up()
+            if (url := self._url(node_id)) is None:
+                raise NodeNotFound(str(node_id))
+        return url
+
+    def _url(self, node_id: NodeId) -> str | None:
+        if (member := self._view.member(node_id)) is not None:
+            return member.info.url
+        departed = self._view.departed.get(member_key(node_id))
+        return self.seeds.get(node_id) if departed is None else departed[0].info.url
+
+    async def _catch_up(self) -> None:
+        """Wait until the view has all members that etcd has."""
+        try:
+            newest = await self._reading.ask("members")
+        except OrbitError as error:
+            raise PlacementUnavailable(f"the members cannot be read from etcd: {error}") from error
+        if not await self.session.wait_for(lambda: self._view.revision >= newest):
+            raise PlacementUnavailable("the members cannot be read from etcd: the watch lags behind")
+
+    # ------------------------------------------------------------ actors
+
+    @property
+    def lease_ends(self) -> float:
+        """See `Directory`."""
+        return self.session.lease.ends
+
+    def epoch_of(self, reference: AddressableReference) -> int | None:
+        """See `Homes`."""
+        holding = self.session.holdings.actors.get(reference)
+        return None if holding is None or self.permit() is None else holding.epoch
+
+    def known_home(self, reference: AddressableReference) -> NodeId | None:
+        """See `Homes`."""
+        if self.epoch_of(reference) is not None:
+            return self._node_id
+        member = self._cache.get(reference) or self._old_cache.get(reference)
+        return member.info.id if member is not None and member.life in self._view.live else None
+
+    def awaited(self, addressable_type: str) -> str | None:
+        """See `Homes`."""
+        return self._waits.get(addressable_type) if self.permit() is not None else self._lacks_lease
+
+    @property
+    def _lacks_lease(self) -> str:
+        return self.session.problem or "the lease of this node has expired"
+
+    async def refresh(self, reference: AddressableReference | None = None) -> None:
+        """See `Homes`. For a single actor it does not ask etcd."""
+        if reference is None:
+            await self._catch_up()
+            self._cache, self._old_cache = {}, {}
+        else:
+            self._cache.pop(reference, None)
+            self._old_cache.pop(reference, None)
+
+    async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
+        """Return the node where the actor lives, or will. If that is this node, it may run the actor now.
+
+        Raises AddressableNotFound when no node hosts its type, OverloadedError when this node holds too many actors,
+        DrainingError when the directory stops meanwhile, PlacementUnavailable when the wait for a home takes too long.
+        """
+        # One question at a time for each actor: the answer to a second one might arrive after the actor's release.
+        return self.known_home(addressable) or await self._placing.ask(addressable)
+
+    async def _place(self, reference: AddressableReference) -> NodeId:
+        loop, session, name = asyncio.get_running_loop(), self.session, reference.addressable_type
+        began, failures = loop.time(), 0
+        try:
+            while isinstance(found := self.known_home(reference) or await self._look_up(reference), str):
+                is_cut_off = session.renewed_at is not None and self.permit() is None  # another node may do better
+                if loop.time() - began > session.lease_duration * (PATIENCE if is_cut_off else _LONGEST_WAIT):
+                    raise PlacementUnavailable(f"{quote(str(reference))} has no home yet: {found}")
+                self._waits[name], failures = found, failures + 1
+                await asyncio.sleep(session.pause(failures))
+        finally:
+            if failures:
+                self._waits.pop(name, None)
+        return found
+
+    async def _look_up(self, reference: AddressableReference) -> NodeId | str:
+        """Ask the owner of the actor's partition once. Return the actor's home, or why it has none yet."""
+        if self.permit() is None:
+            return self._lacks_lease
+        view, holdings = self._view, self.session.holdings
+        hosts = view.hosts_of(reference.addressable_type)
+        if (pinned := self._placement.place(reference, ())) is not None and pinned not in hosts:
+            return pinned  # it does not register
+        if not hosts:
+            return await self._miss_hosts(reference)
+        if len(holdings.actors) >= self._most_holdings:
+            raise OverloadedError(f"node {self._node_id} is the home of {len(holdings.actors)} actors, its limit")
+        check_names(reference, "")
+        actor = actor_to_text(reference)
+        owner = view.owners[partition := partition_of(actor)]
+        if (member := view.live.get(owner.life)) is None:
+            return self._guess(reference) or "its partition has no owner"
+        self._lookups += 1
+        if len(self._unchecked) < self._most_holdings:
+            self._unchecked[reference] = True
+        try:
+            answer = await self.partitions.peer(member).locate(owner, actor, holdings.life)
+        except OrbitError as error:
+            return self._guess(reference) or f"the owner of its partition, {member.info.id}, does not answer: {error}"
+        if answer.epoch:
+            holdings.accept(reference, partition, owner, answer.epoch)
+        else:
+            self._unchecked.pop(reference, None)
+            self._remember(reference, view.live.get(answer.life))
+        return self.known_home(reference) or answer.waits or "the members are changing"
+
+    def _guess(self, reference: AddressableReference) -> NodeId | None:
+        """Return the other node that an owner would choose. Most actors live there, so they outlast their owner."""
+        if (chosen := self._placement.place(reference, self.hosts_of(reference.addressable_type))) is not None:
+            self._remember(reference, self._view.member(chosen))
+        return self.known_home(reference)
+
+    def _remember(self, reference: AddressableReference, host: Member | None) -> None:
+        if host is not None and host.info.id != self._node_id:
+            if len(self._cache) >= _CACHED:
+                self._cache, self._old_cache = {}, self._cache
+            self._cache[reference] = host
+
+    async def _miss_hosts(self, reference: AddressableReference) -> str:
+        """Raise AddressableNotFound, unless a host of the actor's type is about to register."""
+        await self._catch_up()
+        name, view = reference.addressable_type, self._view
+        expected = itertools.chain([self._host.info], (member.info for member, _ in view.suspects.values()))
+        is_expected = any(
+            info.status is NodeStatus.ACTIVE and name in info.capabilities.addressable_types for info in expected
+        )
+        if not (view.hosts_of(name) or is_expected or self.cold_start):
+            raise AddressableNotFound(str(reference))
+        return "no node hosts its type"
+
+    @property
+    def cold_start(self) -> str:
+        """Why this node's partitions wait although no node has failed; empty: they do not."""
+        if self._view.blind_until is None:
+            return ""
+        if self._view.needs_terms:
+            return "the partitions have no owners yet"
+        return next((table.waits for table in self.partitions.tables.values() if not table.is_complete), "")
+
+    async def release(self, reference: AddressableReference, epoch: int) -> None:
+        """See `Homes`. Raises OrbitError if the owner may still send the actor's calls here."""
+        self._drop(reference, epoch)
+        actor = actor_to_text(reference)
+        if (member := self._view.live.get(self._view.owners[partition_of(actor)].life)) is not None:
+            await self.partitions.peer(member).vacate(actor, epoch)
+        if reference not in self.session.holdings.actors:
+            self._unchecked.pop(reference, None)
+
+    def _drop(self, reference: AddressableReference, epoch: int) -> None:
+        actors = self.session.holdings.actors
+        if reference in actors and actors[reference].epoch == epoch:
+            del actors[reference]
+            self.session.lease.number += 1
+
+    async def _sweep(self) -> None:
+        """Age the cache, and release actors that never started: their calls were cancelled, or named no method."""
+        while True:
+            due = list(self._unchecked)
+            await asyncio.sleep(self.session.lease_duration)
+            self._cache, self._old_cache = {}, self._cache
+            await self.partitions.purge()
+            try:
+                await self._release_unused([actor for actor in due if self._unchecked.pop(actor, False)])
+            except OrbitError as error:
+                _log.debug("= actors that never started are released later: %s", error)
+
+    async def _release_unused(self, actors: list[AddressableReference]) -> None:
+        unused = await self._inactive(actors)
+        self._unchecked.update(dict.fromkeys(unused, True))  # until the owner has confirmed the release
+        held = [(actor, epoch) for actor in unused if (epoch := self.epoch_of(actor)) is not None]
+        for actor, epoch in held:
+            self._drop(actor, epoch)
+        if held:
+            await self._host.give_way(0.0)  # another shard may have started one just now
+        for actor, epoch in held:
+            await self.release(actor, epoch)
+        for actor in [actor for actor in unused if actor in self._unchecked]:
+            # The answer with its grant may be lost. Ask again, so that a later round can release it.
+            self._unchecked.pop(actor, None)
+            await self.refresh(actor)
+            await self.resolve_addressable(actor)
+
+    async def _inactive(self, actors: list[AddressableReference]) -> list[AddressableReference]:
+        types = dict.fromkeys(actor.addressable_type for actor in actors)
+        active = {actor for name in types for actor in await self._host.active(name)}
+        return [actor for actor in actors if actor not in active]

@@ -1,0 +1,129 @@
+"""The keys and values in etcd, as docs/reference/etcd-keys.md describes them. Readers ignore unknown fields."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+from orbit_lite.directory.documents import LONGEST_LEASE_MS, dump, info_from_json, info_to_json, integer, text
+from orbit_lite.errors import ParseError, quote
+from orbit_lite.model import NodeId, NodeInfo
+from orbit_lite.model.json import parse_json
+
+__all__ = ["NOBODY", "OWNERS", "PARTITIONS", "Entry", "Member", "Owner", "encode_owners", "member_key", "partition_of"]
+
+#: Each new owner asks every node, so this number bounds the calls after a mass failure: 64 N, where thousands of
+#: partitions would cause N². An owner of one partition holds 16,000 of a million placements.
+PARTITIONS: Final = 64
+OWNERS: Final = "owners"
+MEMBERS: Final = "members/"
+#: An epoch is a term followed by this many bits of a counter. It fits a signed 64-bit integer until the year 2106.
+COUNTER_BITS: Final = 31
+
+_LARGEST_VALUE_BYTES = 65_536
+
+
+def partition_of(actor: str) -> int:
+    """Return the partition of an actor, given as `actor_to_text` writes it."""
+    return zlib.crc32(actor.encode()) % PARTITIONS
+
+
+def member_key(node_id: NodeId) -> str:
+    """Return the key of a node, without the cluster's prefix."""
+    return f"{MEMBERS}{node_id.namespace}:{node_id.key}"
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """One life of a node.
+
+    life: the id of its lease in etcd. incarnation: grows with each start of the process. ended: an earlier life of this
+    process, which runs no actors any more; 0: none. storage: identifies where it keeps durable state; empty: nowhere.
+    """
+
+    info: NodeInfo
+    life: int
+    incarnation: int
+    lease_duration: float
+    ended: int = 0
+    storage: str = ""
+
+    @property
+    def seniority(self) -> tuple[int, int]:
+        """Sorts the oldest process first."""
+        return self.incarnation, self.life
+
+    def encode(self) -> bytes:
+        """Return the value of the member's key. Raises ParseError if other nodes would refuse its size."""
+        own = {
+            "incarnation": self.incarnation,
+            "lease_ms": round(self.lease_duration * 1000),
+            "ended": f"{self.ended:x}",
+            "storage": self.storage,
+        }
+        return _limited(dump(info_to_json(self.info) | own))
+
+
+class Owner(NamedTuple):
+    """The life that owns a partition. term: grows with each new owner, and is at least the Unix time in seconds."""
+
+    life: int
+    term: int
+
+
+NOBODY: Final = Owner(0, 0)
+
+
+def encode_owners(owners: Sequence[Owner]) -> bytes:
+    """Return the value of the key `owners`."""
+    return dump({"partitions": [{"life": f"{life:x}", "term": term} for life, term in owners]})
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A key without the cluster's prefix. value: None if it was deleted. revision: of its last change."""
+
+    key: str
+    value: bytes | None
+    revision: int
+    lease: int = 0
+
+    @cached_property
+    def content(self) -> Member | tuple[Owner, ...] | ParseError | None:
+        """The parsed value, or why it is invalid; None for a key that is deleted or unknown."""
+        if self.value is None or not (self.key == OWNERS or self.key.startswith(MEMBERS)):
+            return None
+        try:
+            document = parse_json(_limited(self.value))
+            return _owners(document) if self.key == OWNERS else self._member(document)
+        except (ParseError, ValueError, TypeError, LookupError, AttributeError, RecursionError) as error:
+            return ParseError(f"the value of {quote(self.key)!r} in etcd is invalid: {quote(repr(error))}")
+
+    def _member(self, document: Any) -> Member:
+        info = info_from_json(document)
+        if member_key(info.id) != self.key or not self.lease:
+            raise ParseError("it names another node, or has no lease")
+        return Member(
+            info,
+            self.lease,
+            integer(document, "incarnation"),
+            integer(document, "lease_ms", 1, LONGEST_LEASE_MS) / 1000,
+            int(text(document, "ended"), 16),
+            text(document, "storage"),
+        )
+
+
+def _owners(document: Any) -> tuple[Owner, ...]:
+    if len(partitions := document["partitions"]) != PARTITIONS:
+        raise ParseError(f"expected {PARTITIONS} partitions")
+    most = (1 << 63 - COUNTER_BITS) - 1
+    return tuple(Owner(int(text(owner, "life"), 16), integer(owner, "term", 1, most)) for owner in partitions)
+
+
+def _limited(value: bytes) -> bytes:
+    if len(value) > _LARGEST_VALUE_BYTES:
+        raise ParseError(f"a value of the directory may have {_LARGEST_VALUE_BYTES} bytes, got {len(value)}")
+    return value

@@ -1,0 +1,169 @@
+"""The side of the directory that serves other nodes: as the owner of partitions, and as a host that reports."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import logging
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
+from typing import Any
+
+from orbit_lite.directory.etcd.keys import Member, Owner, member_key, partition_of
+from orbit_lite.directory.etcd.ports import Answer, Page, Peer
+from orbit_lite.directory.etcd.session import Session
+from orbit_lite.directory.etcd.tables import Table
+from orbit_lite.directory.placement import Placement
+from orbit_lite.errors import ClusterError, OrbitError, Status
+from orbit_lite.model import NodeInfo
+
+__all__ = ["Partitions", "most_holdings"]
+
+_log = logging.getLogger("orbit_lite.directory")
+
+#: Nodes that a new owner asks at a time.
+_FAN_OUT = 32
+#: Actors in a page of a report: with the longest names it stays below the usual limit of 4 MiB for a message.
+_PAGE = 500
+
+
+def most_holdings(info: NodeInfo) -> int:
+    """Return how many actors a node may hold. Beside the active ones, some are about to start or have just ended."""
+    return 2 * (info.capabilities.max_addressables or 1_000_000) + 10_000
+
+
+class Partitions:
+    """Implements Peer. connect: returns the Peer at a URL. spawn: runs a task until the directory stops."""
+
+    def __init__(
+        self,
+        session: Session,
+        placement: Placement,
+        connect: Callable[[str], Peer],
+        spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]],
+    ) -> None:
+        self.tables: dict[Owner, Table] = {}
+        self._session = session
+        self._view = session.view
+        self._placement = placement
+        self._connect = connect
+        self._spawn = spawn
+        self._rebuilds: dict[Owner, asyncio.Task[None]] = {}
+        self._owners = self._view.owners
+        self._life = 0
+        self._purged = 0
+        self._trusted_losses = 0  # the session's lost leases when this node last completed a table
+
+    def peer(self, member: Member) -> Peer:
+        """Return the directory of a member, which may be this one."""
+        return self if member.life == self._life else self._connect(member.info.url)
+
+    def follow(self) -> None:
+        """Drop the partitions that this node has lost, and begin to rebuild those that it has got."""
+        owners, life = self._view.owners, self._session.holdings.life
+        if owners is self._owners and life == self._life:
+            return
+        self._owners, self._life = owners, life
+        own: dict[Owner, list[int]] = {}
+        for partition, owner in enumerate(owners):
+            if life and owner.life == life:
+                own.setdefault(owner, []).append(partition)
+        for owner in [owner for owner in self.tables if owner not in own]:
+            del self.tables[owner]
+            self._rebuilds.pop(owner).cancel()
+        for owner, partitions in own.items():
+            if (table := self.tables.get(owner)) is not None:
+                table.partitions = {number: kept for number, kept in table.partitions.items() if number in partitions}
+            else:
+                table = self.tables[owner] = Table(owner, partitions, self._view, self._placement)
+                self._rebuilds[owner] = self._spawn(self._rebuild(table), "rebuild partitions")
+
+    async def purge(self) -> None:
+        """Free the entries of lives that are over, one partition in each turn of the event loop."""
+        if self._purged != self._view.endings:
+            self._purged = self._view.endings
+            for table, partition in [(own, each) for own in self.tables.values() for each in own.partitions]:
+                table.purge(partition)
+                await asyncio.sleep(0)
+
+    # ------------------------------------------------------------ Peer
+
+    async def locate(self, owner: Owner, actor: str, asker: int) -> Answer:
+        """See `Peer`."""
+        table = self.tables.get(owner)
+        if table is None or partition_of(actor) not in table.partitions or self._session.lease.permit() is None:
+            return Answer(waits="its partition is getting a new owner")
+        return table.locate(actor, asker)
+
+    async def vacate(self, actor: str, epoch: int) -> None:
+        """See `Peer`."""
+        partition = partition_of(actor)
+        if (table := self.tables.get(self._owners[partition])) is not None and partition in table.partitions:
+            table.vacate(actor, epoch)
+
+    async def report(self, owner: Owner, partitions: Sequence[int], life: int) -> AsyncGenerator[Page, None]:
+        """See `Peer`."""
+        session = self._session
+        if not await session.wait_for(lambda: session.holdings.may_report(owner, life)):
+            raise ClusterError(f"this node has another life, or lacks term {owner.term}", code=Status.UNAVAILABLE)
+        actors = session.holdings.report(set(partitions)) if partitions else []
+        is_settled = self._view.is_settled
+        for start in range(0, len(actors) or 1, _PAGE):
+            yield Page(actors[start : start + _PAGE], is_settled)
+
+    # ------------------------------------------------------------ a new owner
+
+    async def _rebuild(self, table: Table) -> None:
+        loop, view, session = asyncio.get_running_loop(), self._view, self._session
+        began = loop.time()
+        failing: dict[int, float] = {}  # since when
+        for rounds in itertools.count(1):
+            missing = [life for life in table.missing if life in view.live]
+            queue = iter(missing)
+            async with asyncio.TaskGroup() as askers:
+                for _ in missing[:_FAN_OUT]:
+                    askers.create_task(self._collect(table, queue))
+            if not table.missing and (senior := view.senior) is not None:
+                await self._ask(table, senior, ())  # it may be settled by now
+            if table.check():
+                break
+            failing = {life: failing.get(life, loop.time()) for life in missing if life not in table.reported}
+            overdue = loop.time() - session.lease_duration
+            await self._eject(table, [life for life, since in failing.items() if since < overdue])
+            await asyncio.sleep(session.pause(rounds))
+        self._trusted_losses = session.leases_lost
+        _log.debug("= %d partitions were rebuilt in %.2f s", len(table.partitions), loop.time() - began)
+
+    async def _collect(self, table: Table, queue: Iterator[int]) -> None:
+        for life in queue:
+            if (member := self._view.live.get(life)) and await self._ask(table, member, list(table.partitions)):
+                table.reported.add(life)
+
+    async def _ask(self, table: Table, member: Member, partitions: Sequence[int]) -> bool:
+        """Put a member's report into the table. Return whether it came whole."""
+        room = most_holdings(member.info)
+        try:
+            async with contextlib.aclosing(self.peer(member).report(table.owner, partitions, member.life)) as pages:
+                async for page in pages:
+                    if (room := room - len(page.actors)) < 0:
+                        return False
+                    table.take(member.life, page)
+        except OrbitError as error:
+            _log.debug("= %s did not report its actors: %s", member.info.id, error)
+            return False
+        return True
+
+    async def _eject(self, table: Table, lives: Sequence[int]) -> None:
+        """End lives that reach etcd, but have not answered for a lease. Else one such node blocks every new owner.
+
+        The fault may be this node's. So most members must have answered, and a node that was ejected ejects nobody.
+        """
+        if len(table.reported) <= len(lives) or self._trusted_losses != self._session.leases_lost:
+            return
+        for life in lives:
+            if (member := self._view.live.get(life)) is not None:
+                _log.warning("%s does not answer at %s, and is ejected", member.info.id, member.info.url)
+                try:
+                    await self._session.store.delete(member_key(member.info.id), life)
+                except OrbitError as error:
+                    _log.debug("= %s is ejected later: %s", member.info.id, error)

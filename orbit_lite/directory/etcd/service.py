@@ -1,0 +1,74 @@
+"""`orbit.lite.DirectoryPeer`: carries the calls of `Peer` between nodes."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
+from typing import Any, cast
+
+from orbit_lite.actors.routing import MAX_KEY, MAX_NAME
+from orbit_lite.directory.etcd.keys import Owner
+from orbit_lite.directory.etcd.ports import Answer, Page, Peer
+from orbit_lite.errors import ParseError, quote
+from orbit_lite.rpc import CallContext, ConnectionPool, ServerCall
+from orbit_proto.orbit import lite
+
+__all__ = ["DirectoryPeerClient", "DirectoryPeerService"]
+
+_LONGEST_ACTOR = MAX_NAME + len(":s:") + MAX_KEY
+
+
+class DirectoryPeerService(lite.DirectoryPeerBase):
+    """Serves this node's directory. check_node: raises OrbitError unless a node of the cluster makes the call."""
+
+    def __init__(self, peer: Peer, check_node: Callable[[CallContext | None], None]) -> None:
+        self._peer = peer
+        self._check_node = check_node
+
+    def __guard__(self, call: ServerCall[Any, Any]) -> None:
+        self._check_node(call.context)
+
+    async def locate(self, locate_request: lite.LocateRequest) -> lite.LocateResponse:
+        """Return the host of an actor."""
+        owner, actor = Owner(locate_request.owner, locate_request.term), _limited(locate_request.actor)
+        return lite.LocateResponse(*await self._peer.locate(owner, actor, locate_request.asker))
+
+    async def vacate(self, placed_actor: lite.PlacedActor) -> lite.VacateResponse:
+        """Forget the host of an actor."""
+        await self._peer.vacate(placed_actor.actor, placed_actor.epoch)
+        return lite.VacateResponse()
+
+    async def list_placed(
+        self, list_placed_request: lite.ListPlacedRequest
+    ) -> AsyncGenerator[lite.ListPlacedResponse, None]:
+        """Yield this node's actors in some partitions."""
+        asked = list_placed_request
+        async with aclosing(self._peer.report(Owner(asked.owner, asked.term), asked.partitions, asked.life)) as pages:
+            async for page in pages:
+                yield lite.ListPlacedResponse([lite.PlacedActor(*actor) for actor in page.actors], page.is_settled)
+
+
+class DirectoryPeerClient:
+    """The `Peer` at a URL. timeout: seconds for each call."""
+
+    def __init__(self, pool: ConnectionPool, timeout: float, url: str) -> None:
+        self._stub = lite.DirectoryPeerStub(pool.channel(url, retry=False), timeout=timeout)
+
+    async def locate(self, owner: Owner, actor: str, asker: int) -> Answer:
+        reply = await self._stub.locate(lite.LocateRequest(*owner, _limited(actor), asker))
+        return Answer(reply.life, reply.epoch, quote(reply.waits, 500))
+
+    async def vacate(self, actor: str, epoch: int) -> None:
+        await self._stub.vacate(lite.PlacedActor(actor, epoch))
+
+    async def report(self, owner: Owner, partitions: Sequence[int], life: int) -> AsyncGenerator[Page, None]:
+        stream = self._stub.list_placed(lite.ListPlacedRequest(*owner, list(partitions), life))
+        async with aclosing(cast("AsyncGenerator[lite.ListPlacedResponse, None]", stream)) as replies:
+            async for reply in replies:
+                yield Page([(_limited(placed.actor), placed.epoch) for placed in reply.actors], reply.is_settled)
+
+
+def _limited(actor: str) -> str:
+    if len(actor) > _LONGEST_ACTOR:
+        raise ParseError(f"actor {quote(actor)!r}: has more than {_LONGEST_ACTOR} characters")
+    return actor

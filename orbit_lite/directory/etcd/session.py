@@ -1,0 +1,329 @@
+"""A node's session with etcd: it follows the keys, keeps the node a member, and assigns partitions if that is its turn.
+
+A renewal writes nothing. It keeps the lease in etcd alive, and reads the node's key. Only that read extends the local
+lease: other nodes wait a lease after they see the key vanish, which is later than any read that still found it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import contextlib
+import dataclasses
+import logging
+import math
+import random
+import time
+from collections.abc import Callable, Sequence
+
+from orbit_lite.backoff import Backoff
+from orbit_lite.directory.documents import check_lease
+from orbit_lite.directory.etcd.assignment import assign
+from orbit_lite.directory.etcd.keys import OWNERS, Entry, Member, encode_owners, member_key
+from orbit_lite.directory.etcd.ports import Host, Store
+from orbit_lite.directory.etcd.tables import Holdings
+from orbit_lite.directory.etcd.view import View
+from orbit_lite.directory.lease import LocalLease
+from orbit_lite.directory.replicated.registration import NodeSuperseded
+from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, ParseError, quote
+from orbit_lite.model import NodeId, NodeInfo, NodeStatus
+
+__all__ = ["PATIENCE", "Session"]
+
+_log = logging.getLogger("orbit_lite.directory")
+
+# Shares of the lease. The actors of a dead node move after _TTL + 1 + _RENEWAL leases at most.
+_TTL = 1 / 2
+_RENEWAL = 1 / 6
+_GRACE = 1 / 10
+#: Least time between two assignments, so that a wave of changes causes few.
+_ASSIGNING = 1 / 30
+#: Time limit of one call to etcd or to another node.
+PATIENCE = 1 / 4
+
+
+class Session:
+    """Run `follow`, `stay` and `coordinate` as tasks.
+
+    changed: called after each change of the view or of the life. lost: see `LocalLease`.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        host: Host,
+        *,
+        incarnation: int,
+        lease_duration: float,
+        changed: Callable[[], None],
+        lost: Callable[[float], object],
+    ) -> None:
+        check_lease(lease_duration)
+        self.store = store
+        self.lease_duration = lease_duration
+        self.view = View(lease_duration)
+        self.lease = LocalLease(lease_duration, lease_duration * _GRACE, self._lease_lost)
+        #: The present life with its actors. Between two lives, its number is 0.
+        self.holdings = Holdings(0, self.view)
+        self.leases_lost = 0
+        #: Why the last renewal failed; empty: it did not.
+        self.problem = "this node has not registered in etcd yet"
+        self.failure: NodeSuperseded | None = None
+        #: Loop time of the last renewal; None before the first one.
+        self.renewed_at: float | None = None
+        self._host = host
+        self._incarnation = incarnation
+        self._changed = changed
+        self._lost = lost
+        self._backoff = Backoff(lease_duration / 500, lease_duration / 20, growth=2.0, low=0.5, high=1.0)
+        self._ended = 0  # the last life that had a key
+        self._revision = 0  # of the present life's key; 0: it has none
+        self._unconfirmed: set[bytes] = set()  # values that were sent since, and may have been written
+        self._conflict_since = math.inf
+        self._watching: asyncio.Timeout | None = None
+        self._watch_problem = ""
+        self._news: asyncio.Event | None = None
+        self._must_renew = asyncio.Event()
+        self._must_assign = asyncio.Event()
+
+    def pause(self, failures: int) -> float:
+        """Return the seconds to wait before a retry."""
+        return self._backoff.after(failures, random.random())
+
+    async def next_change(self) -> None:
+        """Wait until the view or the life changes."""
+        self._news = self._news or asyncio.Event()
+        await self._news.wait()
+
+    async def wait_for(self, condition: Callable[[], bool]) -> bool:
+        """Give the view a moment to meet a condition. Return whether it does."""
+        if not condition():
+            with contextlib.suppress(builtins.TimeoutError):
+                async with asyncio.timeout(self.lease_duration * PATIENCE / 2):
+                    while not condition():
+                        await self.next_change()
+        return condition()
+
+    def _notify(self, gone: Sequence[NodeId] = ()) -> None:
+        for node_id in gone:
+            self._host.forget(node_id)
+        self._changed()
+        if self._is_senior:
+            self._must_assign.set()
+        if self._news is not None:
+            self._news.set()
+            self._news = None
+
+    # ------------------------------------------------------------ the keys
+
+    async def follow(self) -> None:
+        """Keep the view up to date. List all keys again whenever the watch ends, after a compaction, too."""
+        loop, failures = asyncio.get_running_loop(), 0
+        while True:
+            began = loop.time()
+            try:
+                async with contextlib.aclosing(self.store.follow()) as changes:
+                    entries, revision = await anext(changes)
+                    async with asyncio.timeout(None) as self._watching:
+                        self._took(entries, self.view.replace(entries, revision, loop.time()))
+                        async for entries, _ in changes:
+                            self._took(entries, self.view.apply(entries, loop.time()))
+            except (OrbitError, builtins.TimeoutError) as error:
+                self._watch_problem = str(error)
+                _log.debug("= the watch on etcd has ended: %s", error)
+            finally:
+                self._watching = None
+            failures = failures + 1 if loop.time() - began < self.lease_duration else 1
+            await asyncio.sleep(self.pause(failures))
+
+    def _took(self, entries: Sequence[Entry], gone: Sequence[NodeId]) -> None:
+        for entry in entries:
+            if isinstance(entry.content, ParseError):
+                _log.warning("%s", entry.content, extra={"code": entry.content.orb_code})
+        if self.holdings.life in self.view.suspects:
+            self._end_life("its key in etcd was deleted or replaced")
+        self._notify(gone)
+
+    def _list_again(self) -> None:
+        watching, self._watching = self._watching, None
+        if watching is not None:
+            watching.reschedule(0.0)
+
+    # ------------------------------------------------------------ this node
+
+    def announce(self) -> None:
+        """Write the node's present description soon."""
+        self._must_renew.set()
+
+    async def stay(self) -> None:
+        """Keep the node a member. Returns only when it can never be one again."""
+        loop, failures, warned = asyncio.get_running_loop(), 0, -math.inf
+        while True:
+            self._must_renew.clear()
+            began = loop.time()
+            try:
+                await self._renew()
+            except NodeSuperseded as error:
+                self.failure, self.problem = error, str(error)
+                _log.error("%s", error, extra={"code": error.orb_code})
+                return
+            except OrbitError as error:
+                self.problem, failures = str(error), failures + 1
+                following = loop.time() + self.pause(failures)
+                if began - self._conflict_since > self.lease_duration:  # the key of a dead node has expired by now
+                    self._host.refuse_to_run(error)
+                    return
+                if failures > 1 and not self._host.waits and began - warned > 4 * self.lease_duration:
+                    warned = began
+                    _log.warning("the registration in etcd failed, and is retried: %s", error)
+            else:
+                failures = 0
+                following = min(began + self.lease_duration * _RENEWAL, self.view.blind_until or math.inf)
+            with contextlib.suppress(builtins.TimeoutError):
+                async with asyncio.timeout_at(following):
+                    await self._must_renew.wait()
+
+    async def _renew(self) -> None:
+        loop, view = asyncio.get_running_loop(), self.view
+        if not self.holdings.life:
+            await self._begin_life()
+        life = self.holdings.life
+        if not await self.store.renew(life):
+            raise self._end_life("its lease in etcd has expired, or was revoked")
+        await self._await_watch()
+        asked, watching, seen = loop.time(), self._watching, view.revision
+        entry, revision = await self.store.read(member_key(self._host.info.id))
+        if revision < seen:
+            self._list_again()
+            raise ClusterError(f"etcd went back from revision {seen} to {revision}: it was restored")
+        await self._write(life, entry)
+        if not await self.wait_for(lambda: view.revision >= self._revision):
+            self._list_again()
+        if self._watching is not watching or life != self.holdings.life:
+            raise ClusterError("the watch on etcd or the lease ended during a renewal")
+        if is_new := self.lease.permit() is None:
+            self._check_storage()  # again: another node may have registered at the same time
+        self.renewed_at, self.problem, self._conflict_since = asked, "", math.inf
+        self.lease.extend(asked)
+        before = view.endings, view.blind_until
+        if (forgotten := view.confirm(asked)) or is_new or before != (view.endings, view.blind_until):
+            self._notify(forgotten)
+        if view.needs_terms:
+            self._must_assign.set()  # the senior member may not know the terms that etcd has lost
+
+    async def _await_watch(self) -> None:
+        if not await self.wait_for(lambda: self._watching is not None):
+            raise ClusterError(f"the members cannot be read from etcd: {self._watch_problem or 'it does not answer'}")
+
+    async def _begin_life(self) -> None:
+        await asyncio.sleep(self.lease.vacant_from - asyncio.get_running_loop().time())
+        await self._await_watch()
+        if waits := self._host.waits:
+            raise ClusterError(waits)
+        self._check_storage()
+        self.holdings = Holdings(await self.store.grant(math.ceil(self.lease_duration * _TTL)), self.view)
+
+    def _check_storage(self) -> None:
+        """Raise OrbitError if a member keeps durable state elsewhere: an actor that moves would lose its state."""
+        storage = self._host.storage
+        for member in self.view.live.values() if storage else ():
+            if member.storage not in ("", storage) and member.info.id != self._host.info.id:
+                if self.renewed_at is None:
+                    self._conflict_since = min(self._conflict_since, asyncio.get_running_loop().time())
+                raise ConfigurationError(
+                    f"{member.info.id} keeps the state of actors in {quote(member.storage)}, this node in {storage}: "
+                    f"--join that node with an empty --data-dir, name the same --state, or choose another cluster id"
+                )
+        self._conflict_since = math.inf
+
+    async def _write(self, life: int, entry: Entry | None) -> None:
+        """Make the node's key say what the node is. entry: the key as it was just read."""
+        if life != self.holdings.life:
+            return
+        if entry is not None and entry.lease == life and entry.value in self._unconfirmed:
+            self._revision, self._unconfirmed = entry.revision, set()
+        if not self._revision:
+            self._succeed(entry)
+        elif entry is None or (entry.lease, entry.revision) != (life, self._revision):
+            raise self._end_life("its key in etcd was deleted or replaced")
+        info = self._host.info
+        if info.status is NodeStatus.STOPPED:  # only `leave` says that, when the actors have ended
+            info = dataclasses.replace(info, status=NodeStatus.DRAINING)
+        value = self._describe(info, life)
+        if entry is not None and self._revision and entry.value == value:
+            return
+        self._unconfirmed.add(value)
+        written = await self.store.swap(member_key(info.id), 0 if entry is None else entry.revision, value, life)
+        if written is None:
+            raise ClusterError("the key of this node in etcd changed during a renewal")
+        if life == self.holdings.life:
+            self._revision, self._unconfirmed = written, set()
+
+    def _describe(self, info: NodeInfo, life: int) -> bytes:
+        return Member(info, life, self._incarnation, self.lease_duration, self._ended, self._host.storage).encode()
+
+    def _succeed(self, entry: Entry | None) -> None:
+        """Prepare to replace the key of an earlier process. Raises NodeSuperseded for that of a later one."""
+        other = None if entry is None else entry.content
+        if not isinstance(other, Member):
+            return
+        if self.renewed_at is None:
+            self._incarnation = max(self._incarnation, other.incarnation + 1)  # the clock may have been set back
+        elif other.incarnation > self._incarnation:
+            raise NodeSuperseded(f"{other.info.id} was started again at {other.info.url}")
+
+    def _end_life(self, reason: str) -> ClusterError:
+        self.problem = f"this node is no member any more: {reason}"
+        self.lease.lose()
+        self._drop_life()
+        return ClusterError(self.problem)
+
+    def _drop_life(self) -> None:
+        if self._revision:
+            self._ended = self.holdings.life
+        self._revision, self._unconfirmed = 0, set()
+        self.holdings = Holdings(0, self.view)
+        self.lease.number += 1
+        self._must_renew.set()
+        self._notify()
+
+    def _lease_lost(self, left: float) -> None:
+        self.leases_lost += 1
+        self.problem = self.problem or "etcd did not confirm this node's registration in time"
+        self._drop_life()
+        _log.error("the lease of %s is over, and its actors end: %s", self._host.info.id, self.problem)
+        self._lost(left)
+
+    async def leave(self) -> None:
+        """Say goodbye, so that nobody waits a lease. `stay` and all actors must have ended. Raises OrbitError."""
+        life = self.holdings.life
+        info = dataclasses.replace(self._host.info, status=NodeStatus.STOPPED)
+        goodbye, key = self._describe(info, life), member_key(info.id)
+        self.problem = "this node has left its cluster"
+        self.lease.end()
+        self._drop_life()
+        if life:
+            while (entry := (await self.store.read(key))[0]) is not None and entry.lease == life:
+                if await self.store.swap(key, entry.revision, goodbye, life) is not None:
+                    break  # else a write of the cancelled renewal came first
+            await self.store.delete(key, life)
+
+    # ------------------------------------------------------------ the partitions
+
+    @property
+    def _is_senior(self) -> bool:
+        return (senior := self.view.senior) is not None and senior.life == self.holdings.life
+
+    async def coordinate(self) -> None:
+        """Give each partition an owner. The write compares revisions, so several nodes may try it at once."""
+        view = self.view
+        while True:
+            await self._must_assign.wait()
+            self._must_assign.clear()
+            if (self._is_senior or view.needs_terms) and (owners := assign(view, time.time())) != view.owners:
+                self._must_assign.set()  # until the view shows the result
+                try:
+                    await self.store.swap(OWNERS, view.owners_revision, encode_owners(owners))
+                except OrbitError as error:
+                    _log.debug("= the partitions are assigned later: %s", error)
+                await asyncio.sleep(self.lease_duration * _ASSIGNING)

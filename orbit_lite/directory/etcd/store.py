@@ -1,0 +1,68 @@
+"""The `Store` on a real etcd."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from urllib.parse import quote as percent_encoded
+
+from orbit_lite.directory.etcd.keys import Entry
+from orbit_lite.errors import LeaseExpired
+from orbit_lite.etcd import Delete, Etcd, Get, Key, KeyValue, Lease, Put
+
+__all__ = ["EtcdStore"]
+
+
+class EtcdStore:
+    """See `Store`. The keys are below the path of the client's URL and the cluster's id."""
+
+    def __init__(self, etcd: Etcd, cluster_id: str) -> None:
+        self.prefix = f"{etcd.config.prefix.rstrip('/') or '/orbit-lite'}/{percent_encoded(cluster_id, safe='')}/"
+        self._etcd = etcd
+        self._lease: Lease | None = None
+
+    def _entry(self, key: str, kv: KeyValue | None, revision: int) -> Entry:
+        key = key.removeprefix(self.prefix)
+        return Entry(key, None, revision) if kv is None else Entry(key, kv.value, kv.mod_revision, kv.lease)
+
+    async def follow(self) -> AsyncGenerator[tuple[Sequence[Entry], int], None]:
+        # The watch comes first. So it breaks if etcd is restored at any time after the listing.
+        async with self._etcd.watch(self.prefix, prefix=True, resume=False) as watch:
+            listed = await self._etcd.get_prefix(self.prefix)
+            yield [self._entry(key, kv, listed.revision) for key, kv in listed.items()], listed.revision
+            revision = listed.revision
+            del listed
+            while True:
+                if events := [event for event in await watch.next_batch() if event.revision > revision]:
+                    revision = events[-1].revision
+                    yield [self._entry(event.key, event.kv, event.revision) for event in events], revision
+
+    async def read(self, key: str) -> tuple[Entry | None, int]:
+        result = await self._etcd.txn(then=[Get(self.prefix + key)])
+        kv = result.results[0]
+        return None if kv is None else self._entry(kv.key, kv, result.revision), result.revision
+
+    async def newest(self, known: int) -> int:
+        changed = await self._etcd.get_prefix(self.prefix, changed_since=known + 1, keys_only=True)
+        return max((kv.mod_revision for kv in changed.values()), default=known)
+
+    async def swap(self, key: str, revision: int, value: bytes, lease: int = 0) -> int | None:
+        key = self.prefix + key
+        result = await self._etcd.txn(Key(key).mod_revision == revision, then=[Put(key, value, lease=lease)])
+        return result.revision if result else None
+
+    async def grant(self, seconds: int) -> int:
+        self._lease = await self._etcd.grant(seconds)
+        return self._lease.id
+
+    async def renew(self, lease: int) -> bool:
+        if self._lease is None or self._lease.id != lease:
+            return False
+        try:
+            await self._lease.renew()
+        except LeaseExpired:
+            return False
+        return True
+
+    async def delete(self, key: str, lease: int) -> None:
+        key = self.prefix + key
+        await self._etcd.txn(Key(key).lease == lease, then=[Delete(key)])

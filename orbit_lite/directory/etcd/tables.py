@@ -1,0 +1,137 @@
+"""The placements of actors, as their hosts and the owners of their partitions keep them in memory.
+
+The hosts have the truth. An owner's table has at least the same entries: it gets each one before the host, and loses it
+after the host. An entry too many only sends calls to a node, which then asks for the actor again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from typing import NamedTuple
+
+from orbit_lite.converters.records import actor_from_text, actor_to_text
+from orbit_lite.directory.etcd.keys import COUNTER_BITS, Owner, partition_of
+from orbit_lite.directory.etcd.ports import Answer, Page
+from orbit_lite.directory.etcd.view import View
+from orbit_lite.directory.placement import Placement
+from orbit_lite.model import AddressableReference
+
+__all__ = ["Holdings", "Table"]
+
+_NAMED = 3
+
+
+class Table:
+    """The placements in the partitions that a life has got in one term."""
+
+    def __init__(self, owner: Owner, partitions: Iterable[int], view: View, placement: Placement) -> None:
+        self.owner = owner
+        #: For each partition: actor → life of its host, epoch.
+        self.partitions: dict[int, dict[str, tuple[int, int]]] = {partition: {} for partition in partitions}
+        self.is_complete = False
+        #: The lives that have reported.
+        self.reported: set[int] = set()
+        #: The lives that must still report, as of the last `check`. Later ones know this term from their start.
+        self.missing: list[int] = []
+        self._view = view
+        self._placement = placement
+        self._listings = 0
+        self._grants = 0
+        self.check()
+
+    def check(self) -> bool:
+        """Return whether the table is complete: every life that may hold a grant of an earlier owner has reported."""
+        view = self._view
+        if not self.is_complete:
+            if self._listings != view.listings:
+                self._listings, self.missing = view.listings, [*view.live, *view.suspects]
+            self.missing = [life for life in self.missing if life not in self.reported and view.may_run(life)]
+            self.is_complete = not self.missing and view.blind_until is None
+        return self.is_complete
+
+    def take(self, life: int, page: Page) -> None:
+        """Take a page of a report. Add the life to `reported` after its last page."""
+        for actor, epoch in page.actors:
+            entries = self.partitions.get(partition_of(actor))
+            if entries is not None and epoch > entries.get(actor, (0, 0))[1]:
+                entries[actor] = life, epoch
+        if page.is_settled:
+            self._view.vouch(self.owner.term)
+
+    @property
+    def waits(self) -> str:
+        """Why the table is not complete."""
+        view = self._view
+        if silent := [view.live[life].info for life in self.missing if life in view.live]:
+            names = ", ".join(f"{info.id} at {info.url}" for info in silent[:_NAMED])
+            return f"{names}{' and others' if len(silent) > _NAMED else ''} did not report which actors they run"
+        if self.missing:
+            return "nodes that fell silent may run their actors for one more lease"
+        return "the cluster waits one lease after it has found etcd, since nodes that etcd has lost may still run"
+
+    def locate(self, actor: str, asker: int) -> Answer:
+        """Return the host of an actor in these partitions. Raises ParseError for a malformed name.
+
+        Only the chosen host makes an entry, by asking itself. So a call that never reaches it leaves nothing behind.
+        """
+        view, entries = self._view, self.partitions[partition_of(actor)]
+        life = entries.get(actor, (0, 0))[0]
+        if life in view.suspects:
+            return Answer(waits=f"{view.suspects[life][0].info.id} fell silent, and may run it for one more lease")
+        if life in view.live and life != asker:
+            return Answer(life)
+        if not self.is_complete:
+            return Answer(waits=self.waits)
+        if life not in view.live:
+            reference = actor_from_text(actor)
+            chosen = self._placement.place(reference, view.hosts_of(reference.addressable_type))
+            if chosen is None or (host := view.member(chosen)) is None:
+                return Answer(waits="no node hosts its type")
+            if host.life != asker:
+                return Answer(host.life)
+        if (self._grants + 1) >> COUNTER_BITS:
+            view.needs_terms = True
+            return Answer(waits="its partition has used all epochs of its term")
+        # Even the present host gets a new epoch, because its release of the last one may still be on its way.
+        self._grants += 1
+        entries[actor] = asker, self.owner.term << COUNTER_BITS | self._grants
+        return Answer(*entries[actor])
+
+    def vacate(self, actor: str, epoch: int) -> None:
+        """Forget the host of an actor in these partitions, if the actor still has this epoch."""
+        entries = self.partitions[partition_of(actor)]
+        if actor in entries and entries[actor][1] == epoch:
+            del entries[actor]
+
+    def purge(self, partition: int) -> None:
+        """Free the entries of lives that are over."""
+        entries, may_run = self.partitions.get(partition, {}), self._view.may_run
+        for actor in [actor for actor, (life, _) in entries.items() if not may_run(life)]:
+            del entries[actor]
+
+
+class Holding(NamedTuple):
+    epoch: int
+    partition: int
+
+
+class Holdings:
+    """The actors that one life may run."""
+
+    def __init__(self, life: int, view: View) -> None:
+        self.life = life
+        self.actors: dict[AddressableReference, Holding] = {}
+        self._view = view
+
+    def accept(self, reference: AddressableReference, partition: int, owner: Owner, epoch: int) -> None:
+        """Take a grant, unless the partition has a new owner: this node may have reported to it without this actor."""
+        if self._view.owners[partition] == owner:
+            self.actors[reference] = Holding(epoch, partition)
+
+    def may_report(self, owner: Owner, life: int) -> bool:
+        """Return whether the question is for this life, and `accept` refuses the grants of the owners before."""
+        return life == self.life and owner in self._view.owners
+
+    def report(self, partitions: Container[int]) -> list[tuple[str, int]]:
+        """Return the actors in the partitions, with their epochs."""
+        return [(actor_to_text(actor), epoch) for actor, (epoch, where) in self.actors.items() if where in partitions]

@@ -1,0 +1,170 @@
+"""One node's copy of the keys in etcd, and the lives that may still run actors although their keys have vanished.
+
+A change of one key costs constant time. Lists are built when somebody asks for them.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
+
+from orbit_lite.directory.etcd.keys import NOBODY, OWNERS, PARTITIONS, Entry, Member, Owner, member_key
+from orbit_lite.model import NodeId, NodeStatus
+
+__all__ = ["View"]
+
+#: Nodes that are gone stay in the list of members for this many leases, so that operators see them.
+_DEPARTED_LEASES = 20
+
+
+class View:
+    """The cluster as one node knows it. Times are seconds of this node's monotonic clock."""
+
+    def __init__(self, lease_duration: float) -> None:
+        self.revision = 0
+        #: How often the keys were listed. Changes between two listings are unknown, and etcd may have been restored.
+        self.listings = 0
+        #: The members, by life.
+        self.live: dict[int, Member] = {}
+        #: Lives whose keys vanished without a goodbye, and the time when they have certainly stopped their actors.
+        self.suspects: dict[int, tuple[Member, float]] = {}
+        #: Until this time, lives may run actors that vanished before the last listing; None: there are none.
+        self.blind_until: float | None = math.inf
+        #: Nodes without a life, by key, and the time when they left; the earliest first.
+        self.departed: dict[str, tuple[Member, float]] = {}
+        #: The owners by partition. Terms never decrease here, whatever etcd says.
+        self.owners: tuple[Owner, ...] = (NOBODY,) * PARTITIONS
+        self.owners_revision = 0
+        #: Whether all partitions need new terms, because etcd has no valid owners, or earlier ones.
+        self.needs_terms = False
+        #: Counts the lives that are over.
+        self.endings = 0
+        self._lease_duration = lease_duration
+        self._listed_term = 0
+        self._by_key: dict[str, Member] = {}
+        self._hosts: dict[str, tuple[NodeId, ...]] | None = None
+        self._senior: Member | None = None
+
+    # ------------------------------------------------------------ changes
+
+    def replace(self, entries: Sequence[Entry], revision: int, now: float) -> list[NodeId]:
+        """Take a listing of all keys. Return the nodes that vanished without a goodbye."""
+        listed = {entry.key for entry in entries}
+        deleted = [Entry(key, None, revision) for key in (*self._by_key, OWNERS) if key not in listed]
+        lost = self.apply([*deleted, *entries], now)
+        self.revision = revision
+        self.listings += 1
+        self._listed_term = max(owner.term for owner in self.owners)
+        self.blind_until = now + max([self._lease_duration, *(each.lease_duration for each in self.live.values())])
+        return lost
+
+    def apply(self, entries: Iterable[Entry], now: float) -> list[NodeId]:
+        """Take changes in etcd's order. Return the nodes that vanished without a goodbye."""
+        lost = []
+        for entry in entries:
+            self.revision, content = entry.revision, entry.content
+            if entry.key == OWNERS:
+                self._take_owners(entry)
+                continue
+            before = self._remove(entry.key, now)
+            if isinstance(content, Member):
+                self._add(entry.key, content, now)
+            elif before is not None:
+                lost.append(before.info.id)
+        return lost
+
+    def _take_owners(self, entry: Entry) -> None:
+        self.owners_revision = 0 if entry.value is None else entry.revision
+        self.needs_terms = True
+        if isinstance(owners := entry.content, tuple) and all(map(_may_follow, self.owners, owners)):
+            self.owners, self.needs_terms = owners, False
+
+    def _remove(self, key: str, now: float) -> Member | None:
+        member = self._by_key.pop(key, None)
+        if member is not None:
+            del self.live[member.life]
+            self.suspects[member.life] = member, now + member.lease_duration
+            self.departed[key] = member, now
+            self._hosts = None
+            if member is self._senior:
+                self._senior = None
+        return member
+
+    def _add(self, key: str, member: Member, now: float) -> None:
+        if member.life in self.live:
+            return  # a second key on the lease of another member
+        self.suspects.pop(member.life, None)
+        self.departed.pop(key, None)
+        if self.suspects.pop(member.ended, None) is not None:
+            self.endings += 1
+        if member.info.status is NodeStatus.STOPPED:
+            self.departed[key] = member, now
+            self.endings += 1
+            return
+        self._by_key[key] = self.live[member.life] = member
+        self._hosts = None
+        if self._senior is not None and member.seniority < self._senior.seniority:
+            self._senior = member
+
+    def confirm(self, moment: float) -> list[NodeId]:
+        """Let time pass. Return the nodes that are forgotten now.
+
+        moment: when this node last saw that etcd still has the history of this view. Only that ends a suspicion,
+        because a restored etcd may have the key of a suspect again.
+        """
+        if self.blind_until is not None and self.blind_until <= moment:
+            self.blind_until = None
+        for life in [life for life, (_, until) in self.suspects.items() if until <= moment]:
+            del self.suspects[life]
+            self.endings += 1
+        forgotten = []
+        for member, since in self.departed.values():
+            if moment - since < _DEPARTED_LEASES * self._lease_duration:
+                break
+            forgotten.append(member.info.id)
+        for node_id in forgotten:
+            del self.departed[member_key(node_id)]
+        return forgotten
+
+    def vouch(self, term: int) -> None:
+        """Note that a node was settled while it knew this term. So a node that joins does not have to wait a lease."""
+        if term > self._listed_term:  # else that node may not know yet what happened before the listing
+            self.blind_until = None
+
+    # ------------------------------------------------------------ questions
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether only members may run actors."""
+        return self.blind_until is None and not self.suspects
+
+    def may_run(self, life: int) -> bool:
+        """Return whether a life that was a member may still run actors."""
+        return life in self.live or life in self.suspects
+
+    def member(self, node_id: NodeId) -> Member | None:
+        """Return the present life of a node."""
+        return self._by_key.get(member_key(node_id))
+
+    @property
+    def senior(self) -> Member | None:
+        """The oldest member. It assigns the partitions."""
+        if self._senior is None:
+            self._senior = min(self.live.values(), key=attrgetter("incarnation", "life"), default=None)
+        return self._senior
+
+    def hosts_of(self, addressable_type: str) -> tuple[NodeId, ...]:
+        """Return the ACTIVE nodes that host the type, sorted."""
+        if self._hosts is None:
+            hosts: dict[str, list[NodeId]] = {}
+            for member in sorted(self.live.values(), key=attrgetter("info.id.key", "info.id.namespace")):
+                if member.info.status is NodeStatus.ACTIVE:
+                    for name in member.info.capabilities.addressable_types:
+                        hosts.setdefault(name, []).append(member.info.id)
+            self._hosts = {name: tuple(nodes) for name, nodes in hosts.items()}
+        return self._hosts.get(addressable_type, ())
+
+
+def _may_follow(old: Owner, new: Owner) -> bool:
+    return new == old or new.term > old.term

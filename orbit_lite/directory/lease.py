@@ -1,0 +1,74 @@
+"""A node's permission to run actors, measured with its own clock: a node that is cut off hears of no expiry."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+
+__all__ = ["CLOCK_DRIFT", "LocalLease"]
+
+#: Share by which the node ends its lease early, because its clock may be this much slower than those of others.
+CLOCK_DRIFT = 0.1
+#: Seconds for methods to end once their actors may live elsewhere.
+_CUT_GRACE = 0.1
+
+
+class LocalLease:
+    """The lease of one node.
+
+    Args:
+        duration: seconds for which the cluster trusts the node after a renewal.
+        grace: the last seconds of it, in which the node ends its actors and runs no calls.
+        lost: called when the lease is lost, with the seconds that are left of `grace`.
+    """
+
+    def __init__(self, duration: float, grace: float, lost: Callable[[float], None]) -> None:
+        #: The number that `permit` returns. Increase it whenever an epoch of this node may have ended.
+        self.number = 0
+        #: Loop time until which work of a lost lease may run.
+        self.vacant_from = 0.0
+        self._length = duration * (1 - CLOCK_DRIFT) - grace
+        self._grace = grace
+        self._lost = lost
+        self._ends: float | None = None
+        #: The loop's clock once there is a lease. Each actor call asks it, and to find the loop costs a system call.
+        self._now = time.monotonic
+        self._timer: asyncio.TimerHandle | None = None
+
+    def permit(self) -> int | None:
+        """See `Homes.permit`."""
+        end = self._ends
+        return self.number if end is not None and self._now() < end else None
+
+    @property
+    def ends(self) -> float:
+        """The loop time until which `permit` holds without a renewal; -inf without a lease."""
+        return -math.inf if self._ends is None else self._ends
+
+    def extend(self, asked: float) -> None:
+        """Start or extend the lease. asked: loop time when the node asked for the renewal."""
+        loop = asyncio.get_running_loop()
+        if self._ends is not None and self._ends <= loop.time():
+            self.lose()  # this process was suspended, and handles the answer before the timer
+        elif (end := asked + self._length) > loop.time():
+            self.end()
+            self._ends, self._now = end, loop.time
+            self._timer = loop.call_at(end, self.lose)
+
+    def end(self) -> None:
+        """Give up the lease. The node runs no actors any more."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._ends = self._timer = None
+
+    def lose(self) -> None:
+        """End the lease while actors may still run, and report it. No effect without a lease."""
+        if (end := self._ends) is None:
+            return
+        self.end()
+        now = asyncio.get_running_loop().time()
+        left = max(0.0, min(end, now) + self._grace - now)
+        self.vacant_from = now + max(left, _CUT_GRACE)
+        self._lost(left)

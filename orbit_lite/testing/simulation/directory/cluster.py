@@ -1,0 +1,156 @@
+"""The nodes of one run, the calls to their actors, and the rules that each call checks."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from orbit_lite.actors.routing import MAX_FORWARDS
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
+from orbit_lite.testing.simulation.directory.network import Network
+from orbit_lite.testing.simulation.directory.node import Node
+from orbit_lite.testing.simulation.process import Process, quiet, repeatable
+from orbit_lite.testing.simulation.world import Violation, World
+
+__all__ = ["LEASE", "Cluster"]
+
+#: Seconds; the default of real nodes.
+LEASE = 15.0
+
+_HOSTED = NodeCapabilities(("Account",), 100_000)
+_LOOK = 0.1
+
+
+class Cluster:
+    """Nodes in the time of a world. Use it within `running`."""
+
+    def __init__(self, world: World, actors: int, *, batching: float = 0.0) -> None:
+        self.world = world
+        self.random = world.stream("cluster")
+        self.network = Network(world.after, world.stream("network"), LEASE, batching=batching)
+        self.actors = [AddressableReference.of("Account", number) for number in range(actors)]
+        #: The latest process of each node.
+        self.nodes: dict[NodeId, Node] = {}
+        self.calls = self.activations = 0
+        self._processes: dict[Process, None] = {}
+        self._starts = 0
+        self._latest: dict[AddressableReference, tuple[Node, int]] = {}
+        self._unanswered: set[AddressableReference] = set()
+        self._broken: list[Violation] = []
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        with quiet(self._broken, self.world), repeatable(self.world):
+            try:
+                yield
+            finally:
+                for process in self._processes:
+                    process.is_alive = False
+                for process in self._processes:
+                    process.clean_up()
+
+    def start(self, node_id: NodeId, process: Process) -> Node:
+        """Start a node. It takes the address over from an earlier process of this id, which may still run."""
+        self._processes[process] = None
+        self._starts += 1
+        info = NodeInfo(node_id, f"http://{node_id.key}:50051", 50051, _HOSTED)
+        node = self.nodes[node_id] = Node(info, self.network, process.post, incarnation=self._starts << 10)
+        return node
+
+    @property
+    def alive(self) -> list[Node]:
+        return [node for node in self.nodes.values() if node.is_alive]
+
+    def sleep(self, seconds: float) -> None:
+        """Let time pass. Raises Violation."""
+        self.world.at(end := self.world.now + seconds, lambda: None)
+        while self.world.now < end:
+            self.world.advance()
+            if self._broken:
+                raise self._broken[0]
+
+    def wait(self, missing: Callable[[], str], leases: float) -> None:
+        """Let time pass until nothing is missing. Raises Violation if that takes too long."""
+        end = self.world.now + leases * LEASE
+        while problem := missing():
+            if self.world.now > end:
+                raise Violation("liveness", f"after {leases:g} leases: {problem}", time=self.world.now)
+            self.sleep(_LOOK)
+
+    def disagreement(self) -> str:
+        """Return what is missing until all nodes know the same members and owners, and all owners serve."""
+        directories = {node.directory.session.holdings.life: node.directory for node in self.alive}
+        owners = next(iter(directories.values())).session.view.owners
+        for owner in dict.fromkeys(owners):
+            table = directories[owner.life].partitions.tables.get(owner) if owner.life in directories else None
+            if table is None or not table.is_complete:
+                return f"term {owner.term}: {'its owner is gone' if table is None else table.waits}"
+        for life, directory in directories.items():
+            view = directory.session.view
+            if directory.permit() is None or view.suspects or view.needs_terms or view.owners != owners:
+                return f"life {life} has no lease, has suspects, or knows other owners. {directory.session.problem}"
+        if any(directory.session.view.live.keys() != directories.keys() for directory in directories.values()):
+            return "the nodes know different members"
+        return ""
+
+    # ------------------------------------------------------------ actors
+
+    def call(self, node: Node, actor: AddressableReference, forwards: int = 0) -> None:
+        """Send a call to a node, which runs or forwards it as `Tenancy` does."""
+        node.spawn(partial(self._serve, node, actor, forwards))
+
+    def call_all(self, leases: float) -> None:
+        """Call each actor by some node until it has answered. Raises Violation."""
+        self._unanswered, nodes = set(self.actors), self.alive
+
+        def missing() -> str:
+            for actor in filter(self._unanswered.__contains__, self.actors):
+                self.call(self.random.choice(nodes), actor)
+            return f"{min(self._unanswered)} does not answer" if self._unanswered else ""
+
+        self.wait(missing, leases)
+
+    async def _serve(self, node: Node, actor: AddressableReference, forwards: int) -> None:
+        directory = node.directory
+        with contextlib.suppress(OrbitError):
+            if forwards:
+                await directory.refresh(actor)
+            home = await directory.resolve_addressable(actor)
+            if node.is_alive and (epoch := directory.epoch_of(actor)) is not None:
+                self._run(node, actor, epoch)
+            elif forwards < MAX_FORWARDS:
+                self.call(self.nodes[home], actor, forwards + 1)
+
+    def _run(self, node: Node, actor: AddressableReference, epoch: int) -> None:
+        world = self.world
+        self.calls += 1
+        self._unanswered.discard(actor)
+        other, before = self._latest.get(actor, (None, 0))
+        if (other, before) == (node, epoch):
+            return
+        self.activations += 1
+        self._latest[actor], node.actors[actor] = (node, epoch), epoch
+        world.step(0, epoch)
+        if world.trace is not None:
+            world.note(node.info.id.key, f"activates {actor}, epoch {epoch}")
+        if other is not None and other.runs(actor, before, world.now):
+            problem = f"{actor} runs on {other.info.id} and on {node.info.id}"
+            self._broken.append(Violation("single activation", problem, time=world.now))
+        elif epoch <= before:
+            self._broken.append(Violation("growing epochs", f"{actor} has {epoch} after {before}", time=world.now))
+
+    def deactivate(self, actor: AddressableReference) -> Node | None:
+        """End an actor as if it were idle. Return its node."""
+        if actor not in self._latest:
+            return None
+        node = self._latest[actor][0]
+
+        async def release() -> None:
+            if (epoch := node.actors.pop(actor, None)) is not None:
+                with contextlib.suppress(OrbitError):
+                    await node.directory.release(actor, epoch)
+
+        node.spawn(release)
+        return node

@@ -1,0 +1,146 @@
+"""A large cluster goes through what large clusters go through, and each phase is measured.
+
+Messages take a millisecond, and computing takes no time. So the seconds are those of the protocol's timers; the counts
+say how much work real machines would have to do meanwhile.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections import Counter
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from enum import Enum
+from functools import partial
+
+from orbit_lite.model import NodeId
+from orbit_lite.testing.simulation.directory.cluster import LEASE, Cluster
+from orbit_lite.testing.simulation.directory.network import ETCD
+from orbit_lite.testing.simulation.directory.node import Node
+from orbit_lite.testing.simulation.process import Process
+from orbit_lite.testing.simulation.world import World
+
+__all__ = ["Phase", "run_fleet"]
+
+_ACTORS_PER_NODE = 10
+_WAVES = 10
+_OUTAGE = 60.0
+_CALLS_PER_SECOND = 20
+
+
+@dataclass(frozen=True, slots=True)
+class Phase:
+    """What one phase cost.
+
+    seconds, leases: from its last event until all nodes agree and all partitions serve. watched: keys that etcd sent to
+    all nodes together. reports, lookups: calls between nodes. memory_bytes: members and placements on the node that has
+    the most.
+    """
+
+    name: str
+    nodes: int
+    seconds: float
+    leases: float
+    activations: int
+    etcd_calls: int
+    etcd_writes: int
+    watched: int
+    reports: int
+    lookups: int
+    memory_bytes: int
+
+
+def run_fleet(nodes: int = 1_000, seed: int = 0) -> Generator[Phase, None, None]:
+    """Yield each phase as it ends. After each, every actor must answer. Raises Violation for a broken rule."""
+    fleet = _Fleet(nodes, seed)
+    with fleet.cluster.running():
+        yield fleet.measure("cold start", partial(fleet.start, fleet.names))
+        yield fleet.measure("all actors start", partial(fleet.cluster.call_all, 1))
+        fleet.keep_calling()
+        for name, event in (
+            ("one node dies", partial(fleet.kill, fleet.names[-1:])),
+            ("it joins again", partial(fleet.start, fleet.names[-1:])),
+            ("half of the nodes die", partial(fleet.kill, fleet.names[::2])),
+            ("they join again", partial(fleet.start, fleet.names[::2])),
+            ("rolling upgrade", fleet.upgrade),
+            ("etcd is down for a minute", fleet.outage),
+        ):
+            phase = fleet.measure(name, event)
+            fleet.cluster.call_all(1)
+            yield phase
+
+
+class _Fleet:
+    def __init__(self, nodes: int, seed: int) -> None:
+        self._world = World(seed)
+        self.cluster = Cluster(self._world, nodes * _ACTORS_PER_NODE, batching=0.1)
+        self.names = [NodeId(f"n{number}") for number in range(nodes)]
+        self._process = Process(self._world)  # one for all, since each event loop takes three file descriptors
+
+    def start(self, names: list[NodeId], seconds: float = 2.5) -> None:
+        for name in names:
+            self.cluster.sleep(seconds / len(names))
+            self.cluster.start(name, self._process)
+
+    def kill(self, names: list[NodeId]) -> None:
+        for name in names:
+            self.cluster.nodes[name].kill()
+
+    def upgrade(self) -> None:
+        """Restart a tenth of the nodes at a time."""
+        cluster = self.cluster
+        for wave in range(_WAVES):
+            cluster.wait(cluster.disagreement, 3)
+            for node in map(cluster.nodes.__getitem__, names := self.names[wave::_WAVES]):
+                node.spawn(partial(node.shut_down, 0.5))
+            cluster.sleep(1.0)
+            self.start(names, 0.5)
+
+    def outage(self) -> None:
+        self.cluster.network.etcd.stop()
+        self.cluster.sleep(_OUTAGE)
+        self.cluster.network.etcd.start()
+
+    def keep_calling(self) -> None:
+        cluster = self.cluster
+        cluster.call(cluster.nodes[cluster.random.choice(self.names)], cluster.random.choice(cluster.actors))
+        self._world.after(1 / _CALLS_PER_SECOND, self.keep_calling)
+
+    def measure(self, name: str, event: Callable[[], None]) -> Phase:
+        cluster, before = self.cluster, self._counts()
+        event()
+        began = self._world.now
+        cluster.wait(cluster.disagreement, 3)
+        seconds, counts = self._world.now - began, self._counts()
+        counts.subtract(before)
+        memory = _size(max(cluster.alive, key=_placements))
+        return Phase(name, len(cluster.alive), seconds, seconds / LEASE, **counts, memory_bytes=memory)
+
+    def _counts(self) -> Counter[str]:
+        calls, etcd = self.cluster.network.calls, self.cluster.network.etcd
+        return Counter(
+            activations=self.cluster.activations,
+            etcd_calls=calls[ETCD],
+            etcd_writes=etcd.writes,
+            watched=etcd.sent,
+            reports=calls["report"],
+            lookups=calls["lookup"],
+        )
+
+
+def _placements(node: Node) -> int:
+    return sum(len(each) for table in node.directory.partitions.tables.values() for each in table.partitions.values())
+
+
+def _size(node: Node) -> int:
+    """Return the bytes of all objects that the node's view and tables refer to; 0 on PyPy, which cannot tell."""
+    if sys.implementation.name != "cpython":
+        return 0
+    sizes: dict[int, int] = {}
+    waiting: list[object] = [node.directory.session.holdings, node.directory.partitions.tables]
+    while waiting:
+        if id(value := waiting.pop()) not in sizes and not isinstance(value, type | Enum):
+            sizes[id(value)] = sys.getsizeof(value)
+            waiting += [*value, *value.values()] if isinstance(value, dict) else gc.get_referents(value)
+    return sum(sizes.values())

@@ -1,0 +1,85 @@
+"""A simulated node: a real directory, and actors that are only names with epochs."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any
+
+from orbit_lite.directory.etcd.directory import EtcdDirectory
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeStatus
+from orbit_lite.telemetry.logs import report_failure
+from orbit_lite.testing.simulation.directory.network import MemoryPeer, MemoryStore, Network
+
+__all__ = ["Node"]
+
+
+class Node:
+    """Implements Host and Station. post: calls back in the node's event loop."""
+
+    def __init__(self, info: NodeInfo, network: Network, post: Callable[..., object], *, incarnation: int = 1) -> None:
+        self.info = info
+        self.url = info.url
+        self.storage: str | None = ""
+        self.refusal: OrbitError | None = None
+        self.is_alive = True
+        self.watch_lag = 0.0
+        #: The actors that run here, with their epochs.
+        self.actors: dict[AddressableReference, int] = {}
+        self.directory = EtcdDirectory(
+            MemoryStore(network, self),
+            partial(MemoryPeer, network, self),
+            self,
+            incarnation=incarnation,
+            lease_duration=network.lease_duration,
+        )
+        self._post = post
+        self._ending: tuple[dict[AddressableReference, int], float] = {}, 0.0
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        network.stations[self.url] = self
+        post(self.directory.start)
+
+    def post(self, callback: Callable[..., object], *arguments: Any) -> None:
+        if self.is_alive:
+            self._post(callback, *arguments)
+
+    def spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        self.post(self._begin, work)
+
+    def _begin(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        self._tasks[task := asyncio.create_task(work())] = None
+        task.add_done_callback(self._tasks.pop)
+        task.add_done_callback(report_failure)
+
+    def is_active(self, reference: AddressableReference) -> bool:
+        return reference in self.actors
+
+    def lease_lost(self, left: float) -> None:
+        self._ending, self.actors = (self.actors, asyncio.get_running_loop().time() + left), {}
+
+    def forget(self, node_id: NodeId) -> None:
+        """It keeps no connections."""
+
+    def refuse_to_run(self, reason: OrbitError) -> None:
+        self.refusal = reason
+
+    def runs(self, actor: AddressableReference, epoch: int, now: float) -> bool:
+        """Return whether the actor could run a call here, or is still in `on_deactivate` after a lost lease."""
+        ending, until = self._ending
+        return self.is_alive and (self.directory.epoch_of(actor) == epoch or (actor in ending and now < until))
+
+    def kill(self) -> None:
+        """Fall silent at once."""
+        self.spawn(partial(self.directory.stop, 0.0))
+        self.is_alive = False
+
+    async def shut_down(self, draining: float = 0.0) -> None:
+        """Drain for some seconds, and say goodbye."""
+        self.info = dataclasses.replace(self.info, status=NodeStatus.DRAINING)
+        self.directory.session.announce()
+        await asyncio.sleep(draining)
+        await self.directory.stop()
+        self.is_alive = False

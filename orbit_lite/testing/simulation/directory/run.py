@@ -1,0 +1,180 @@
+"""One seed: a few nodes call and deactivate actors, while they and etcd fail in many ways."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from orbit_lite.directory.etcd.keys import OWNERS, member_key
+from orbit_lite.model import NodeId
+from orbit_lite.testing.simulation.config import SimulationConfig
+from orbit_lite.testing.simulation.directory.cluster import LEASE, Cluster
+from orbit_lite.testing.simulation.directory.network import ETCD
+from orbit_lite.testing.simulation.directory.node import Node
+from orbit_lite.testing.simulation.faults import Action, draw_weighted
+from orbit_lite.testing.simulation.process import Process
+from orbit_lite.testing.simulation.run import Plan, Report
+from orbit_lite.testing.simulation.world import Violation, World
+
+__all__ = ["DIRECTORY_FAULTS", "DIRECTORY_RULES", "run_directory"]
+
+DIRECTORY_RULES = {
+    "single activation": "An actor runs on at most one node at a time.",
+    "growing epochs": "Each activation of an actor has a larger epoch than the one before.",
+    "liveness": "Some leases after the last fault, all nodes agree, and each actor answers.",
+    "no crash": "No task of a node ends with an unexpected error.",
+}
+#: The kinds of faults, with their weights.
+DIRECTORY_FAULTS = {
+    "kill": 1,
+    "restart": 6,
+    "second process": 1,
+    "pause": 1,
+    "cut off from etcd": 1,
+    "cut off from nodes": 1,
+    "slow watch": 4,
+    "lease revoked": 1,
+    "key deleted": 1,
+    "invalid value": 1,
+    "compaction": 1,
+    "etcd outage": 1,
+    "etcd wiped": 1,
+    "etcd restored": 2,
+}
+
+_TROUBLE = 8 * LEASE
+_ACTORS = 12
+
+
+def run_directory(
+    seed: int,
+    nodes: int | None = None,
+    *,
+    config: SimulationConfig | None = None,
+    plan: Plan | None = None,
+    traced: bool = False,
+) -> Report:
+    """Run one seed. nodes: None: 3 and 5 by turns. config: its `steps` and `clients` count, the rest is for Raft."""
+    config = config or SimulationConfig()
+    world, plan = World(seed, traced=traced), plan or Plan(config.steps, config.clients)
+    cluster, nodes = Cluster(world, _ACTORS), nodes or (5 if seed % 2 else 3)
+    schedule, rule, problem = _Schedule(cluster, plan), "", ""
+    with cluster.running():
+        try:
+            schedule.play(nodes)
+        except Violation as violation:
+            rule, problem = violation.rule, violation.message
+    actions, coverage, trace = tuple(schedule.done), dict(world.coverage), tuple(world.trace or ())
+    return Report(
+        seed, nodes, world.steps, world.now, world.digest, plan, rule, problem, actions, coverage, cluster.calls, trace
+    )
+
+
+class _Schedule:
+    def __init__(self, cluster: Cluster, plan: Plan) -> None:
+        self.done: list[Action] = []
+        self._cluster = cluster
+        self._world, self._network, self._etcd = cluster.world, cluster.network, cluster.network.etcd
+        self._plan = plan
+        self._processes: dict[Node, Process] = {}
+        self._backups = [self._etcd.backup()]
+        self._is_healing = False
+        self._healed_at = 0.0
+
+    def play(self, nodes: int) -> None:
+        cluster, world, plan = self._cluster, self._world, self._plan
+        for number in range(1, nodes + 1):
+            self._start(NodeId(f"n{number}"))
+        cluster.sleep(LEASE)
+        if not plan.calm:
+            self._network.loss = cluster.random.choice((0.0, 0.0, 0.01))
+            self._network.late = cluster.random.choice((0.0, 0.05, 0.15))
+        drawn = draw_weighted(world.stream("faults"), DIRECTORY_FAULTS, (3.0, 6.0, 12.0), LEASE, _TROUBLE)
+        for action in drawn if plan.actions is None else plan.actions:
+            world.at(action.time, self._act, action)
+        while world.now < _TROUBLE and world.steps < plan.steps:
+            self._use()
+            cluster.sleep(0.8 / plan.clients)
+        self._is_healing, self._network.loss, self._network.late = True, 0.0, 0.0
+        cluster.sleep(max(0.0, self._healed_at - world.now) + LEASE)
+        for node in list(self._processes):
+            if node is not cluster.nodes[node.info.id]:
+                node.kill()
+        cluster.sleep(LEASE)
+        for node in cluster.alive:
+            if node.directory.session.failure is not None:  # the other process of its id registered later
+                self._restart(node)
+        cluster.wait(cluster.disagreement, 3)
+        cluster.call_all(2)
+
+    def _use(self) -> None:
+        cluster, luck = self._cluster, self._cluster.random
+        actor, nodes = luck.choice(cluster.actors), [node for node in self._processes if node.is_alive]
+        if luck.random() < 0.3 and (host := cluster.deactivate(actor)) is not None and luck.random() < 0.5:
+            cluster.call(host, actor)  # races with the release
+        elif nodes:
+            cluster.call(luck.choice(nodes), actor)
+
+    def _start(self, node_id: NodeId) -> None:
+        self._world.note(node_id.key, "starts")
+        process = Process(self._world)
+        self._processes[self._cluster.start(node_id, process)] = process
+
+    def _restart(self, node: Node) -> None:
+        node.kill()
+        if self._cluster.nodes[node.info.id] is node:
+            self._start(node.info.id)
+
+    def _act(self, action: Action) -> None:
+        if self._is_healing:
+            return
+        who, how, when = action.draws
+        nodes, world = list(self._cluster.nodes.values()), self._world
+        node, seconds = nodes[int(who * len(nodes))], 1 + 2 * LEASE * when**2
+        self.done.append(action)
+        self._backups.append(self._etcd.backup())
+        self._healed_at = max(self._healed_at, world.now + seconds)
+        world.coverage[action.kind] += 1
+        world.note(node.info.id.key, f"{action.kind}, {seconds:.2f} s")
+        match action.kind:
+            case "kill" | "restart":
+                node.kill() if action.kind == "kill" else node.spawn(partial(node.shut_down, how))
+                world.after(seconds, self._restart, node)
+            case "second process":
+                self._start(node.info.id)
+            case "pause":
+                self._processes[node].pause()
+                world.after(seconds, self._processes[node].resume)
+            case "cut off from etcd":
+                self._cut(node, [ETCD], seconds)
+            case "cut off from nodes":
+                self._cut(node, [other.url for other in nodes[int(how * how * len(nodes)) :]], seconds)
+            case "slow watch":
+                node.watch_lag = how * LEASE / 2
+                world.after(seconds, setattr, node, "watch_lag", 0.0)
+            case _:
+                if how < 0.5:  # the node does not learn of it
+                    self._cut(node, [ETCD], seconds)
+                self._hit_etcd(action.kind, node, how, seconds)
+
+    def _cut(self, node: Node, others: list[str], seconds: float) -> None:
+        links = {frozenset((node.url, other)) for other in others}
+        self._network.cut |= links
+        self._world.after(seconds, self._network.cut.difference_update, links)
+
+    def _hit_etcd(self, kind: str, node: Node, how: float, seconds: float) -> None:
+        etcd, luck = self._etcd, self._world.stream(str(how))
+        match kind:
+            case "lease revoked":
+                etcd.revoke(node.directory.session.holdings.life)
+            case "key deleted" | "invalid value":
+                etcd.put(luck.choice((OWNERS, member_key(node.info.id))), None if kind == "key deleted" else b"\xff")
+            case "compaction":
+                etcd.break_watches()
+            case "etcd outage":
+                etcd.stop()
+                self._world.after(seconds, etcd.start)
+            case "etcd wiped" | "etcd restored":
+                backup = self._backups[0] if kind == "etcd wiped" else luck.choice(self._backups[-4:])
+                # Other users of etcd, or `--bump-revision`, may hide that the revision went back.
+                etcd.restore(backup._replace(revision=luck.choice((backup.revision, etcd.revision + 1))))
+                self._world.after(1.0, etcd.start)
