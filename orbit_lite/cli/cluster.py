@@ -157,6 +157,7 @@ def _print_status(report: NodeReport) -> None:
             ("uptime", duration(report.uptime)),
             ("actors", report.active_actors),
             ("in flight", f"{report.in_flight_calls} calls"),
+            *_directory(report.samples),
             *_certificate(report.samples),
             *(("warning", text) for text in report.warnings),
         ]
@@ -174,6 +175,19 @@ def _print_status(report: NodeReport) -> None:
         print("\nConnections to others; latencies in milliseconds")
         columns = ["endpoint", ">open", ">streams", ">requests", ">errors", ">average"]
         print_table(columns, [(*list(row.values())[:-1], f"{row['average_latency_ms']:.1f}") for row in endpoints])
+
+
+def _directory(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
+    """Yield the row about the directory, if it is in etcd."""
+    family = "orbit_directory_"
+    counts = {
+        sample.labels.get("state", sample.name.removeprefix(family)): f"{sample.value:,.0f}"
+        for sample in samples
+        if sample.name.startswith(family) and isinstance(sample.value, float)
+    }
+    if counts.keys() >= {"members", "serving", "placements", "rebuilding"}:
+        text = "etcd, {members} members; serves {serving} partitions with {placements} actors, rebuilds {rebuilding}"
+        yield "directory", text.format_map(counts)
 
 
 def _certificate(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shlex
 import signal
 import sys
 import threading
@@ -127,13 +128,15 @@ def _tell_ready(node: OrbitNode, *, as_json: bool) -> None:
 
 async def _tell_how_to_join(node: OrbitNode) -> None:
     """Print the command by which another node joins the new cluster."""
+    from orbit_lite.config import SecretUrl
     from orbit_lite.node import NodeConfig
 
     config = node.config
     modules = "".join(f" --actors {module}" for module in config.actor_modules)
+    directory = f" --directory {shlex.quote(SecretUrl(config.directory).shown)}" if config.directory else ""
     if config.bind == NodeConfig().bind:  # no other machine can reach it
         command = join_command(f"localhost:{node.port}", cluster_id=config.cluster_id, bind=None)
-        print(f"Add a node in another terminal:\n\n  {command} --grpc-port {node.port + 1}{modules}\n")
+        print(f"Add a node in another terminal:\n\n  {command} --grpc-port {node.port + 1}{modules}{directory}\n")
         return
     try:
         place = await node.invite()

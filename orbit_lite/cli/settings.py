@@ -62,6 +62,7 @@ _OPTIONS = (
     click.option(
         "-s", "--seed-nodes", multiple=True, metavar="ID@URL,...", help="Nodes to which this one announces itself."
     ),
+    click.option("--directory", metavar="URL", help="Find the other nodes by etcd: etcd://HOST:PORT,HOST:PORT."),
     click.option("--cluster-id", metavar="ID", help="Name of the cluster. Nodes of other clusters are refused."),
     click.option(
         "--actors", "actor_modules", multiple=True, metavar="MODULE", help="Module of actors to host; repeat for more."

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from orbit_lite.directory import AnnouncedDirectory, Placement
@@ -18,7 +18,7 @@ from orbit_lite.node.announce import Announcer
 from orbit_lite.node.parts import Part
 from orbit_lite.node.ports import LocalNode
 from orbit_lite.node.readiness import Facts
-from orbit_lite.services import Announcement
+from orbit_lite.services import Announcement, Contact
 
 __all__ = ["AnnouncedMembership"]
 
@@ -60,6 +60,10 @@ class AnnouncedMembership:
     def facts(self, facts: Facts) -> Facts:
         """See `Membership`."""
         return replace(facts, refusal=self._announcer.refusal)
+
+    async def examine(self) -> Sequence[Contact]:
+        """See `Membership`. This directory has no servers."""
+        return ()
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
         """Replace the nodes that the configuration names, and announce this node to them."""

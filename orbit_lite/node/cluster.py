@@ -10,6 +10,7 @@ No other code asks what was chosen.
 from __future__ import annotations
 
 from importlib.util import find_spec
+from collections.abc import Callable
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory
@@ -38,9 +39,9 @@ class Cluster:
         """Raises ConfigurationError, StoreLocked, StoreCorrupt."""
         raft = self.raft = NodeConsensus(node, machines) if node.config.raft else None
         try:
-            self.membership = _membership(node, raft)
+            self.membership = _membership(node, raft, lambda: self.storage.identity)
             self.directory = self.membership.directory
-            self.storage = _storage(node, raft, self.directory)
+            self.storage: Storage = _storage(node, raft, self.directory)
         except BaseException:
             if raft is not None:
                 raft.store.close()
@@ -76,7 +77,11 @@ class Cluster:
         return self.storage.facts(self.membership.facts(facts))
 
 
-def _membership(node: LocalNode, raft: NodeConsensus | None) -> Membership:
+def _membership(node: LocalNode, raft: NodeConsensus | None, identity: Callable[[], str | None]) -> Membership:
+    if node.config.directory is not None:
+        from orbit_lite.node.etcd import EtcdMembership  # noqa: PLC0415  (only for nodes that use it)
+
+        return EtcdMembership(node, raft, node.config.directory, identity)
     return AnnouncedMembership(node) if raft is None else ReplicatedMembership(node, raft)
 
 

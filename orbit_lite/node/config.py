@@ -12,7 +12,7 @@ from orbit_lite.config import FLAG, NAMES, PATH, TEXT, Config, choice, flag, num
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import NodeId
 from orbit_lite.model.shards import MAX_SHARDS, node_of
-from orbit_lite.node.values import CONTACTS, DATABASE, HTTP_PORT, NODE_ID, PLACEMENT, SEEDS, SHARDS, advertised_url
+from orbit_lite.node.values import CONTACTS, DATABASE, DIRECTORY, HTTP_PORT, NODE_ID, PLACEMENT, SEEDS, SHARDS, advertised_url
 from orbit_lite.raft import RaftConfig
 from orbit_lite.rpc import BreakerConfig, PoolConfig, RetryConfig, ServerConfig, TransportConfig
 from orbit_lite.security import JoinToken
@@ -106,6 +106,10 @@ class NodeConfig(Config):
 
     seed_nodes: Mapping[NodeId, str] = setting(dict, SEEDS, key="cluster.seed_nodes", reloadable=True)
     """Nodes that this one contacts first, with their endpoints; one that runs is enough."""
+
+    directory: str | None = setting(None, DIRECTORY, key="cluster.directory")
+    """etcd that keeps the members of the cluster, as `etcd://HOST:PORT,HOST:PORT`; the same on all nodes. None = the
+    Raft log, or announcements without one."""
 
     partners: Mapping[NodeId, str] = setting(dict, SEEDS, key="cluster.partners")
     """Nodes of other clusters, with their endpoints, that take part in transactions with this one; see `placement`."""

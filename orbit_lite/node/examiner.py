@@ -8,7 +8,7 @@ import shutil
 import statistics
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -29,6 +29,8 @@ __all__ = ["Examiner"]
 _PATIENCE = 2.0
 #: Calls to each member; the fastest one counts.
 _CALLS = 3
+#: Members that one node calls: all nodes do so at the same time.
+_MOST_CONTACTS = 20
 #: Writes to the disk, and how much each writes; the median counts.
 _WRITES = 7
 _WRITE = b"\0" * 4096
@@ -55,7 +57,8 @@ class Examined(Protocol):
 class Examiner:
     """Examines one node, and keeps its flight recorder; see `services.Diagnosable`."""
 
-    def __init__(self, node: Examined) -> None:
+    def __init__(self, node: Examined, call_etcd: Callable[[], Awaitable[Sequence[Contact]]]) -> None:
+        self._call_etcd = call_etcd
         self._node = node
         self.recorder = Recorder()
         self._measuring: asyncio.Task[Examination] | None = None
@@ -111,8 +114,10 @@ class Examiner:
         others = [view for view in self._node.directory.members() if not view.is_self]
         lag = await _loop_lag()
         sync, free = await self._measure_disk()
-        contacts = await asyncio.gather(*map(self._call, others))
-        return self._examination(loop_lag=lag, sync=sync, free_bytes=free, contacts=tuple(contacts))
+        if len(others) > _MOST_CONTACTS:  # each node takes those after itself, so that all are called
+            others = sorted(others, key=lambda view: view.node.id < self._node.node_id)[:_MOST_CONTACTS]
+        etcd, contacts = await asyncio.gather(self._call_etcd(), asyncio.gather(*map(self._call, others)))
+        return self._examination(loop_lag=lag, sync=sync, free_bytes=free, contacts=tuple(contacts), etcd=tuple(etcd))
 
     async def _measure_disk(self) -> tuple[float | None, int | None]:
         """See `_try_disk`. A disk that hangs has taken all our patience, and its thread waits on: we need no second."""

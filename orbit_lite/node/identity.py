@@ -39,11 +39,11 @@ def with_raft(config: NodeConfig) -> NodeConfig:
     """Return the configuration with Raft on if its data_dir needs that.
 
     A folder that has a log goes on with it: else the node would serve without the state in it. With an empty folder, a
-    node that names no other node is a cluster of its own.
+    node that names no other node is a cluster of its own, unless etcd and a database leave nothing for Raft to keep.
     """
     if config.data_dir is None or config.raft:
         return config
-    if config.seed_nodes:
+    if config.seed_nodes or (config.directory and config.state):
         return replace(config, raft=raft_directory(config.data_dir).exists())
     return replace(config, new_cluster=True)
 

@@ -155,7 +155,7 @@ class OrbitNode(ActorAccess):
         self._stopping: asyncio.Task[None] | None = None
         self._stop_requested = asyncio.Event()
         self._is_open = False
-        self._examiner = Examiner(self)
+        self._examiner = Examiner(self, self._cluster.membership.examine)
         self._visibility = Visibility(self, self._cluster.kept, self.protection, self._examiner.recorder)
         self._health = NodeHealth(self.health, self._facts)
         self._refusal: OrbitError | None = None

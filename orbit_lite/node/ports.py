@@ -14,7 +14,7 @@ from orbit_lite.node.parts import Part
 from orbit_lite.node.readiness import Facts
 from orbit_lite.records import RecordsAdministration
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services import Announcement, OrbitTransactionService, PeerStreams
+from orbit_lite.services import Announcement, Contact, OrbitTransactionService, PeerStreams
 
 __all__ = ["LocalNode", "Membership", "Storage"]
 
@@ -65,6 +65,9 @@ class Membership(_Component, Protocol):
     async def take_in(self, announcement: Announcement, *, host: str) -> None:
         """Take in a node that announces itself from this host. Raises OrbitError when it cannot be a member."""
 
+    async def examine(self) -> Sequence[Contact]:
+        """Return how this node reaches the servers that keep the directory."""
+
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
         """Replace the nodes that the configuration names."""
 
@@ -74,6 +77,10 @@ class Storage(_Component, Protocol):
 
     @property
     def records(self) -> Records: ...
+
+    @property
+    def identity(self) -> str | None:
+        """What tells these records from those of other clusters. Empty: not known yet. None: they are not durable."""
 
     @property
     def kept(self) -> RecordsAdministration:

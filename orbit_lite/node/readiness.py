@@ -49,6 +49,8 @@ class Facts:
     shards: tuple[str, ...] = ()
     """What is wrong with the node's other shards."""
     superseded: str = ""
+    #: Why a directory outside the cluster does not serve the node; "" = it does, or there is none.
+    directory: str = ""
     has_lease: bool = True
     records: str = ""
     consensus: ConsensusFacts | None = None
@@ -96,6 +98,8 @@ def judge(facts: Facts) -> Verdict:
     elif not consensus.has_leader:
         problem = "no node leads the cluster: a majority of its members cannot be reached"
         problems.append(f"{problem} ({consensus.waits})" if consensus.waits else problem)
+    elif facts.directory:
+        problems.append(facts.directory)
     elif not facts.has_lease:
         problems.append("the cluster has no word from this node: it may not run actors until its lease is renewed")
     if facts.records:

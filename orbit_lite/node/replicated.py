@@ -2,26 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from orbit_lite.directory import Placement, ReplicatedDirectory
-from orbit_lite.errors import ClusterError
-from orbit_lite.model import NodeId
+from orbit_lite.directory import DirectoryMachine, NodeChange, Placement, ReplicatedDirectory
+from orbit_lite.errors import ClusterError, ConfigurationError
+from orbit_lite.model import NodeId, NodeStatus
 from orbit_lite.node.consensus import NodeConsensus
 from orbit_lite.node.homes import HomeWatch
 from orbit_lite.node.parts import Part
 from orbit_lite.node.ports import LocalNode
 from orbit_lite.node.readiness import Facts
-from orbit_lite.services import Announcement
+from orbit_lite.services import Announcement, Contact
 
-__all__ = ["GRACE", "ReplicatedMembership"]
+__all__ = ["DIRECTORY_TAG", "GRACE", "ReplicatedMembership", "directories_of"]
 
+#: Tag of the members that keep their directory in etcd: its URL, or empty while they wait to use it.
+DIRECTORY_TAG = "directory"
 #: Last part of a node's lease, in which it ends its actors and runs no call any more.
 GRACE = 0.1
 #: Steps of the cluster's clock within a lease, and the longest of them in seconds.
 _TICKS = 8
 _LONGEST_TICK = 1.0
+
+
+def directories_of(machine: DirectoryMachine) -> list[tuple[NodeId, str | None]]:
+    """Return the members that run, each with its `DIRECTORY_TAG`; None: it uses this directory."""
+    running = (record.info for record in machine.nodes.values() if record.info.status is not NodeStatus.STOPPED)
+    return [(info.id, info.capabilities.tags.get(DIRECTORY_TAG)) for info in running]
 
 
 class ReplicatedMembership:
@@ -53,6 +61,10 @@ class ReplicatedMembership:
         """Register this node's present types."""
         self.directory.announce(self._node.info)
 
+    async def examine(self) -> Sequence[Contact]:
+        """See `Membership`. This directory has no servers."""
+        return ()
+
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
         """Replace the seeds, whose addresses count for nodes that do not register."""
         self.directory.set_seeds({**self._node.config.partners, **seeds})
@@ -69,7 +81,18 @@ class ReplicatedMembership:
                 f"start that node with --join {self._node.info.url.removeprefix('http://')}"
             )
 
+    def _check_directory(self, change: object) -> None:
+        """Refuse to run when this node registers while other members find their actors by etcd."""
+        node = self._node
+        if not isinstance(change, NodeChange) or change.node_id != node.node_id or change.record is None:
+            return
+        for other, url in directories_of(self._machine) if change.record.incarnation >= node.incarnation else ():
+            if url:
+                self.directory.announce(replace(node.info, status=NodeStatus.STOPPED))
+                node.refuse_to_run(ConfigurationError(f"{other} keeps the directory in etcd: add --directory {url}"))
+
     async def _start(self) -> None:
+        self._machine.listen(self._check_directory)
         await self.directory.start(self._node.info, incarnation=self._node.incarnation)
         self._homes = HomeWatch(self.directory, self._node.actors, self._node.peers)
         self._homes.start()

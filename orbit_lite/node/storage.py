@@ -22,16 +22,23 @@ from orbit_lite.records import (
 )
 from orbit_lite.records.journal import MOVED
 
-__all__ = ["MemoryStorage", "RaftStorage", "delivering"]
+__all__ = ["NO_STORAGE", "MemoryStorage", "RaftStorage", "delivering"]
 
 _log = logging.getLogger("orbit_lite.node")
+
+NO_STORAGE = (
+    "etcd keeps only the directory, and this node has no place for states and transactions. Give all nodes "
+    "--state postgresql://…, or start the first one with --new-cluster and the others with --join"
+)
 
 
 class MemoryStorage:
     """See `Storage`. The records live as long as this node, and only as long as it is alone."""
 
     def __init__(self, node: LocalNode, directory: Directory) -> None:
+        self.identity = None
         self._directory = directory
+        self._is_refused = node.config.directory is not None
         machine = self._machine = RecordsMachine()
         self.records = Journal(LoneLog(machine, self._check_alone), machine, name="lone", clock=_monotonic_ms)
         self.kept = RecordsAdministration(self.records, machine)
@@ -44,6 +51,8 @@ class MemoryStorage:
 
     def _check_alone(self) -> None:
         """Raise ConfigurationError if the node knows others: each would have records of its own."""
+        if self._is_refused:
+            raise ConfigurationError(NO_STORAGE)
         if len(self._directory.members()) > 1:
             raise ConfigurationError(
                 "actors with a durable `state` need consensus when there are several nodes: start the first one with "
@@ -62,6 +71,7 @@ class RaftStorage:
 
     def __init__(self, node: LocalNode, raft: NodeConsensus) -> None:
         machine = self._machine = raft.records
+        self._consensus = raft.consensus
         self._offset_ms: int | None = None
         records = self.records = HoldingJournal(
             raft.consensus,
@@ -81,6 +91,11 @@ class RaftStorage:
     def facts(self, facts: Facts) -> Facts:
         """See `Storage`."""
         return replace(facts, records=MOVED) if self._machine.state.head.moved_to else facts
+
+    @property
+    def identity(self) -> str:
+        """See `Storage`."""
+        return f"raft {self._consensus.founding}" if self._consensus.applied_index else ""
 
     def _clock(self) -> int:
         """Return the time by which results expire. It goes on from that of the last entry, and nobody can set it."""

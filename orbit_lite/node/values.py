@@ -18,6 +18,7 @@ __all__ = [
     "AUTO",
     "CONTACTS",
     "DATABASE",
+    "DIRECTORY",
     "HTTP_PORT",
     "NODE_ID",
     "PLACEMENT",
@@ -127,6 +128,18 @@ def _read_placement(value: object) -> dict[str, NodeId]:
 AUTO = "auto"
 
 
+def _read_directory(value: object) -> SecretUrl:
+    from orbit_lite.etcd import EtcdConfig  # noqa: PLC0415  (only for nodes that use it)
+
+    if not isinstance(value, str) or not value.startswith(("etcd://", "etcds://")):
+        raise ValueError("a URL such as etcd://a:2379,b:2379")
+    try:
+        EtcdConfig.parse(value)
+    except ConfigurationError as error:
+        raise ValueError(f"a URL of etcd, but {error.message}") from None
+    return SecretUrl(value)
+
+
 def _read_port(value: object) -> int | str:
     expected = f'a port from 0 to 65535, or "{AUTO}"'
     if isinstance(value, str) and value.lower() == AUTO:
@@ -167,6 +180,7 @@ SHARDS = Kind(f'number, "{AUTO}"', _read_shards, lambda value: value)
 DATABASE = Kind("URL", _read_database, lambda url: url.shown)
 NODE_ID = Kind("node id", _read_node_id, _bare)
 CONTACTS = Kind("list", _read_contacts, lambda value: [str(url) for url in value])
+DIRECTORY = Kind("URL", _read_directory, lambda url: url.shown)
 SEEDS = Kind("list", _read_seeds, _show_seeds)
 PLACEMENT = Kind("table", _read_placement, lambda value: {name: _bare(node) for name, node in value.items()})
 

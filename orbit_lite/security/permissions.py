@@ -38,6 +38,8 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.Enrolment", frozenset(Role), "Renew"),
         ("orbit.lite.Enrolment", _VOTERS, "FetchAuthority"),
         ("orbit.lite.Enrolment", _OPERATORS, "Invite Issue Revoke Rotate Report"),
+        # The directory on etcd.
+        ("orbit.lite.DirectoryPeer", _MEMBERS, "Locate Vacate ListPlaced"),
         # Actors and their transactions.
         ("orbit.lite.Actors", _CALLERS, "Invoke Stream"),
         ("orbit.lite.Shards", _CALLERS, "Describe"),

@@ -37,7 +37,7 @@ class Examination:
     """What a node says about itself. Durations in seconds; None: it has nothing of the kind.
 
     now: Unix time. problems: why it is not ready. loop_lag: how late its event loop was at worst. sync: how long a
-    small write to `data_dir` takes until it is on disk. contacts: the other members.
+    small write to `data_dir` takes until it is on disk. contacts: other members. etcd: its endpoints.
     """
 
     node_id: str
@@ -52,6 +52,7 @@ class Examination:
     election_timeout: float | None = None
     certificate_expires_in: float | None = None
     contacts: tuple[Contact, ...] = ()
+    etcd: tuple[Contact, ...] = ()
 
 
 class Diagnosable(Protocol):
@@ -79,9 +80,10 @@ class DiagnosisService(lite.DiagnosisBase):
         found = await self._node.examine(thoroughly=examine_request.thoroughly)
         values = {name: getattr(found, name) for name in found.__slots__}
         values["problems"] = list(found.problems)
-        values["contacts"] = [
-            lite.Contact(**{name: getattr(contact, name) for name in contact.__slots__}) for contact in found.contacts
-        ]
+        for kind in ("contacts", "etcd"):
+            values[kind] = [
+                lite.Contact(**{name: getattr(one, name) for name in one.__slots__}) for one in values[kind]
+            ]
         return build(lite.ExamineResponse, **values)
 
     async def list_events(self, list_events_request: lite.ListEventsRequest) -> lite.ListEventsResponse:
@@ -112,6 +114,7 @@ class DiagnosisClient:
             election_timeout=answer.election_timeout,
             certificate_expires_in=answer.certificate_expires_in,
             contacts=each(fields(answer), "contacts", _contact),
+            etcd=each(fields(answer), "etcd", _contact),
         )
 
     async def events(self, *, timeout: float | None = None) -> tuple[str, tuple[Event, ...]]:

@@ -48,6 +48,14 @@ HELP: Mapping[str, str] = {
     "orbit_raft_wal_fsync_duration_seconds": "Time to write entries to the disk and sync it.",
     "orbit_raft_snapshot_save_duration_seconds": "Time to save a snapshot.",
     "orbit_raft_peer_round_trip_time_seconds": "Time until another member answers this node.",
+    # the directory on etcd
+    "orbit_directory_has_lease": "1 while etcd confirms this node, so that it may run actors.",
+    "orbit_directory_leases_lost_total": "Times that this node had to end all its actors.",
+    "orbit_directory_members": "Nodes that have a key in etcd.",
+    "orbit_directory_partitions": "Partitions that this node owns. Those that it rebuilds start no actors.",
+    "orbit_directory_placements": "Actors in the partitions that this node owns.",
+    "orbit_directory_lookups_total": "Times that this node asked the owner of a partition for an actor.",
+    "orbit_directory_listings_total": "Times that this node read all keys: at its start, and when its watch broke.",
     # the process
     "orbit_build_info": "1, with the versions of orbit-lite and of Python.",
     "orbit_loop_lag_seconds": "How late the event loop was when it last had something to do at a given time.",

@@ -90,3 +90,12 @@ def test_a_whole_type_can_be_placed_and_a_single_actor_of_it_elsewhere() -> None
 def test_names_without_a_utf8_form_are_placed_too() -> None:
     nodes = [NodeId("a", "one"), NodeId("b", "two")]
     assert Placement().place(AddressableReference.of("Ä:ö", "key"), nodes) in nodes
+
+
+def test_among_many_hosts_actors_spread_evenly_and_few_move_when_one_joins() -> None:
+    hosts = [NodeId(f"n{number}") for number in range(101)]
+    actors, placement = [AddressableReference.of("Account", number) for number in range(4_000)], Placement()
+    before = [placement.place(actor, hosts[:100]) for actor in actors]
+    after = [placement.place(actor, hosts[::-1]) for actor in actors]
+    assert all(15 < after.count(host) < 70 for host in hosts)
+    assert sum(old != new for old, new in zip(before, after, strict=True)) < 3 * len(actors) / len(hosts)

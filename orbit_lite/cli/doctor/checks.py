@@ -183,6 +183,18 @@ def _quorum(cluster: _Cluster) -> _Found:
         yield Verdict.FINE, f"{count}; {cluster.raft.leader} leads in term {cluster.raft.term}", ""
 
 
+def _etcd(cluster: _Cluster) -> _Found:
+    reached = {patient.name: found.etcd for patient, found in cluster.examined if found.etcd}
+    failed = {contact.address: (name, contact) for name, etcd in reached.items() for contact in etcd if contact.error}
+    is_cut_off = any(all(contact.error for contact in etcd) for etcd in reached.values())
+    for address, (name, contact) in failed.items():
+        fix = "start that member, or repair the network: a node without etcd ends its actors within a lease"
+        yield Verdict.BAD if is_cut_off else Verdict.ADVICE, f"{address} fails for {name}: {contact.error}", fix
+    if reached and not failed:
+        versions = sorted({contact.version for etcd in reached.values() for contact in etcd})
+        yield Verdict.FINE, f"all nodes reach all its endpoints, version {' and '.join(versions)}", ""
+
+
 def _is_removed(patient: Patient) -> bool:
     raft = patient.raft
     return raft is not None and bool(raft.members) and all(member.node_id != raft.node_id for member in raft.members)
@@ -372,6 +384,7 @@ def _ms(seconds: float) -> str:
 #: Each check, and what to say if it finds nothing; "" = nothing.
 _CHECKS: dict[str, tuple[Callable[[_Cluster], _Found], str]] = {
     "quorum": (_quorum, ""),
+    "etcd": (_etcd, ""),
     "members": (_members, "all answer and are ready"),
     "addresses": (_addresses, "all reach each other where the cluster expects them"),
     "clocks": (_clocks, f"they differ by less than {_CLOCKS:g} s"),

@@ -35,6 +35,8 @@ _log = logging.getLogger("orbit_lite.directory")
 _CACHED = 100_000
 #: Leases that a call waits for a home. That outlasts the failure of a node.
 _LONGEST_WAIT = 2
+#: Seconds for each member by which `next_change` is late.
+_COLLECTING = 0.0005
 
 
 class EtcdDirectory:
@@ -73,7 +75,6 @@ class EtcdDirectory:
         self.seeds: Mapping[NodeId, str] = {}
         #: See `Homes.permit`. This is the method itself, because every call of an actor needs it.
         self.permit = self.session.lease.permit
-        self.next_change = self.session.next_change
         self._host = host
         self._view = self.session.view
         self._cache: dict[AddressableReference, Member] = {}
@@ -166,6 +167,11 @@ class EtcdDirectory:
         others = [view for view in self._listed + departed if view.node.id != info.id]
         others.sort(key=lambda view: (view.node.id.key, view.node.id.namespace))
         return [NodeView(node=info, reachable=True, is_self=True), *others]
+
+    async def next_change(self) -> None:
+        """See `Directory`. Callers then look at all members, so a large cluster collects changes for a moment."""
+        await self.session.next_change()
+        await asyncio.sleep(len(self._view.live) * _COLLECTING)
 
     def hosts_of(self, addressable_type: str) -> Sequence[NodeId]:
         """See `Directory`."""

@@ -55,7 +55,7 @@ class DirectoryPeerClient:
         self._stub = lite.DirectoryPeerStub(pool.channel(url, retry=False), timeout=timeout)
 
     async def locate(self, owner: Owner, actor: str, asker: int) -> Answer:
-        reply = await self._stub.locate(lite.LocateRequest(*owner, _limited(actor), asker))
+        reply = await self._stub.locate(lite.LocateRequest(*owner, actor, asker))
         return Answer(reply.life, reply.epoch, quote(reply.waits, 500))
 
     async def vacate(self, actor: str, epoch: int) -> None:

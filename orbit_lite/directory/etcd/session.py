@@ -170,6 +170,7 @@ class Session:
             except OrbitError as error:
                 self.problem, failures = str(error), failures + 1
                 following = loop.time() + self.pause(failures)
+                self._must_renew.clear()
                 if began - self._conflict_since > self.lease_duration:  # the key of a dead node has expired by now
                     self._host.refuse_to_run(error)
                     return
@@ -202,7 +203,11 @@ class Session:
         if self._watching is not watching or life != self.holdings.life:
             raise ClusterError("the watch on etcd or the lease ended during a renewal")
         if is_new := self.lease.permit() is None:
-            self._check_storage()  # again: another node may have registered at the same time
+            try:
+                self._check_storage()  # again: another node may have registered at the same time
+            except ConfigurationError:
+                await self.leave()
+                raise
         self.renewed_at, self.problem, self._conflict_since = asked, "", math.inf
         self.lease.extend(asked)
         before = view.endings, view.blind_until
@@ -295,7 +300,7 @@ class Session:
         self._lost(left)
 
     async def leave(self) -> None:
-        """Say goodbye, so that nobody waits a lease. `stay` and all actors must have ended. Raises OrbitError."""
+        """Say goodbye, so that nobody waits a lease. All actors must have ended. Raises OrbitError."""
         life = self.holdings.life
         info = dataclasses.replace(self._host.info, status=NodeStatus.STOPPED)
         goodbye, key = self._describe(info, life), member_key(info.id)

@@ -10,9 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_lite.directory.documents import LONGEST_LEASE_MS, SHORTEST_LEASE_MS
 from orbit_lite.directory.replicated.commands import (
-    LONGEST_LEASE_MS,
-    SHORTEST_LEASE_MS,
     ActorPlacement,
     Command,
     Place,

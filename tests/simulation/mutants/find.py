@@ -1,4 +1,4 @@
-"""Take one rule at a time out of Raft and the actors, and see after how many seeds the simulator notices.
+"""Take one rule at a time out of Raft, the actors and the directory, and see how soon the simulator notices.
 
 Each table of mutants.toml is one rule: in `file`, `old` becomes `new`, in a copy of the package. A mutant that no seed
 finds is a hole in the simulator, and the exit status is 1. `find.py NAME …` tries only these.
@@ -32,6 +32,7 @@ class Mutant:
     new: str
     nodes: int = 0
     actors: bool = False
+    directory: bool = False
 
     def text(self, root: Path) -> str:
         """The file without the rule. Raises LookupError when the rule is not there once."""
@@ -53,6 +54,7 @@ def find(mutant: Mutant) -> tuple[int, float, str]:
         (copy / mutant.file).write_text(mutant.text(copy), encoding="utf-8")
         options = ["--nodes", str(mutant.nodes)] if mutant.nodes else []
         options += ["--actors"] if mutant.actors else []
+        options += ["--directory"] if mutant.directory else []
         outcome = subprocess.run(
             [sys.executable, "-m", "orbit_lite", "sim", "--json", "--brief", "--seeds", str(MOST_SEEDS), *options],
             cwd=copy,

@@ -613,6 +613,8 @@ class ExamineResponse(orbit_lite.codec.Message):
     """
 
     contacts: List["Contact"] = betterproto.message_field(12)
+    etcd: List["Contact"] = betterproto.message_field(20)
+    """The endpoints of etcd, if the directory is there."""
 
 
 @dataclass(eq=False, repr=False)

@@ -49,12 +49,16 @@ class MemoryEtcd:
     def read(self, key: str) -> tuple[Entry | None, int]:
         return self.entries.get(key), self.revision
 
-    def newest(self) -> int:
-        return max((entry.revision for entry in self.entries.values()), default=0)
+    def newest(self, known: int) -> int:
+        return max([known, *(entry.revision for entry in self.entries.values())])
 
     def swap(self, key: str, revision: int, value: bytes, lease: int) -> int | None:
         present = self.entries[key].revision if key in self.entries else 0
         return self.put(key, value, lease) if present == revision and (not lease or lease in self._ttls) else None
+
+    def delete(self, key: str, lease: int) -> None:
+        if key in self.entries and self.entries[key].lease == lease:
+            self.put(key, None)
 
     def put(self, key: str, value: bytes | None, lease: int = 0) -> int:
         """Write a key, or delete it."""

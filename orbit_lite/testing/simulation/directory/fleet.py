@@ -26,7 +26,8 @@ __all__ = ["Phase", "run_fleet"]
 _ACTORS_PER_NODE = 10
 _WAVES = 10
 _OUTAGE = 60.0
-_CALLS_PER_SECOND = 20
+#: Seconds between two calls that begin at the same node.
+_CALL_INTERVAL = 50.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +106,7 @@ class _Fleet:
     def keep_calling(self) -> None:
         cluster = self.cluster
         cluster.call(cluster.nodes[cluster.random.choice(self.names)], cluster.random.choice(cluster.actors))
-        self._world.after(1 / _CALLS_PER_SECOND, self.keep_calling)
+        self._world.after(_CALL_INTERVAL / len(self.names), self.keep_calling)
 
     def measure(self, name: str, event: Callable[[], None]) -> Phase:
         cluster, before = self.cluster, self._counts()

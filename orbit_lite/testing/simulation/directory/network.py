@@ -155,8 +155,8 @@ class MemoryStore:
     async def read(self, key: str) -> tuple[Entry | None, int]:
         return await self._call(self._station, self._etcd.read, key)
 
-    async def newest(self) -> int:
-        return await self._call(self._station, self._etcd.newest)
+    async def newest(self, known: int) -> int:
+        return await self._call(self._station, self._etcd.newest, known)
 
     async def swap(self, key: str, revision: int, value: bytes, lease: int = 0) -> int | None:
         return await self._call(self._station, self._etcd.swap, key, revision, value, lease)
@@ -167,5 +167,5 @@ class MemoryStore:
     async def renew(self, lease: int) -> bool:
         return await self._call(self._station, self._etcd.renew, lease)
 
-    async def revoke(self, lease: int) -> None:
-        await self._call(self._station, self._etcd.revoke, lease)
+    async def delete(self, key: str, lease: int) -> None:
+        await self._call(self._station, self._etcd.delete, key, lease)

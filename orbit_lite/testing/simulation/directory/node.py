@@ -23,7 +23,7 @@ class Node:
     def __init__(self, info: NodeInfo, network: Network, post: Callable[..., object], *, incarnation: int = 1) -> None:
         self.info = info
         self.url = info.url
-        self.storage: str | None = ""
+        self.storage = self.waits = ""
         self.refusal: OrbitError | None = None
         self.is_alive = True
         self.watch_lag = 0.0
@@ -54,11 +54,12 @@ class Node:
         task.add_done_callback(self._tasks.pop)
         task.add_done_callback(report_failure)
 
-    def is_active(self, reference: AddressableReference) -> bool:
-        return reference in self.actors
+    async def active(self, addressable_type: str) -> list[AddressableReference]:
+        return list(self.actors)
 
-    def lease_lost(self, left: float) -> None:
-        self._ending, self.actors = (self.actors, asyncio.get_running_loop().time() + left), {}
+    async def give_way(self, left: float) -> None:
+        if self.directory.permit() is None:
+            self._ending, self.actors = (self.actors, asyncio.get_running_loop().time() + left), {}
 
     def forget(self, node_id: NodeId) -> None:
         """It keeps no connections."""

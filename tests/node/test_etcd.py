@@ -1,0 +1,164 @@
+"""Nodes whose directory is in a real etcd."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from orbit_lite import OrbitNode, actor
+from orbit_lite.cli.demo.bank import Account, transfer
+from orbit_lite.cli.doctor.checks import Verdict, examine
+from orbit_lite.cli.doctor.command import see
+from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.etcd import Etcd
+from orbit_lite.node import NodeConfig
+from orbit_lite.rpc import Channel
+from orbit_lite.security.config import SecurityConfig
+from orbit_lite.testing.etcd import LocalEtcd, find_etcd
+from orbit_lite.testing.postgres import LocalPostgres, find_postgres
+
+
+@actor("Witness")
+class Witness:
+    context: Any
+
+    async def home(self) -> tuple[str, int]:
+        return self.context.node_id.key, self.context.epoch
+
+
+async def until(condition: Callable[[], object]) -> None:
+    while not condition():  # noqa: ASYNC110  (no event tells of readiness)
+        await asyncio.sleep(0.02)
+
+
+async def homes(node: OrbitNode) -> list[tuple[str, int]]:
+    return await asyncio.gather(*(node.actor(Witness, number).home() for number in range(30)))
+
+
+class Cluster:
+    def __init__(self, etcd: LocalEtcd, stack: AsyncExitStack) -> None:
+        self.etcd = etcd
+        self._stack = stack
+
+    async def start(self, name: str, **settings: Any) -> OrbitNode:
+        usual = {"directory": self.etcd.url, "actors": [Witness], "lease_duration": 4, "announce_interval": 1}
+        return await self._stack.enter_async_context(OrbitNode(node_id=name, port=0, **usual | settings))
+
+
+async def ready(*nodes: OrbitNode) -> None:
+    await until(lambda: all(node.readiness().is_ready for node in nodes))
+
+
+@pytest.fixture
+async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+    if find_etcd() is None:
+        pytest.skip("etcd is not installed")
+    async with LocalEtcd(tmp_path / "etcd", election_timeout=0.1) as etcd, AsyncExitStack() as stack:
+        yield Cluster(etcd, stack)
+
+
+def test_the_password_of_etcd_is_never_shown() -> None:
+    assert "hunter2" not in repr(NodeConfig(directory="etcd://root:hunter2@a,b"))
+    for url in ("http://root:hunter2@a", "etcd://root:hunter2@a:port"):
+        with pytest.raises(ConfigurationError, match="etcd://") as raised:
+            NodeConfig(directory=url)
+        assert "hunter2" not in str(raised.value)
+
+
+async def test_a_node_without_raft_and_database_refuses_durable_actors() -> None:
+    with pytest.raises(ConfigurationError, match=r"Account has a durable `state`.*--state postgresql"):
+        await OrbitNode(port=0, directory="etcd://127.0.0.1:1", actors=[Account]).start()
+
+
+async def test_a_node_without_etcd_is_not_ready_and_the_doctor_says_why() -> None:
+    async with OrbitNode(port=0, directory="etcd://root:hunter2@127.0.0.1:1") as node:
+        assert "the directory at etcd://127.0.0.1:1" in node.readiness().problems[0]
+        assert node.readiness().is_live
+        assert ("etcd", Verdict.BAD) in [(found.check, found.verdict) for found in examine(await see(node.url, 30))]
+        async with Channel.from_url(node.url) as client:
+            with pytest.raises(OrbitError, match="only nodes"):
+                await client.unary_unary("/orbit.lite.DirectoryPeer/Vacate", b"", bytes, timeout=30)
+
+
+async def test_the_bank_runs_on_etcd_and_postgresql_with_own_certificates(cluster: Cluster, authority: Any) -> None:
+    pytest.importorskip("pg8000")
+    if find_postgres() is None:
+        pytest.skip("PostgreSQL is not installed")
+
+    async def start(name: str) -> OrbitNode:
+        issued = authority.issue(f"orbit://default/{name}?roles=node")
+        security = SecurityConfig(certificate=issued.certificate, key=issued.key, roots=issued.roots)
+        return await cluster.start(name, state=database.url, actors=[Account], security=security)
+
+    with LocalPostgres(fsync="off") as database:
+        async with await start("a") as a, await start("b") as b, Etcd(cluster.etcd.url) as etcd:
+            await ready(a, b)
+            names = [f"customer-{number}" for number in range(8)]
+            await a.actor(Account, "bank").credit(800)
+            for name in names:
+                await b.transact(transfer, b, "bank", name, 100)
+            assert all(node.actors.count() and not node.config.raft for node in (a, b))
+            await a.drain()
+            assert [await b.actor(Account, name).balance() for name in names] == [100] * 8
+            keys = [key.removeprefix("/orbit-lite/default/") for key in await etcd.get_prefix("/")]
+            assert keys == ["members/default:b", "owners"]
+
+
+@pytest.mark.crash
+async def test_activations_write_nothing_and_outlast_a_compaction_and_a_restart_of_etcd(cluster: Cluster) -> None:
+    a, b = [await cluster.start(name, lease_duration=10) for name in "ab"]
+    await ready(a, b)
+    async with Etcd(cluster.etcd.url) as etcd:
+        revision = await etcd.put("other", "")
+        before = await homes(a)
+        assert await etcd.put("other", "") == revision + 1
+        await etcd.compact(revision + 1)
+    await cluster.etcd.kill(0)
+    await cluster.etcd.start(0)
+    assert await homes(await cluster.start("c", lease_duration=10)) == before
+
+
+@pytest.mark.crash
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_epochs_grow_although_etcd_loses_its_data(cluster: Cluster, tmp_path: Path, is_restored: bool) -> None:
+    a, data = await cluster.start("a"), tmp_path / "etcd/etcd-0"
+    await ready(a)
+    shutil.copytree(data, tmp_path / "backup")
+    b = await cluster.start("b")
+    await a.wait_for_members(2)
+    before = await homes(a)
+    await cluster.etcd.kill(0)
+    shutil.rmtree(data)
+    if is_restored:
+        (tmp_path / "backup").rename(data)
+    await cluster.etcd.start(0)
+    await until(lambda: not b.actors.count())
+    await ready(a, b)
+    after = await homes(b)
+    assert after == await homes(a)
+    assert all(new[1] > old[1] or (new == old and old[0] == "a") for old, new in zip(before, after, strict=True))
+
+
+@pytest.mark.crash
+async def test_a_raft_group_moves_to_etcd_and_never_uses_two_directories(cluster: Cluster, tmp_path: Path) -> None:
+    async def start(name: str, **settings: Any) -> OrbitNode:
+        return await cluster.start(name, data_dir=tmp_path / name, actors=[Account], **settings)
+
+    a = await start("a", directory=None)
+    await a.actor(Account, "alice").credit(5)
+    b = await start("b", join=[a.url])
+    await until(lambda: "(default:a) still uses the directory in Raft" in str(b.readiness().problems))
+    await a.stop()
+    a = await start("a")
+    await ready(a, b)
+    assert await b.actor(Account, "alice").balance() == 5
+    with pytest.raises(ConfigurationError, match=f"add --directory {cluster.etcd.url}"):
+        await (await start("c", join=[a.url], directory=None)).serve_forever()
+    with pytest.raises(ConfigurationError, match="keeps the state of actors in raft"):
+        await (await start("founded-apart")).serve_forever()
