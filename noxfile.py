@@ -158,10 +158,12 @@ def interop(session: nox.Session) -> None:
 
 @nox.session
 def simulate(session: nox.Session) -> None:
-    """Simulate 20,000 clusters of Raft, and as many of actors: `nox -s simulate -- --seeds 500` for fewer."""
+    """Simulate many clusters of Raft, of actors and on etcd: `nox -s simulate -- --seeds 500` for fewer."""
     session.install(".")
     for kind in ((), ("--actors",)):
         session.run("orbit-lite", "sim", *kind, *(session.posargs or ("--seeds", "20000")))
+    session.run("orbit-lite", "sim", "--directory", *(session.posargs or ("--seeds", "2000")))
+    session.run("orbit-lite", "sim", "--fleet", "1000")
 
 
 @nox.session

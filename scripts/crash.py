@@ -43,6 +43,7 @@ from crash_bank import crash_bank
 
 from orbit_lite.raft import RaftConfig
 from orbit_lite.rpc import Channel
+from orbit_lite.testing.etcd import LocalEtcd
 from orbit_lite.testing.postgres import LocalPostgres
 from orbit_lite.testing.processes import ClusterFailed, Load, NodeProcess, ProcessCluster, verdict_of
 from orbit_lite.testing.processes.service import CLIENT, PROPOSE, SEQ
@@ -326,6 +327,7 @@ def arguments() -> argparse.Namespace:
     add("--behind", type=int, default=0, metavar="N", help="entries that a follower misses (default: not tried)")
     add("--bank", type=int, default=0, metavar="N", help="cycles with a bank of durable actors (default: not tried)")
     add("--postgres", action="store_true", help="the bank's records are in a PostgreSQL, which is struck, too")
+    add("--etcd", action="store_true", help="the bank's directory is in an etcd, which is struck and wiped, too")
     add("--fast", action="store_true", help="elections after 0.3 to 0.6 s instead of RaftConfig's defaults")
     add("--folder", type=Path, metavar="PATH", help="where stores and logs stay (default: nowhere)")
     found = parser.parse_args()
@@ -343,7 +345,9 @@ async def run(options: argparse.Namespace, folder: Path) -> bool:
         is_well = await behind(folder / "behind", options, config) and is_well
     if options.bank:
         with LocalPostgres() if options.postgres else nullcontext() as database:
-            is_well = await crash_bank(folder / "bank", options.bank, Random(options.seed), database) and is_well
+            async with LocalEtcd(folder / "bank" / "etcd") if options.etcd else nullcontext() as etcd:
+                random = Random(options.seed)
+                is_well = await crash_bank(folder / "bank", options.bank, random, database, etcd) and is_well
     return is_well
 
 

@@ -29,6 +29,7 @@ from typing import Any
 from orbit_lite.cli.demo.cluster import Cluster, NodeProcess
 from orbit_lite.errors import ClusterError, Executed, InvocationFailed, OrbitError
 from orbit_lite.node import OrbitClient
+from orbit_lite.testing.etcd import LocalEtcd
 from orbit_lite.testing.postgres import LocalPostgres
 from orbit_lite.testing.simulation.actors import bank
 from orbit_lite.testing.simulation.actors.bank import BOOK, Account, Book, Operation, draw_operation, length_in
@@ -185,11 +186,14 @@ class Customers:
 class Strikes:
     """Strikes nodes of a cluster. kinds: how often each happened."""
 
-    def __init__(self, cluster: Cluster, folder: Path, random: Random, database: LocalPostgres | None) -> None:
+    def __init__(
+        self, cluster: Cluster, folder: Path, random: Random, database: LocalPostgres | None, etcd: LocalEtcd | None
+    ) -> None:
         self.kinds: Counter[str] = Counter()
         self._cluster = cluster
         self._folder = folder
         self._database = database
+        self._etcd = etcd
         self._random = random
         #: Only this one loses its records: a cluster whose nodes all lose them has nowhere to get them from.
         self._unlucky = random.choice(cluster.nodes)
@@ -204,6 +208,21 @@ class Strikes:
                 tasks.create_task(self._haunt(node))
             if self._database is not None:
                 tasks.create_task(self._haunt_database(self._database))
+            if self._etcd is not None:
+                tasks.create_task(self._haunt_etcd(self._etcd))
+
+    async def _haunt_etcd(self, etcd: LocalEtcd) -> None:
+        while self._left > 0:
+            self._left -= 1
+            await asyncio.sleep(self._random.random() * 3 * QUIET)
+            kind = self._random.choice(["etcd killed", "etcd wiped"])
+            self.kinds[kind] += 1
+            print(f"{time.strftime('%H:%M:%S')} {kind}", flush=True)
+            await etcd.kill(0)
+            if kind == "etcd wiped":
+                shutil.rmtree(self._folder / "etcd")
+            await asyncio.sleep(self._random.random() * DOWN)
+            await etcd.start(0)
 
     async def _haunt_database(self, database: LocalPostgres) -> None:
         while self._left > 0:
@@ -247,12 +266,15 @@ class Strikes:
         await node.start()
 
 
-async def crash_bank(folder: Path, cycles: int, random: Random, database: LocalPostgres | None = None) -> bool:
-    """Run all cycles. Return whether everything was right. database: has the records, and is struck, too."""
+async def crash_bank(
+    folder: Path, cycles: int, random: Random, database: LocalPostgres | None = None, etcd: LocalEtcd | None = None
+) -> bool:
+    """Run all cycles. Return whether everything was right. database, etcd: are used, and struck, too."""
     settings = SETTINGS if database is None else {**SETTINGS, "ORBIT_STATE": database.url}
+    settings = settings if etcd is None else {**settings, "ORBIT_DIRECTORY": etcd.url}
     began, rounds, failed = time.monotonic(), list[Round](), Counter[str]()
     async with Cluster(3, bank.__name__, folder, log_level="info", settings=settings) as cluster:
-        strikes = Strikes(cluster, folder, random, database)
+        strikes = Strikes(cluster, folder, random, database, etcd)
         urls, file = [node.url for node in cluster.nodes], cluster.cluster_file
         async with OrbitClient(urls, cluster_file=file, request_timeout=LIMIT) as client:
             for first in range(0, cycles, ROUND):

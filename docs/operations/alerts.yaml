@@ -50,6 +50,24 @@ groups:
           runbook: docs/guides/alerts.md#orbitleftconsensus
           code: ORB-3009
 
+      - alert: OrbitNoLease
+        expr: orbit_directory_has_lease == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has no lease from etcd, and runs no actors."
+          runbook: docs/guides/alerts.md#orbitnolease
+          code: ORB-1307
+      - alert: OrbitPartitionsRebuild
+        expr: orbit_directory_partitions{state="rebuilding"} > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot rebuild {{ $value }} partitions of the directory."
+          runbook: docs/guides/alerts.md#orbitpartitionsrebuild
+          code: ORB-1307
       # ------------------------------------------------------------ how fast changes are saved
       - alert: OrbitSlowDisk
         expr: histogram_quantile(0.99, rate(orbit_raft_wal_fsync_duration_seconds_bucket[5m])) > 0.5

@@ -144,7 +144,7 @@ async def _tell_how_to_join(node: OrbitNode) -> None:
         print(f"no other node can join yet: {error}. `orbit-lite invite` tries again", file=sys.stderr)
         return
     command = join_command(place, cluster_id=config.cluster_id)
-    print(f"Run this on other machines, within a day, to let them join:\n\n  {command}{modules}\n")
+    print(f"Run this on other machines, within a day, to let them join:\n\n  {command}{modules}{directory}\n")
 
 
 def _end_with_stdin() -> None:

@@ -9,8 +9,8 @@ No other code asks what was chosen.
 
 from __future__ import annotations
 
-from importlib.util import find_spec
 from collections.abc import Callable
+from importlib.util import find_spec
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory

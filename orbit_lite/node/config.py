@@ -12,7 +12,17 @@ from orbit_lite.config import FLAG, NAMES, PATH, TEXT, Config, choice, flag, num
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import NodeId
 from orbit_lite.model.shards import MAX_SHARDS, node_of
-from orbit_lite.node.values import CONTACTS, DATABASE, DIRECTORY, HTTP_PORT, NODE_ID, PLACEMENT, SEEDS, SHARDS, advertised_url
+from orbit_lite.node.values import (
+    CONTACTS,
+    DATABASE,
+    DIRECTORY,
+    HTTP_PORT,
+    NODE_ID,
+    PLACEMENT,
+    SEEDS,
+    SHARDS,
+    advertised_url,
+)
 from orbit_lite.raft import RaftConfig
 from orbit_lite.rpc import BreakerConfig, PoolConfig, RetryConfig, ServerConfig, TransportConfig
 from orbit_lite.security import JoinToken

@@ -19,6 +19,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from benchmarks import report
 from benchmarks.actors import actors
 from benchmarks.codec import codec
+from benchmarks.directory import directory
 from benchmarks.durable import durable, records, state_in_database, transactions
 from benchmarks.etcd import etcd
 from benchmarks.foreign import foreign
@@ -49,6 +50,7 @@ SCENARIOS = {
     "layers": layers,
     "raft": raft,
     "etcd": etcd,
+    "directory": directory,
     "actors": actors,
     "shards": shards,
     "durable": durable,

@@ -57,6 +57,13 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("p99_us", "p99 µs", 0),
     ),
     "etcd": (("client_us", "client CPU µs", 1), ("calls_per_s", "per second", 0)),
+    "directory": (
+        ("leases", "leases", 2),
+        ("etcd_writes", "etcd writes", 0),
+        ("watched", "keys sent by etcd", 0),
+        ("reports", "reports", 0),
+        ("mib", "MiB", 1),
+    ),
     "records": (("mib", "MiB", 1), ("s", "restart, s", 2)),
     "scaling": (
         ("cpu_us", "CPU µs/call", 1),

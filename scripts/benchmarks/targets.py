@@ -163,6 +163,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield Target("actor call, 1 in flight, p50", alone, 300, 200, more=False, unit="µs")
     beside = times("actors", "at the node that is asked, 16 in flight", theirs="ray")
     yield Target("actor calls, 16 in flight, against Ray", beside, 20, 35)
+    yield from directory_targets()
     yield from durable_targets()
     yield from _shard_targets()
     metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))
@@ -178,6 +179,13 @@ def targets(pypy: str) -> Iterator[Target]:
     yield Target("PyPy: server alone, p99 of typical calls, 64 in flight", slowest, 5, 2, more=False, unit="ms")
     first = value("startup", "import and first call", "ms")
     yield Target("import and first call, over bare asyncio", first, 200, more=False, unit="ms")
+
+
+def directory_targets() -> Iterator[Target]:
+    agreed = value("directory", "half of the nodes die", "leases")
+    yield Target("simulated nodes on etcd agree after half of them died", agreed, 2, more=False, unit="leases")
+    writes = value("directory", "all actors start", "etcd_writes")
+    yield Target("writes to etcd while all their actors start", writes, 0, 0, more=False, unit="writes")
 
 
 def operating_targets() -> Iterator[Target]:

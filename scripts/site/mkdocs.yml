@@ -57,6 +57,7 @@ nav:
           - Scale a cluster: scaling.md
           - Keep the state in PostgreSQL: guides/postgresql.md
           - Rebalance actors: guides/rebalancing.md
+          - The directory in etcd: guides/etcd-directory.md
           - Upgrade: guides/upgrade.md
           - Back up and restore: guides/back-up.md
           - Certificates and access: guides/certificates.md
@@ -73,6 +74,7 @@ nav:
       - Errors: reference/errors.md
       - Metrics: reference/metrics.md
       - gRPC services: reference/services.md
+      - Keys in etcd: reference/etcd-keys.md
       - Orbit-RS's messages: reference/converters.md
       - Python:
           - Nodes, clients, errors: reference/python/orbit_lite.md

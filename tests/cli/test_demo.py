@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import re
 import shlex
+import shutil
 import signal
 from collections import Counter
 from collections.abc import Callable
@@ -18,7 +19,10 @@ Start = Callable[..., Any]
 
 
 @pytest.mark.timeout(300)  # it waits for what happens, not for a time
-def test_no_transfer_is_lost_or_doubled_when_nodes_are_killed(orbit: Orbit, tmp_path: Path) -> None:
+@pytest.mark.parametrize("directory", ["raft", pytest.param("etcd", marks=pytest.mark.crash)])
+def test_no_transfer_is_lost_or_doubled_when_nodes_are_killed(orbit: Orbit, tmp_path: Path, directory: str) -> None:
+    if directory == "etcd" and shutil.which("etcd") is None:
+        pytest.skip("etcd is not installed")
     dice, cents = random.Random(7), Counter[str]()
     lines, refused = ["from,to,amount"], []
     for line in range(2, 62):
@@ -30,7 +34,7 @@ def test_no_transfer_is_lost_or_doubled_when_nodes_are_killed(orbit: Orbit, tmp_
         else:
             cents.update({sender: -amount, receiver: amount})
     (tmp_path / "transfers.csv").write_text("\n".join([*lines, "a,b,x"]), encoding="utf-8")
-    told = orbit("demo", "--input", tmp_path / "transfers.csv", "--opening", "100", "--json")
+    told = orbit("demo", "--input", tmp_path / "transfers.csv", "--opening", "100", "--json", "--directory", directory)
     report = told.document
     assert (told.status, told.err) == (0, "")
     assert report["balances"] == {name: 100 * (100 + change) for name, change in cents.items()}

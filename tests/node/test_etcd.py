@@ -21,7 +21,6 @@ from orbit_lite.node import NodeConfig
 from orbit_lite.rpc import Channel
 from orbit_lite.security.config import SecurityConfig
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
-from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 
 
 @actor("Witness")
@@ -48,7 +47,7 @@ class Cluster:
 
     async def start(self, name: str, **settings: Any) -> OrbitNode:
         usual = {"directory": self.etcd.url, "actors": [Witness], "lease_duration": 4, "announce_interval": 1}
-        return await self._stack.enter_async_context(OrbitNode(node_id=name, port=0, **usual | settings))
+        return await self._stack.enter_async_context(OrbitNode(node_id=name, **{"port": 0} | usual | settings))
 
 
 async def ready(*nodes: OrbitNode) -> None:
@@ -86,28 +85,25 @@ async def test_a_node_without_etcd_is_not_ready_and_the_doctor_says_why() -> Non
                 await client.unary_unary("/orbit.lite.DirectoryPeer/Vacate", b"", bytes, timeout=30)
 
 
-async def test_the_bank_runs_on_etcd_and_postgresql_with_own_certificates(cluster: Cluster, authority: Any) -> None:
-    pytest.importorskip("pg8000")
-    if find_postgres() is None:
-        pytest.skip("PostgreSQL is not installed")
-
+async def test_the_bank_runs_on_etcd_and_postgresql_with_own_certificates(
+    cluster: Cluster, authority: Any, database_url: str
+) -> None:
     async def start(name: str) -> OrbitNode:
         issued = authority.issue(f"orbit://default/{name}?roles=node")
         security = SecurityConfig(certificate=issued.certificate, key=issued.key, roots=issued.roots)
-        return await cluster.start(name, state=database.url, actors=[Account], security=security)
+        return await cluster.start(name, state=database_url, actors=[Account], security=security)
 
-    with LocalPostgres(fsync="off") as database:
-        async with await start("a") as a, await start("b") as b, Etcd(cluster.etcd.url) as etcd:
-            await ready(a, b)
-            names = [f"customer-{number}" for number in range(8)]
-            await a.actor(Account, "bank").credit(800)
-            for name in names:
-                await b.transact(transfer, b, "bank", name, 100)
-            assert all(node.actors.count() and not node.config.raft for node in (a, b))
-            await a.drain()
-            assert [await b.actor(Account, name).balance() for name in names] == [100] * 8
-            keys = [key.removeprefix("/orbit-lite/default/") for key in await etcd.get_prefix("/")]
-            assert keys == ["members/default:b", "owners"]
+    async with await start("a") as a, await start("b") as b, Etcd(cluster.etcd.url) as etcd:
+        await ready(a, b)
+        names = [f"customer-{number}" for number in range(8)]
+        await a.actor(Account, "bank").credit(800)
+        for name in names:
+            await b.transact(transfer, b, "bank", name, 100)
+        assert all(node.actors.count() and not node.config.raft for node in (a, b))
+        await a.drain()
+        assert [await b.actor(Account, name).balance() for name in names] == [100] * 8
+        keys = [key.removeprefix("/orbit-lite/default/") for key in await etcd.get_prefix("/")]
+        assert keys == ["members/default:b", "owners"]
 
 
 @pytest.mark.crash
@@ -155,7 +151,7 @@ async def test_a_raft_group_moves_to_etcd_and_never_uses_two_directories(cluster
     b = await start("b", join=[a.url])
     await until(lambda: "(default:a) still uses the directory in Raft" in str(b.readiness().problems))
     await a.stop()
-    a = await start("a")
+    a = await start("a", port=a.port)
     await ready(a, b)
     assert await b.actor(Account, "alice").balance() == 5
     with pytest.raises(ConfigurationError, match=f"add --directory {cluster.etcd.url}"):

@@ -7,8 +7,8 @@ import shlex
 import signal
 import sys
 import tempfile
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -51,6 +51,13 @@ class _Amount(_AmountType):
 )
 @click.option("--nodes", type=WholeNumber(1, _MOST_NODES), default=3, show_default=True, help="Number of nodes.")
 @click.option("--shards", type=WholeNumber(1, _MOST_SHARDS), default=1, show_default=True, help="Cores of each node.")
+@click.option(
+    "--directory",
+    type=click.Choice(["raft", "etcd"]),
+    default="raft",
+    show_default=True,
+    help="How the nodes find each other and the accounts. etcd starts an etcd, which must be installed.",
+)
 @click.option("--opening", type=_Amount(), default="1000.00", show_default=True, help="First balance of each account.")
 @click.option("--kill/--no-kill", default=None, help="Kill two nodes while transfers run.  [default: with 3 or more]")
 @click.option(
@@ -66,6 +73,7 @@ def demo(
     source: str | None,
     nodes: int,
     shards: int,
+    directory: str,
     opening: int,
     kill: bool | None,
     keep: bool | None,
@@ -102,13 +110,16 @@ def demo(
         _let_sigterm_cancel()
         progress = Progress(quiet=as_json)
         with tempfile.TemporaryDirectory(prefix="orbit-demo-", ignore_cleanup_errors=True) as folder:
-            async with Cluster(
-                nodes,
-                "orbit_lite.cli.demo.bank",
-                Path(folder),
-                log_level=log_level,
-                settings={"ORBIT_SHARDS": str(shards)},
-            ) as cluster:
+            async with (
+                _directory(directory, Path(folder), progress.say) as settings,
+                Cluster(
+                    nodes,
+                    "orbit_lite.cli.demo.bank",
+                    Path(folder),
+                    log_level=log_level,
+                    settings={"ORBIT_SHARDS": str(shards), **settings},
+                ) as cluster,
+            ):
                 leader = await cluster.leader()
                 how = "without TLS, since this machine has no `openssl`" if cluster.cluster_file is None else "with TLS"
                 progress.say(f"{nodes} nodes run {how}, {leader.name} leads")
@@ -130,6 +141,19 @@ def demo(
         return run(perform())
     except asyncio.CancelledError:
         return TERMINATED
+
+
+@asynccontextmanager
+async def _directory(kind: str, folder: Path, say: Callable[[str], None]) -> AsyncIterator[dict[str, str]]:
+    """Run the server that the directory needs, and yield the nodes' settings. Raises ConfigurationError without it."""
+    if kind == "raft":
+        yield {}
+        return
+    from orbit_lite.testing.etcd import LocalEtcd
+
+    async with LocalEtcd(folder / "etcd") as etcd:
+        say(f"The directory is at {etcd.url}")
+        yield {"ORBIT_DIRECTORY": etcd.url}
 
 
 def _tell_how_to_ask(node: NodeProcess, accounts: Sequence[str], file: Path | None) -> None:

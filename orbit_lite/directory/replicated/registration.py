@@ -183,7 +183,8 @@ class Registration:
         left = 0.0 if self.failure else left
         self.incarnation += 1
         self._renew.set()
-        _log.error("the lease of %s is over: its actors may live elsewhere in %.1f s", self.info.id, left)
+        level = logging.ERROR if self.info.capabilities.addressable_types else logging.DEBUG
+        _log.log(level, "the lease of %s is over: its actors may live elsewhere in %.1f s", self.info.id, left)
         if self.on_lease_lost is not None:
             try:
                 self.on_lease_lost(left)

@@ -47,6 +47,8 @@ class Network:
         self.cut: set[frozenset[str]] = set()
         #: Shares of the messages that are lost, and that are late by seconds.
         self.loss = self.late = 0.0
+        #: Seconds by which the answers to lookups are late.
+        self.lookup_lag = 0.0
         #: Calls by kind.
         self.calls = Counter[str]()
         self._random = random
@@ -86,7 +88,10 @@ class Network:
 
             async def handle() -> None:
                 try:
-                    reply(await ask(station.directory.partitions))
+                    answer = await ask(station.directory.partitions)
+                    if kind == "lookup" and self.lookup_lag:
+                        await asyncio.sleep(self.lookup_lag)
+                    reply(answer)
                 except OrbitError as error:
                     reply(error)
 

@@ -27,7 +27,8 @@ DIRECTORY_RULES = {
 DIRECTORY_FAULTS = {
     "kill": 1,
     "restart": 6,
-    "second process": 1,
+    "second process": 2,
+    "late grants": 2,
     "pause": 1,
     "cut off from etcd": 1,
     "cut off from nodes": 1,
@@ -57,10 +58,10 @@ def run_directory(
     config = config or SimulationConfig()
     world, plan = World(seed, traced=traced), plan or Plan(config.steps, config.clients)
     cluster, nodes = Cluster(world, _ACTORS), nodes or (5 if seed % 2 else 3)
-    schedule, rule, problem = _Schedule(cluster, plan), "", ""
+    schedule, rule, problem = _Schedule(cluster, plan, nodes), "", ""
     with cluster.running():
         try:
-            schedule.play(nodes)
+            schedule.play()
         except Violation as violation:
             rule, problem = violation.rule, violation.message
     actions, coverage, trace = tuple(schedule.done), dict(world.coverage), tuple(world.trace or ())
@@ -70,7 +71,8 @@ def run_directory(
 
 
 class _Schedule:
-    def __init__(self, cluster: Cluster, plan: Plan) -> None:
+    def __init__(self, cluster: Cluster, plan: Plan, size: int) -> None:
+        self._size = size
         self.done: list[Action] = []
         self._cluster = cluster
         self._world, self._network, self._etcd = cluster.world, cluster.network, cluster.network.etcd
@@ -80,9 +82,9 @@ class _Schedule:
         self._is_healing = False
         self._healed_at = 0.0
 
-    def play(self, nodes: int) -> None:
+    def play(self) -> None:
         cluster, world, plan = self._cluster, self._world, self._plan
-        for number in range(1, nodes + 1):
+        for number in range(1, self._size + 1):
             self._start(NodeId(f"n{number}"))
         cluster.sleep(LEASE)
         if not plan.calm:
@@ -114,10 +116,26 @@ class _Schedule:
         elif nodes:
             cluster.call(luck.choice(nodes), actor)
 
-    def _start(self, node_id: NodeId) -> None:
+    def _start(self, node_id: NodeId) -> Node:
         self._world.note(node_id.key, "starts")
         process = Process(self._world)
-        self._processes[self._cluster.start(node_id, process)] = process
+        self._processes[node := self._cluster.start(node_id, process)] = process
+        return node
+
+    def _visit(self, seconds: float) -> None:
+        """Let a further node join for a while. It takes partitions over, and calls all actors."""
+        node = self._start(NodeId(f"v{len(self._processes)}"))
+        for actor in self._cluster.actors:
+            self._world.after(1.0, self._cluster.call, node, actor)
+        self._world.after(seconds + LEASE / 3, node.spawn, node.shut_down)
+
+    def _delay_grants(self) -> None:
+        """Let all actors ask for new grants, which arrive only after the next change of owners."""
+        self._network.lookup_lag = LEASE / 5
+        self._world.after(0.1, setattr, self._network, "lookup_lag", 0.0)
+        for actor in self._cluster.actors:
+            if (host := self._cluster.deactivate(actor)) is not None:
+                self._cluster.call(host, actor)
 
     def _restart(self, node: Node) -> None:
         node.kill()
@@ -128,7 +146,7 @@ class _Schedule:
         if self._is_healing:
             return
         who, how, when = action.draws
-        nodes, world = list(self._cluster.nodes.values()), self._world
+        nodes, world = list(self._cluster.nodes.values())[: self._size], self._world
         node, seconds = nodes[int(who * len(nodes))], 1 + 2 * LEASE * when**2
         self.done.append(action)
         self._backups.append(self._etcd.backup())
@@ -140,7 +158,13 @@ class _Schedule:
                 node.kill() if action.kind == "kill" else node.spawn(partial(node.shut_down, how))
                 world.after(seconds, self._restart, node)
             case "second process":
-                self._start(node.info.id)
+                second = self._start(node.info.id)  # it has the address before it registers
+                second.waits = "it starts slowly"
+                world.after(seconds * how, setattr, second, "waits", "")
+                self._visit(seconds)
+            case "late grants":
+                self._delay_grants()
+                world.after(0.1, self._visit, seconds)
             case "pause":
                 self._processes[node].pause()
                 world.after(seconds, self._processes[node].resume)
@@ -152,8 +176,10 @@ class _Schedule:
                 node.watch_lag = how * LEASE / 2
                 world.after(seconds, setattr, node, "watch_lag", 0.0)
             case _:
-                if how < 0.5:  # the node does not learn of it
-                    self._cut(node, [ETCD], seconds)
+                if how < 0.2:  # only a new node reaches etcd
+                    self._visit(seconds)
+                for unaware in nodes if how < 0.2 else [node] if how < 0.6 else []:
+                    self._cut(unaware, [ETCD], seconds)
                 self._hit_etcd(action.kind, node, how, seconds)
 
     def _cut(self, node: Node, others: list[str], seconds: float) -> None:
