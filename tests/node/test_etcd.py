@@ -15,11 +15,12 @@ from orbit_lite import OrbitNode, actor
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.cli.doctor.checks import Verdict, examine
 from orbit_lite.cli.doctor.command import see
-from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError
 from orbit_lite.etcd import Etcd
 from orbit_lite.node import NodeConfig
 from orbit_lite.rpc import Channel
 from orbit_lite.security.config import SecurityConfig
+from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
 
 
@@ -94,6 +95,12 @@ async def test_the_bank_runs_on_etcd_and_postgresql_with_own_certificates(
         return await cluster.start(name, state=database_url, actors=[Account], security=security)
 
     async with await start("a") as a, await start("b") as b, Etcd(cluster.etcd.url) as etcd:
+        issued = authority.issue("orbit://default/mallory?roles=client+operator")
+        files = CredentialFiles(certificate=issued.certificate, key=issued.key, roots=issued.roots)
+        async with Channel.from_url(a.url, ssl=ClusterCredentials(files, "default")) as client:
+            for method in ("Locate", "Vacate", "ListPlaced"):
+                with pytest.raises(AuthenticationError, match="needs the role"):
+                    await client.unary_unary(f"/orbit.lite.DirectoryPeer/{method}", b"", bytes, timeout=30)
         await ready(a, b)
         names = [f"customer-{number}" for number in range(8)]
         await a.actor(Account, "bank").credit(800)

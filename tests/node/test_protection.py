@@ -96,7 +96,8 @@ async def test_each_identity_may_call_what_the_table_says(tmp_path: Path, roles:
                 expected = ""
             else:
                 expected = "PERMISSION_DENIED" if roles else "UNAUTHENTICATED"
-            assert await refusal(channel, path) == expected, path
+            if "DirectoryPeer" not in path:  # only nodes on etcd serve it; see test_etcd.py
+                assert await refusal(channel, path) == expected, path
         assert node.state is NodeState.ACTIVE
 
 

@@ -68,8 +68,12 @@ class Network:
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 
         def finish(result: object) -> None:
-            if not future.done():
-                future.set_exception(result) if isinstance(result, OrbitError) else future.set_result(result)
+            if future.done():
+                return
+            if isinstance(result, OrbitError):
+                future.set_exception(result)
+            else:
+                future.set_result(result)
 
         def expire() -> None:
             if not future.done():

@@ -154,8 +154,11 @@ class _Schedule:
         world.coverage[action.kind] += 1
         world.note(node.info.id.key, f"{action.kind}, {seconds:.2f} s")
         match action.kind:
-            case "kill" | "restart":
-                node.kill() if action.kind == "kill" else node.spawn(partial(node.shut_down, how))
+            case "kill":
+                node.kill()
+                world.after(seconds, self._restart, node)
+            case "restart":
+                node.spawn(partial(node.shut_down, how))
                 world.after(seconds, self._restart, node)
             case "second process":
                 second = self._start(node.info.id)  # it has the address before it registers
