@@ -18,6 +18,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from benchmarks import report
 from benchmarks.actors import actors
+from benchmarks.balancing import balancing
 from benchmarks.codec import codec
 from benchmarks.directory import directory
 from benchmarks.durable import durable, records, state_in_database, transactions
@@ -58,6 +59,7 @@ SCENARIOS = {
     "records": records,
     "state": state_in_database,
     "foreign": foreign,
+    "balancing": balancing,
     "telemetry": telemetry,
     "tls": tls,
     "commands": commands,

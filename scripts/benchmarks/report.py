@@ -29,6 +29,12 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("read_us", "read", 2),
     ),
     "memory": (("kb", "KB each", 1),),
+    "balancing": (
+        ("calls_per_s", "calls/s", 0),
+        ("p99_us", "p99 µs", 0),
+        ("failed_attempts", "failed attempts", 0),
+        ("lost", "lost calls", 0),
+    ),
     "telemetry": (("calls_per_s", "calls/s", 0), ("cpu_us", "CPU µs, both sides", 1)),
     "commands": (("ms", "ms", 0),),
     "page": (("percent", "% of a core", 2), ("kb", "KB", 0), ("paint_ms", "first paint, ms", 0)),
@@ -92,7 +98,7 @@ PEER = {
     "transactions": "PostgreSQL",
 }
 #: Scenarios without a peer.
-ALONE = {"commands", "page", "layers", "records", "shards", "state", "telemetry"}
+ALONE = {"balancing", "commands", "page", "layers", "records", "shards", "state", "telemetry"}
 MOST_WARNINGS = 8
 #: A run counts as disturbed if other processes use more cores; kernel threads and the progress line need some.
 FOREIGN = 0.15

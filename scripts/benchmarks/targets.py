@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks import shards
+from benchmarks import balancing, shards
 from benchmarks.operating import PAGE
 from benchmarks.results import Results, Spread, ratio_of
 from benchmarks.run import FLOOR, OURS, REFERENCE
@@ -88,6 +88,16 @@ def against(scenario: str, case: str, other: str, metric: str = "calls_per_s") -
     return figure
 
 
+def _balancing_targets() -> Iterator[Target]:
+    def lost(results: Results) -> Spread | None:
+        found = results.get("balancing", balancing.KILLED, OURS, "lost")
+        return Spread.of([sum(found)]) if found else None  # a median would hide a loss
+
+    yield Target("idempotent calls lost when one of three endpoints is killed", lost, 0, 0, more=False, unit="calls")
+    slow = against("balancing", balancing.LEAST_REQUEST, balancing.ROUND_ROBIN, "p99_us")
+    yield Target("p99 with one of ten endpoints 100 × slower, against round_robin", slow, 0.1, 0.02, more=False)
+
+
 def _shard_targets() -> Iterator[Target]:
     count, (many, one) = shards.MANY, map(str, shards.SHORT)
     cost = against("shards", many, one, "server_us")
@@ -166,6 +176,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield from directory_targets()
     yield from durable_targets()
     yield from _shard_targets()
+    yield from _balancing_targets()
     metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))
     yield Target("tiny unary with metrics, against without", metrics, 0.97)
     yield Target("tiny unary with metrics and 1 % of traces, against without", traces, 0.95)
