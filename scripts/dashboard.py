@@ -95,7 +95,23 @@ ROWS: dict[str, list[Panel]] = {
                 )
             },
         ),
-        Panel("Unreachable endpoints", "short", {"{{instance}} → {{endpoint}}": "orbit_breaker_state{@} == 1"}),
+    ],
+    "Overload": [
+        Panel(
+            "Breakers: 1 open or unreachable, 2 half open, 3 recovering",
+            "short",
+            {"{{instance}} → {{endpoint}}": "orbit_breaker_state{@} > 0"},
+        ),
+        Panel(
+            "Refused calls a second",
+            "ops",
+            {
+                "shed by {{instance}}": rate("orbit_server_shed_total", "instance"),
+                "not sent to {{endpoint}}: {{reason}}": rate("orbit_breaker_refused_total", "endpoint, reason")
+                + " > 0",
+            },
+        ),
+        Panel("Concurrency limits", "short", {"{{instance}} → {{endpoint}}": "orbit_pool_concurrency_limit{@}"}),
     ],
     "Processes": [
         Panel("CPU", "percentunit", {"{{instance}}": "rate(process_cpu_seconds_total{@}[$__rate_interval])"}),

@@ -118,14 +118,25 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.instance }} fail."
           runbook: docs/guides/alerts.md#orbiterrors
       - alert: OrbitBreakerOpen
-        expr: orbit_breaker_state == 1
+        expr: |
+          orbit_breaker_state == 1
+          or sum without (reason) (rate(orbit_breaker_refused_total{reason="open"}[2m])) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} cannot reach {{ $labels.endpoint }}."
+          summary: "{{ $labels.instance }} cannot reach {{ $labels.endpoint }}, or all calls to it fail."
           runbook: docs/guides/alerts.md#orbitbreakeropen
           code: ORB-1101
+      - alert: OrbitShedding
+        expr: rate(orbit_server_shed_total[2m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is overloaded, and sheds {{ $value | humanize }} calls a second."
+          runbook: docs/guides/alerts.md#orbitshedding
+          code: ORB-1320
       - alert: OrbitPoolExhausted
         expr: min_over_time(orbit_pool_waiting_calls[5m]) > 0
         labels:

@@ -56,6 +56,7 @@ def _status_document(report: NodeReport) -> Json:
     return {
         "node_id": str(report.node.id),
         "url": report.node.url,
+        "zone": report.node.zone,
         "status": report.node.status.name,
         "problems": list(report.problems),
         "warnings": list(report.warnings),
@@ -67,6 +68,8 @@ def _status_document(report: NodeReport) -> Json:
         "active_actors": report.active_actors,
         "in_flight_calls": report.in_flight_calls,
         "shards": [dict(row) for row in _shards(report)],
+        "shed_calls": _shed(report),
+        "breakers": dict(_breakers(report)),
         "transport": {
             **{name: sum(int(row[name]) for row in endpoints) for name in ("connections", "requests", "errors")},
             "average_latency_ms": round(sum(latencies) / len(latencies), 3) if latencies else 0.0,
@@ -114,6 +117,19 @@ def _endpoints(report: NodeReport) -> list[dict[str, str | float]]:
     ]
 
 
+def _shed(report: NodeReport) -> int:
+    values = (sample.value for sample in report.samples if sample.name == "orbit_server_shed_total")
+    return sum(int(value) for value in values if isinstance(value, float))
+
+
+def _breakers(report: NodeReport) -> Iterator[tuple[str, str]]:
+    """Yield the endpoints whose breakers are not closed, with their states."""
+    names = {1.0: "open", 2.0: "half open", 3.0: "recovering"}
+    for endpoint, row in _rows(report.samples, "orbit_breaker_", "endpoint").items():
+        if state := names.get(row.get("state", 0.0)):
+            yield endpoint, state
+
+
 def _shards(report: NodeReport) -> list[dict[str, int | float]]:
     """Return the figures of each shard; none for a node with one."""
     return [
@@ -149,6 +165,7 @@ def _print_status(report: NodeReport) -> None:
         [
             ("node", report.node.id),
             ("address", report.node.url),
+            *([("zone", report.node.zone)] if report.node.zone else []),
             ("status", report.node.status.name),
             ("ready", "; ".join(f"no: {problem}" for problem in report.problems) or "yes"),
             ("types", ", ".join(report.node.capabilities.addressable_types) or "none"),
@@ -158,6 +175,8 @@ def _print_status(report: NodeReport) -> None:
             ("actors", report.active_actors),
             ("in flight", f"{report.in_flight_calls} calls"),
             *_directory(report.samples),
+            *([("shed", f"{shed} calls, under overload")] if (shed := _shed(report)) else []),
+            *(("breaker", f"{state}: {endpoint}") for endpoint, state in _breakers(report)),
             *_certificate(report.samples),
             *(("warning", text) for text in report.warnings),
         ]
@@ -235,6 +254,7 @@ def _node_document(view: NodeView) -> Json:
     return {
         "node_id": str(view.node.id),
         "url": view.node.url,
+        "zone": view.node.zone,
         "status": view.node.status.name,
         "types": list(view.node.capabilities.addressable_types),
         "is_self": view.is_self,

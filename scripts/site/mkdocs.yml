@@ -47,6 +47,7 @@ nav:
           - Databases and other clusters: guides/two-phase-commit.md
           - State machines: guides/state-machines.md
           - gRPC calls: guides/transport.md
+          - Balancing and overload: guides/balancing.md
           - The etcd client: guides/etcd-client.md
           - Protobuf messages: guides/codec.md
           - Simulated faults: guides/simulation.md

@@ -26,6 +26,7 @@ def test_status_as_json_has_the_same_and_more_numbers(orbit: Orbit, node: dict[s
     assert document["url"] == node["url"]
     assert document["version"] == orbit_lite.__version__
     assert document["types"] == ["Echo"]
+    assert (document["zone"], document["shed_calls"], document["breakers"]) == (None, 0, {})
     assert document["uptime_seconds"] > 0
     assert set(document["transport"]) >= {"connections", "requests", "errors"}
     status = next(call for call in document["calls"] if call["method"] == "orbit.lite.NodeAdmin/GetStatus")
