@@ -17,6 +17,7 @@ from orbit_lite.errors import ConversionError, DrainingError, OrbitError
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassingHandler
 from orbit_lite.rpc import Internal, Metadata, ServerCall, current_call, current_deadline, current_metadata
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
+from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services.actor_peer import INVOKE, STREAM
 from orbit_lite.services.callers import AllowCall, caller_metadata, check_invocation
 from orbit_proto.orbit import lite
@@ -160,6 +161,10 @@ def for_caller(error: OrbitError) -> OrbitError:
 
 def _callers_metadata() -> Metadata | None:
     """Return the caller's metadata, such as a trace's context, without what nodes say about themselves."""
-    pairs = [(name, value) for name, value in current_metadata().items() if not name.startswith("orbit-")]
+    pairs = [
+        (name, value)
+        for name, value in current_metadata().items()
+        if not name.startswith("orbit-") or name == CRITICAL_METADATA
+    ]
     pairs += caller_metadata()
     return Metadata(pairs) if pairs else None

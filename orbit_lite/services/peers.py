@@ -68,8 +68,8 @@ class PeerStreams:
             call = with_forwards(call, attempts)
         _, peer = await self._find(node_id)
         timeout = self._config.invocation_timeout if timeout is None else timeout
-        # A recorded call is committed work: shedding it again and again would park it.
-        metadata = _context(is_critical=request.call_id[:1] == "@")
+        # Shedding would park a recorded call, which is committed work, or abort a two-phase commit.
+        metadata = _context(is_critical=request.call_id[:1] == "@" or request.method[:1] == "$")
         value, _ = read_result(await peer.invoke(call, timeout=timeout, metadata=metadata))
         return value
 

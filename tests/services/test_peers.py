@@ -5,15 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from orbit_lite.actors import ActorConfig
+from orbit_lite.converters.actors import write_result
 from orbit_lite.errors import ConnectionLost, Executed, NodeNotFound
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId
-from orbit_lite.rpc import CallContext, Channel, ConnectionPool, Metadata, Peer, current_call
+from orbit_lite.rpc import CallContext, Channel, ConnectionPool, Metadata, Peer, current_call, current_metadata
 from orbit_lite.rpc.context import call_scope
+from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services import ActorsService, OrbitConnectionService, PeerStreams
 
 SELF, PEER = NodeId("n1"), NodeId("n2")
@@ -195,3 +198,19 @@ async def test_the_trace_of_a_call_goes_on_with_the_calls_that_it_makes(cluster:
         assert await peers.invoke(PEER, request()) == "1"
     assert seen == [Metadata({"traceparent": "00-1"})]
     await peers.close()
+
+
+@pytest.mark.parametrize(
+    ("method", "call_id", "expected"), [("get", "1", False), ("get", "@1", True), ("$prepare", "", True)]
+)
+async def test_recorded_calls_and_two_phase_commit_are_critical(
+    cluster: Cluster, peers: PeerStreams, serve: Any, *, method: str, call_id: str, expected: bool
+) -> None:
+    class Telling(ActorsService):
+        async def invoke(self, data: bytes) -> bytes:  # type: ignore[override]
+            assert (CRITICAL_METADATA in current_metadata()) is expected
+            return write_result("1")
+
+    server = await serve(Telling.__new__(Telling))
+    cluster.endpoints[PEER] = f"http://127.0.0.1:{server.port}"
+    await peers.invoke(PEER, replace(request(method), call_id=call_id))

@@ -123,7 +123,7 @@ class PoolEndpoint:
         now = time.monotonic()
         slot = self.assignment.take_only(now)
         if slot is None and (slot := self.assignment.take(now)) is not None:
-            self._carry_out()
+            self.carry_out()
         return slot
 
     async def acquire(
@@ -146,7 +146,7 @@ class PoolEndpoint:
             raise error.at(peer=self.endpoint.url) from None
         if isinstance(verdict, Waiter):
             return await self._wait(verdict)
-        self._carry_out()
+        self.carry_out()
         if isinstance(verdict, Postponed):
             problem = f"{self._last_failure}; next attempt in {verdict.delay:.1f} s"
             raise ConnectError(problem, peer=self.endpoint.url)
@@ -155,14 +155,14 @@ class PoolEndpoint:
     async def _wait(self, waiter: Waiter[Connection]) -> Slot[Connection]:
         granted = self._line[waiter] = asyncio.get_running_loop().create_future()
         try:
-            self._carry_out()
+            self.carry_out()
             await granted
             if waiter.slot is None:
                 raise self._closed_error()
             return waiter.slot
         except BaseException:
             self.assignment.leave(waiter, time.monotonic())
-            self._carry_out()
+            self.carry_out()
             raise
         finally:
             del self._line[waiter], granted  # breaks the cycle between a failed future and its error
@@ -170,7 +170,7 @@ class PoolEndpoint:
     def release(self, slot: Slot[Connection]) -> None:
         """Give back the connection of a call that has ended."""
         if self.assignment.ended(slot, time.monotonic()):
-            self._carry_out()
+            self.carry_out()
 
     def record(self, status: Status | None, latency: float, stats: MethodStats | None) -> None:
         """Count a call, see `Caller.call_ended`. latency: seconds. stats: of a unary method; None for streams."""
@@ -215,7 +215,8 @@ class PoolEndpoint:
 
     # ------------------------------------------------------------ carrying out what was decided
 
-    def _carry_out(self) -> None:
+    def carry_out(self) -> None:
+        """Do what has become due in `assignment`."""
         for waiter in self.assignment.granted:
             _settle(self._line[waiter], None)
         self.assignment.granted.clear()
@@ -248,7 +249,7 @@ class PoolEndpoint:
         else:
             self.assignment.opened(connection, time.monotonic(), random.random())
             log.info("connected to %s", self.endpoint.url, extra={"peer": self.endpoint.url})
-        self._carry_out()
+        self.carry_out()
 
     def _left(self, _: Connection) -> None:
         for observer in self.observers:
@@ -268,7 +269,7 @@ class PoolEndpoint:
     def retire(self, max_idle: float) -> None:
         """Close connections that are idle for `max_idle` seconds or too old, after their calls have ended."""
         self.assignment.retire(time.monotonic(), max_idle)
-        self._carry_out()
+        self.carry_out()
 
     def give_up(self, reason: str, is_refused: Callable[[Peer], bool] = lambda _: True) -> None:
         """Drop every connection, or those to some peers, without waiting for the peer. The next call dials again."""

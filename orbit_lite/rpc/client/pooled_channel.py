@@ -210,11 +210,11 @@ class _PooledCaller:
         return await slot.connection.open_stream(headers, end=end)
 
     def call_ended(self, status: Status | None, stream: Stream | None, error: OrbitError | None = None) -> None:
-        endpoint = self._endpoint
-        if self._slot is not None:
-            endpoint.release(self._slot)
-            self._slot = None
-        endpoint.record(status, time.monotonic() - self._started, self._stats)
+        endpoint, now = self._endpoint, time.monotonic()
+        if self._slot is not None and endpoint.assignment.ended(self._slot, now):  # `release`, without a second clock
+            endpoint.carry_out()
+        self._slot = None
+        endpoint.record(status, now - self._started, self._stats)
         if error is not None or self._is_admitted or endpoint.admission.is_active:
             self._settle(status, stream, error)
         if endpoint.observers and stream is not None:

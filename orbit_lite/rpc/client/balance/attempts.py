@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from math import inf
 
-from orbit_lite.errors import ConnectionLost, Executed, OrbitError
+from orbit_lite.errors import ConnectionLost, Executed, OrbitError, Status
 from orbit_lite.rpc.client.balance.rules import Hedging, Retry
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy, pushback_of
 
@@ -48,7 +48,9 @@ class Retries:
             return 0.0
         self._failures += 1
         may_run_twice = self._idempotent if rule is None else error.code in rule.codes
-        if isinstance(error, ConnectionLost) and has_other and may_run_twice:
+        # A server that stops ends all its calls with UNAVAILABLE. Only the first one is free: all servers may say it.
+        has_stopped = rule is None and self._failures == 1 and _is_unavailable(error, policy)
+        if (isinstance(error, ConnectionLost) or has_stopped) and has_other and may_run_twice:
             return 0.0 if self._failures <= (retries if rule is None else rule.attempts - 1) else None
         if rule is None:
             return policy.delay(
@@ -109,6 +111,10 @@ class Hedges:
             self._left, self._refusals = 0, _FREE_REFUSALS
         self.next_at = now + (pushback or 0.0) if self._left else inf
         return True
+
+
+def _is_unavailable(error: OrbitError, policy: RetryPolicy) -> bool:
+    return error.code is Status.UNAVAILABLE and policy.may_repeat(error, idempotent=True) and pushback_of(error) is None
 
 
 def _is_hopeless(error: OrbitError) -> bool:

@@ -131,7 +131,7 @@ def test_a_call_gets_a_usable_endpoint_if_there_is_one_and_an_untried_one_if_pos
         if was_tried:
             tried.add(backend)
     usable = {backend for backend in service.backends if backend.is_ready and backend.link.share(0.0)}
-    assert service.balancer.pick(0.0, tried) in (usable - tried or usable or {None})
+    assert service.balancer.pick(0.0, tried) in (usable - tried or usable or [None])
 
 
 # ---------------------------------------------------------------- outliers (gRFC A50)

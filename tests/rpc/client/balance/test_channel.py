@@ -193,6 +193,18 @@ async def test_a_killed_endpoint_loses_no_idempotent_call_and_no_other_runs_twic
     assert a.calls + b.calls == 90 - lost
 
 
+@pytest.mark.parametrize("hedging_delay", [None, 20.0])
+async def test_a_server_that_closes_loses_no_idempotent_call(start: Any, hedging_delay: float | None) -> None:
+    a, b = await start("a"), await start("b")
+    a.gate.clear()
+    retry = RetryConfig(idempotent_methods=frozenset({PATH}), hedging_delay=hedging_delay)
+    async with BalancedChannel([a.url, b.url], policy="pick_first", retry=retry) as channel:
+        calls = asyncio.gather(*(who(channel) for _ in range(30)))
+        await until(lambda: a.calls == 30)
+        a.server.close()
+        assert await calls == ["b"] * 30
+
+
 # ---------------------------------------------------------------- resolvers
 
 
@@ -305,7 +317,7 @@ async def test_a_breaker_opens_for_faults_but_not_for_errors_of_the_application(
         assert await who(pool.reserve(a.url)) == "a"  # Raft's lane
 
 
-async def test_a_probe_closes_the_breaker(start: Any, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_probe_closes_the_breaker(start: Any) -> None:
     a = await start("a")
     a.error = Unavailable("no database")
     async with ConnectionPool(breaker=BreakerConfig(failures=1, open_time=0.001, recovery_time=3600)) as pool:
