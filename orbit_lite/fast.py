@@ -14,7 +14,7 @@ What each saves is counted in Python calls of a tiny unary call, both ends, whic
 | `rpc.client.unary`: one coroutine from request to reply | `ClientCall` | 28 |
 | `rpc.link.connection`, `rpc.link.stream`, `rpc.client.call`, `rpc.server.call`: what need not wait is sent and taken without a coroutine | `open_stream`, `send_data`, `read` | 200; 47 a message |
 | `rpc.link.wakeup`: a task goes on where its message was read | in the loop's next turn | 7, and that turn |
-| `rpc.server.serving`: handlers take their first step at once, without betterproto's wrapper | a task for each call | 21, and the task |
+| `rpc.server.serving`, `rpc.server.routes`: handlers take their first step at once, without betterproto's wrapper | a task for each call | 21, and the task |
 | `actors.at_once`, `actors.driver`: a method that waits for nothing runs before anything else is noted about its call; a call for an actor with a known home is passed on at once | a place among the calls in flight, a turn in the mailbox, a time limit | |
 | `converters.actors`, `converters.commands`: texts that we wrote ourselves are taken apart by their places | protobuf, JSON | |
 

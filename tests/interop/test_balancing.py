@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -156,16 +157,19 @@ async def test_we_follow_grpcios_health_service_and_use_a_server_without_one(pee
     call = peers.our_client(urls, {"loadBalancingPolicy": "round_robin", "healthCheckConfig": {"serviceName": "shop"}})
     assert {await call() for _ in range(10)} == {b"b"}
     await health.set("shop", 1)
-    while await call() != b"a":
-        pass
+    async with asyncio.timeout(40):
+        while await call() != b"a":
+            pass
 
 
 async def settle(call: Call, low: int, high: int) -> None:
     """Call until both servers answer, and then the first one gets so many of 40 calls."""
-    while {await call(), await call()} != {b"a", b"b"}:
-        pass
-    while not low <= [await call() for _ in range(40)].count(b"a") <= high:
-        pass
+    async with asyncio.timeout(40):
+        while {await call(), await call()} != {b"a", b"b"}:
+            pass
+    async with asyncio.timeout(40):
+        while not low <= [await call() for _ in range(40)].count(b"a") <= high:
+            pass
 
 
 @pytest.mark.parametrize("out_of_band", [False, True])

@@ -44,8 +44,9 @@ async def test_late_calls_are_shed_without_running(connections: int) -> None:
     async with Server([busy := Busy()], config=IMPATIENT) as server, ConnectionPool() as pool:
         await server.start("127.0.0.1", 0)
         channels = [pool.reserve(server.addresses[0]) for _ in range(connections)]
-        while not (errors := await flood(channels)):
-            busy.ran = 0
+        async with asyncio.timeout(40):
+            while not (errors := await flood(channels)):
+                busy.ran = 0
         assert busy.ran + len(errors) == 96
         assert server.queue.shed == len(errors)
         for error in errors:
@@ -58,8 +59,9 @@ async def test_a_pool_holds_calls_back_from_a_server_that_sheds_but_no_critical_
     async with Server([Busy()], config=IMPATIENT) as server, ConnectionPool() as pool:
         await server.start("127.0.0.1", 0)
         channels = [pool.channel(server.addresses[0], retry=False)]
-        while not any("calls at a time" in str(error) for error in await flood(channels)):
-            pass
+        async with asyncio.timeout(40):
+            while not any("calls at a time" in str(error) for error in await flood(channels)):
+                pass
         assert not await flood(channels, VOTE)
         assert not await flood(channels, metadata={"orbit-critical": "1"})
         samples: dict[str, Any] = {sample.name: sample.value for sample in pool.samples()}

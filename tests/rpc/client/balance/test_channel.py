@@ -136,8 +136,9 @@ async def test_an_endpoint_that_is_back_gets_calls_again(start: Any) -> None:
         await a.server.wait_closed()
         assert await who(channel, 4) == "bbbb"
         await start("c", port=port)
-        while await who(channel) != "c":
-            pass
+        async with asyncio.timeout(40):
+            while await who(channel) != "c":
+                pass
 
 
 async def test_without_any_endpoint_a_call_says_why_or_waits_for_ready(start: Any) -> None:
@@ -296,8 +297,9 @@ async def test_weights_follow_the_reports(start: Any, out_of_band: bool, monkeyp
     times = dict.fromkeys(("blackoutPeriod", "weightUpdatePeriod", "oobReportingPeriod"), "0s")
     config = {"loadBalancingConfig": [{"weighted_round_robin": {"enableOobLoadReport": out_of_band, **times}}]}
     async with BalancedChannel([a.url, b.url], service_config=config) as channel:
-        while (await who(channel, 40)).count("a") < 36:
-            pass
+        async with asyncio.timeout(40):
+            while (await who(channel, 40)).count("a") < 36:
+                pass
 
 
 async def test_a_breaker_opens_for_faults_but_not_for_errors_of_the_application(start: Any) -> None:
