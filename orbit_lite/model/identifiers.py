@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, ClassVar
+from zlib import crc32
 
 from orbit_lite.errors import ParseError, quote
 
@@ -257,9 +258,10 @@ class NoKey(Key):
 class _Hashed:
     """Room for a hash. It is no field, because texts have another hash in each process."""
 
-    __slots__ = ("_hash",)
+    __slots__ = ("_checksum", "_hash")
 
     _hash: int
+    _checksum: int
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -275,6 +277,14 @@ class AddressableReference(_Hashed):
         except AttributeError:  # it was copied or unpickled
             self.__post_init__()
             return self._hash
+
+    def checksum(self) -> int:
+        """Return the CRC-32 of the text form, which is the same in all processes."""
+        try:
+            return self._checksum
+        except AttributeError:
+            object.__setattr__(self, "_checksum", value := crc32(str(self).encode()))
+            return value
 
     def __post_init__(self) -> None:
         _check_text("addressable type", self.addressable_type)

@@ -10,7 +10,6 @@ import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Final
-from zlib import crc32
 
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model.identifiers import AddressableReference, NodeId
@@ -30,7 +29,7 @@ def shard_of(reference: AddressableReference, count: int) -> int:
 
     The kind of key does not count, because callers may send a 32-bit key as a 64-bit one.
     """
-    return crc32(str(reference).encode()) % count
+    return reference.checksum() % count
 
 
 def shard_id(node_id: NodeId, index: int) -> NodeId:

@@ -42,8 +42,10 @@ This module makes the checkpoints itself, because SQLite ignores it when they fa
 
 from __future__ import annotations
 
+import gc
 import os
 import sqlite3
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
@@ -383,6 +385,9 @@ class Database:
                 self._is_closed = True
                 self._mark.close()
                 self.connection.close()
+                if "t" in getattr(sys, "abiflags", ""):
+                    # Free-threaded Python frees the statements of an idle thread late, and they keep SQLite's lock.
+                    gc.collect()
 
 
 def lock_folder(folder: Path, *, make: bool) -> Lock:

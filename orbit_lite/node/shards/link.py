@@ -62,6 +62,11 @@ class Link(asyncio.Protocol):
         """Take over the socket."""
         await self._loop.create_connection(lambda: self, sock=sock)
 
+    @property
+    def is_open(self) -> bool:
+        """Whether messages can leave."""
+        return self._transport is not None and not self._transport.is_closing()
+
     def abort(self) -> None:
         """End the connection now. Questions on both ends fail."""
         if self._transport is not None:

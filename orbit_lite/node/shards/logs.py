@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from orbit_lite.node.shards.link import Link
+from orbit_lite.telemetry.tracing import present
 
 __all__ = ["Forwarder", "levels", "replay", "set_levels"]
 
@@ -37,11 +38,18 @@ class Forwarder(logging.Handler):
             with contextlib.suppress(TypeError, ValueError):
                 if arguments and template % arguments == fields["msg"]:
                     fields |= {"msg": template, "args": arguments}
+            fields.update(zip(("trace_id", "span_id"), present() or (), strict=False))
             error = record.exc_info[1] if record.exc_info else None
             text = "" if error is None else "".join(traceback.format_exception(error)).rstrip()
-            self._loop.call_soon_threadsafe(self._link.tell, "log", fields, text)
+            self._loop.call_soon_threadsafe(self._send, record, fields, text)
         except Exception:  # noqa: BLE001  (as in all handlers, a wrong format string must not fail the caller)
             self.handleError(record)
+
+    def _send(self, record: logging.LogRecord, fields: dict[str, object], error: str) -> None:
+        if self._link.is_open:
+            self._link.tell("log", fields, error)
+        elif record.levelno >= logging.ERROR and logging.lastResort is not None:
+            logging.lastResort.handle(record)  # it may say why the link has ended
 
 
 def _scalar(value: object) -> object:

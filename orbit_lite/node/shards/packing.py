@@ -13,11 +13,13 @@ import enum
 import sys
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
-from functools import cache
+from functools import cache, lru_cache
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final
 
 from orbit_lite.errors import Executed, OrbitError, SerializationError, Status, kind_of, quote
+from orbit_lite.model import AddressableReference, Key, KeyKind
 
 __all__ = ["pack", "unpack"]
 
@@ -47,16 +49,18 @@ def _packer(kind: type) -> tuple[str, Callable[[Any], Any]]:
     """Return the name of a type, and the function that returns the parts of its values."""
     if kind in _COLLECTIONS.values():
         return kind.__name__, iter
+    for name, (base, parts_of, _) in _OTHERS.items():
+        if issubclass(kind, base):
+            return name, parts_of
     if kind.__module__.startswith(_LIBRARY):
         name = f"{kind.__module__}:{kind.__name__}"
         if issubclass(kind, enum.Enum):
             return name, lambda member: (member.value,)
         if dataclasses.is_dataclass(kind):
             fields = _fields(kind)
-            return name, lambda value: [getattr(value, field) for field in fields]
-    for name, (base, parts_of, _) in _OTHERS.items():
-        if issubclass(kind, base):
-            return name, parts_of
+            return name, attrgetter(*fields) if len(fields) > 1 else lambda value: [
+                getattr(value, one) for one in fields
+            ]
     raise SerializationError(f"a {kind.__name__} cannot be sent to another shard")
 
 
@@ -73,6 +77,8 @@ def _maker(name: str) -> Callable[[list[Any]], Any]:
         if issubclass(kind, enum.Enum):
             return lambda parts: kind(*parts)
         if dataclasses.is_dataclass(kind):
+            if not any(field.kw_only for field in dataclasses.fields(kind)):
+                return lambda parts: kind(*parts)
             fields = _fields(kind)
             return lambda parts: kind(**dict(zip(fields, parts, strict=True)))
     raise SerializationError(f"{quote(name)} is no type that shards send")
@@ -80,6 +86,12 @@ def _maker(name: str) -> Callable[[list[Any]], Any]:
 
 def _fields(kind: Any) -> list[str]:
     return [field.name for field in dataclasses.fields(kind) if field.init]
+
+
+@lru_cache(16_384)
+def _actor(addressable_type: str, kind: str, key: str) -> AddressableReference:
+    """Return a reference. Each commit names one, and a cached one needs neither checks nor a new hash."""
+    return AddressableReference(addressable_type, Key.parse(key, KeyKind[kind]))
 
 
 def _error_parts(error: OrbitError) -> tuple[object, ...]:
@@ -104,6 +116,11 @@ _OTHERS: Final[Mapping[str, tuple[type, Callable[[Any], Any], Callable[[list[Any
         Mapping,
         lambda value: [part for item in value.items() for part in item],
         lambda parts: dict(zip(parts[::2], parts[1::2], strict=True)),
+    ),
+    "actor": (
+        AddressableReference,
+        lambda actor: (actor.addressable_type, actor.key.kind.name, str(actor.key)),
+        lambda parts: _actor(*parts),
     ),
     "bytes": (bytes, lambda value: (b64encode(value).decode(),), lambda parts: b64decode(parts[0])),
     "path": (Path, lambda value: (str(value),), lambda parts: Path(parts[0])),

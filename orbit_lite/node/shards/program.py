@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from orbit_lite.errors import ConfigurationError, SerializationError
 from orbit_lite.node.modules import describe_failure
-from orbit_lite.node.shards.packing import pack
+from orbit_lite.node.shards.packing import pack, unpack
 
 __all__ = ["Registration", "export", "load", "registration_of"]
 
@@ -85,10 +85,9 @@ def export(value: Any, what: str, near: str = _MAIN) -> Any:
 
 def _is_plain(value: object) -> bool:
     try:
-        pack(value)
-    except SerializationError:
+        return type(unpack(pack(value))) is type(value)
+    except (SerializationError, RecursionError):
         return False
-    return True
 
 
 def _named(module: str, name: str, what: str) -> Named:

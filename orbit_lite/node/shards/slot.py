@@ -117,7 +117,9 @@ class Slot:
                 await self._end(0.0)
 
     async def stop(self) -> None:
-        """End the shard, by force if it takes too long."""
+        """End the shard, by force if it takes too long. From now on its addresses refuse connections."""
+        for listener in self._listeners:
+            listener.close()
         try:
             async with asyncio.timeout(2 * _STOP_TIMEOUT):
                 await self._end(_STOP_TIMEOUT if self._is_serving else 0.0)

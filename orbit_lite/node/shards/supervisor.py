@@ -87,6 +87,7 @@ class Supervisor:
         self._members: dict[NodeId, NodeInfo] = {}
         self._is_held = False
         self._sockets: list[str] = []
+        self._folder = contextlib.ExitStack()
         self._owned = contextlib.ExitStack()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -131,7 +132,7 @@ class Supervisor:
     def _listen_privately(self) -> Iterator[socket.socket]:
         """Yield a Unix socket for each shard, in a new folder that only this user can enter."""
         parent = None if len(tempfile.gettempdirb()) <= _LONGEST_FOLDER else "/tmp"  # noqa: S108  # the name is random
-        folder = self._owned.enter_context(tempfile.TemporaryDirectory(prefix="orbit-shards-", dir=parent))
+        folder = self._folder.enter_context(tempfile.TemporaryDirectory(prefix="orbit-shards-", dir=parent))
         for index in range(len(self._ids)):
             self._sockets.append(f"unix:{folder}/{index}")
             yield self._owned.enter_context(socket.create_server(f"{folder}/{index}", family=socket.AF_UNIX))
@@ -182,6 +183,7 @@ class Supervisor:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        self._folder.close()  # first: without shards, nobody would remove it if this process is killed
         await asyncio.gather(*(slot.stop() for slot in self.slots))
 
     async def _close(self) -> None:

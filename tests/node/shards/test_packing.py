@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from orbit_lite import NodeConfig
 from orbit_lite.errors import AddressableNotFound, SerializationError
+from orbit_lite.model import AddressableReference, Change, ChangeSet, Int32Key
 from orbit_lite.node.shards.packing import pack, unpack
 
 SCALARS = st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | st.text() | st.binary()
@@ -24,6 +25,12 @@ def sent(value: object) -> Any:
 @given(VALUES)
 def test_plain_data_arrives_as_it_left_even_if_it_looks_packed(value: object) -> None:
     assert sent([value, pack(value)]) == [value, pack(value)]
+
+
+@pytest.mark.parametrize("key", ["1", 1, Int32Key(-1), None, "no-key"])
+def test_a_change_arrives_with_the_kind_of_its_actors_key(key: Any) -> None:
+    changes = ChangeSet([Change(AddressableReference.of("Account", key), 1, 2, 3, b"\xff", {"call": "1"})])
+    assert sent(changes) == changes
 
 
 def test_the_configuration_arrives_as_it_left() -> None:

@@ -376,6 +376,8 @@ async def test_a_drain_lets_running_methods_call_other_shards_and_refuses_new_ca
         assert await call == 2
         assert (await drain).completed
         assert sorted(ENDED) == sorted([first, second])
+        with pytest.raises(ConnectionRefusedError):
+            await asyncio.open_connection("127.0.0.1", read_ports(node.info.capabilities.tags)[0])
 
 
 # ---------------------------------------------------------------- security
