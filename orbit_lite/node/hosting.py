@@ -71,6 +71,7 @@ class Hosting:
         self.ports: list[int] = []
         routes = self.routes = Routes(shard, count, directory, pool)
         self.peers = PeerStreams(shard, routes, pool, config.actor_system, name_home=routes.home_for_callers)
+        routes.on_shard_gone = self.peers.forget_shard
         self.actors = traced(system, config.trace_ratio)(
             shard,
             registry=registry,

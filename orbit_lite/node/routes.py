@@ -45,6 +45,8 @@ class Routes:
         self.sockets: Sequence[str] = ()
         #: Called with all members after each change.
         self.on_members: Callable[[Sequence[NodeInfo]], None] | None = None
+        #: Called with each shard of another node that has ended or has a new port.
+        self.on_shard_gone: Callable[[NodeId], None] = lambda _: None
         # The directory's own methods, which saves a call on the hot path.
         self.permit = directory.permit
         self.release = directory.release
@@ -53,6 +55,7 @@ class Routes:
         self._node_id, self._index = split_shard(shard)
         self._own = [shard_id(self._node_id, index) for index in range(count)] if count > 1 else []
         self._directory = directory
+        self._pool = pool
         self._probes = Probes(pool)
         self._sharded: dict[NodeId, _Sharded] = {}
 
@@ -68,10 +71,21 @@ class Routes:
     async def _follow(self) -> None:
         while True:
             nodes = [view.node for view in self._directory.members()]
+            before = self._sharded
             self._sharded = {node.id: found for node in nodes if (found := self._read(node)) is not None}
+            if old := [known for node_id, known in before.items() if known is not self._sharded.get(node_id)]:
+                self._forget_ports(old, nodes)
             if self.on_members is not None:
                 self.on_members(nodes)
             await self._directory.next_change()
+
+    def _forget_ports(self, old: Sequence[_Sharded], nodes: Sequence[NodeInfo]) -> None:
+        """Drop endpoints that nobody has any more. A node may take new ports at each start, and they would pile up."""
+        used = {node.url for node in nodes} | {port.url for known in self._sharded.values() for port in known.ports}
+        for port in (port for known in old for port in known.ports):
+            self.on_shard_gone(port.shard)
+            if port.url not in used:
+                self._probes.spawn(self._pool.forget(port.url), f"forget {port.url}")
 
     def _read(self, node: NodeInfo) -> _Sharded | None:
         try:

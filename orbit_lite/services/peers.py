@@ -133,6 +133,11 @@ class PeerStreams:
         if self.on_forget is not None:
             self.on_forget(node_id)
 
+    def forget_shard(self, shard: NodeId) -> None:
+        """Drop the channel to a shard whose port has changed."""
+        if shard in self._peers:
+            self._end(shard)
+
     def _give_up(self, node_id: NodeId) -> None:
         for shard, (endpoint, _) in list(self._peers.items()):
             if node_of(shard) == node_id:

@@ -59,6 +59,7 @@ nav:
           - Keep the state in PostgreSQL: guides/postgresql.md
           - Rebalance actors: guides/rebalancing.md
           - The directory in etcd: guides/etcd-directory.md
+          - Use all cores: guides/shards.md
           - Upgrade: guides/upgrade.md
           - Back up and restore: guides/back-up.md
           - Certificates and access: guides/certificates.md

@@ -7,6 +7,7 @@ import contextlib
 import dataclasses
 import gc
 import logging
+import os
 import socket
 import sys
 import tempfile
@@ -131,7 +132,12 @@ class Supervisor:
 
     def _listen_privately(self) -> Iterator[socket.socket]:
         """Yield a Unix socket for each shard, in a new folder that only this user can enter."""
-        parent = None if len(tempfile.gettempdirb()) <= _LONGEST_FOLDER else "/tmp"  # noqa: S108  # the name is random
+        try:
+            parent = tempfile.gettempdir()
+        except FileNotFoundError:  # in a container whose root is read-only
+            parent = os.path.abspath(self._config.data_dir or "")
+        if len(os.fsencode(parent)) > _LONGEST_FOLDER:
+            parent = "/tmp"  # noqa: S108  # the folder's name is random
         folder = self._folder.enter_context(tempfile.TemporaryDirectory(prefix="orbit-shards-", dir=parent))
         for index in range(len(self._ids)):
             self._sockets.append(f"unix:{folder}/{index}")

@@ -253,6 +253,19 @@ async def test_a_client_follows_a_node_that_restarts_with_other_shards() -> None
             assert await probe.where() == "a/0"
 
 
+async def test_a_peer_forgets_the_old_ports_of_a_node_that_restarts() -> None:
+    async with OrbitNode(port=0) as peer:
+        ports: list[int] = []
+        for _ in range(2):
+            async with sharded(seed_nodes={peer.node_id: peer.url}) as node:
+                await peer.wait_for_members(2)
+                while await crossings(node, peer.actor(Probe, key(Probe, 1)).where):
+                    pass
+                ports += read_ports(node.info.capabilities.tags)
+        known = {int(one.endpoint.rpartition(":")[2]) for one in peer.pool.stats.endpoints}
+        assert known & set(ports) - {node.port} == {ports[1]}
+
+
 async def test_the_stream_of_orbit_rs_reaches_every_shard() -> None:
     async with sharded() as node, Channel.from_url(node.url) as channel:
         stream = InvocationStream(channel)
@@ -307,6 +320,11 @@ async def test_transactions_and_recorded_calls_span_shards_and_nodes(
 
         assert await a.transact(balances) == [3, 1, 7]
         assert await total(b, "orbit_actor_claims_total") == 2, "a commit ends its locks, and no actor's life"
+        purses = await b.actors.references("Purse")
+        assert len(purses) == 2
+        await b.actors.move(purses)
+        assert await a.transact(balances) == [3, 1, 7]
+        assert await total(b, "orbit_actor_claims_total") == 4, "rebalancing reaches every shard"
 
 
 async def test_state_survives_a_change_of_the_number_of_shards(tmp_path: Path) -> None:
