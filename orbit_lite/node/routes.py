@@ -6,6 +6,7 @@ calls through it. `Routes` gives it that view. A node with one shard needs it, t
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
@@ -19,6 +20,9 @@ from orbit_lite.services.shards import Probes, ShardPort
 __all__ = ["Located", "Routes"]
 
 _log = logging.getLogger("orbit_lite.shards")
+
+#: Seconds until the pool forgets an old port. Calls that still wait for it would fail without a retry.
+_LINGER = 60.0
 
 
 class Located(NodeResolver, Homes, Protocol):
@@ -73,19 +77,21 @@ class Routes:
             nodes = [view.node for view in self._directory.members()]
             before = self._sharded
             self._sharded = {node.id: found for node in nodes if (found := self._read(node)) is not None}
-            if old := [known for node_id, known in before.items() if known is not self._sharded.get(node_id)]:
-                self._forget_ports(old, nodes)
+            for node_id, old in before.items():
+                if old is not self._sharded.get(node_id):
+                    for port in old.ports:
+                        self.on_shard_gone(port.shard)
+                    self._probes.spawn(self._forget(old.ports), f"forget the old ports of {node_id}")
             if self.on_members is not None:
                 self.on_members(nodes)
             await self._directory.next_change()
 
-    def _forget_ports(self, old: Sequence[_Sharded], nodes: Sequence[NodeInfo]) -> None:
+    async def _forget(self, ports: Sequence[ShardPort]) -> None:
         """Drop endpoints that nobody has any more. A node may take new ports at each start, and they would pile up."""
-        used = {node.url for node in nodes} | {port.url for known in self._sharded.values() for port in known.ports}
-        for port in (port for known in old for port in known.ports):
-            self.on_shard_gone(port.shard)
-            if port.url not in used:
-                self._probes.spawn(self._pool.forget(port.url), f"forget {port.url}")
+        await asyncio.sleep(_LINGER)
+        used = {view.node.url for view in self._directory.members()}
+        used.update(port.url for known in self._sharded.values() for port in known.ports)
+        await asyncio.gather(*(self._pool.forget(port.url) for port in ports if port.url not in used))
 
     def _read(self, node: NodeInfo) -> _Sharded | None:
         try:

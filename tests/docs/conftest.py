@@ -165,6 +165,7 @@ class Reader:
     def execute(self, page: Path, line: int, code: str) -> None:
         """Run a program. It is in this process, but has its own `__main__`; tracebacks show lines of the page."""
         program: Any = types.ModuleType("__main__")
+        program.__file__ = str(page.absolute())  # shards import a script by it
         self._patch.setitem(sys.modules, "__main__", program)
         exec(compile("\n" * line + self._real(code), str(page), "exec"), vars(program))  # noqa: S102  (our own text)
         for name, function in list(vars(program).items()):

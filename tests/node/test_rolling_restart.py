@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import socket
 
+import pytest
+
 from orbit_lite.actors import ActorContext, actor
 from orbit_lite.model import Json, NodeId
 from orbit_lite.node import NodeConfig, OrbitClient, OrbitNode
@@ -34,10 +36,10 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
-async def started(number: int, ports: list[int]) -> OrbitNode:
+async def started(number: int, ports: list[int], shards: int) -> OrbitNode:
     seeds = {NodeId(f"n{other}"): f"http://127.0.0.1:{port}" for other, port in enumerate(ports) if other != number}
     config = NodeConfig(node_id=NodeId(f"n{number}"), port=ports[number], announce_interval=0.1, seed_nodes=seeds)
-    node = OrbitNode(config)
+    node = OrbitNode(config, shards=shards, shard_carrier="thread")
     node.register(Teller)
     await node.start()
     return node
@@ -50,9 +52,10 @@ async def settled(nodes: list[OrbitNode]) -> None:
         await asyncio.sleep(0.01)
 
 
-async def test_a_rolling_restart_under_load_loses_no_call() -> None:
+@pytest.mark.parametrize("shards", [1, 2])
+async def test_a_rolling_restart_under_load_loses_no_call(shards: int) -> None:
     ports = free_ports(3)
-    nodes = [await started(number, ports) for number in range(3)]
+    nodes = [await started(number, ports, shards) for number in range(3)]
     await settled(nodes)
     calls, is_over = 0, False
     seen: set[object] = set()
@@ -73,7 +76,7 @@ async def test_a_rolling_restart_under_load_loses_no_call() -> None:
         for number in range(3):
             await nodes[number].drain(5.0)
             await nodes[number].stop()
-            nodes[number] = await started(number, ports)
+            nodes[number] = await started(number, ports, shards)
             await settled(nodes)
         is_over = True
     assert calls > 50

@@ -253,7 +253,8 @@ async def test_a_client_follows_a_node_that_restarts_with_other_shards() -> None
             assert await probe.where() == "a/0"
 
 
-async def test_a_peer_forgets_the_old_ports_of_a_node_that_restarts() -> None:
+async def test_a_peer_forgets_the_old_ports_of_a_node_that_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit_lite.node.routes._LINGER", 0.0)
     async with OrbitNode(port=0) as peer:
         ports: list[int] = []
         for _ in range(2):
