@@ -136,7 +136,8 @@ class NodeConfig(Config):
 
     expected_nodes: int = whole(1, 1, 100_000, key="cluster.expected_nodes")
     """Nodes that start together. In its first 10 s a node places no actor until so many have joined, so that the first
-    node does not get all actors. Members of Raft wait for each other without this, for 2 s."""
+    node does not get all actors. Members of Raft wait for each other without this, for 2 s. The directory on etcd
+    ignores it, and waits one lease."""
 
     rebalance_rate: float | None = number(10.0, 0.01, 100_000.0, none="off", key="cluster.rebalance_rate")
     """Actors a second that this node moves to nodes that have joined; None = only `orbit-lite rebalance` moves them."""

@@ -64,6 +64,7 @@ async def test_actors_move_under_load_and_no_call_fails(
             options += ["--directory", (await stack.enter_async_context(etcd)).url]
         url = serve("n1", "--new-cluster")
         bank = await stack.enter_async_context(OrbitClient(url))
+        await bank.actor("Account", KEYS[0]).invoke("balance", timeout=120)  # on etcd, this waits for a lease
         await call_all("credit", 10**6)
         for name in "n2", "n3":
             serve(name, "--join", url)
