@@ -138,6 +138,19 @@ async def test_nodes_that_start_at_once_and_fight_for_an_actor_lose_no_commit(co
         assert sorted(type(end).__name__ for end in ends) == [*["ChangeRefused"] * 3, "NoneType"]
 
 
+async def test_a_commit_is_refused_if_a_claim_ends_while_its_statement_runs(connect: Connect) -> None:
+    (journal, _), (_, other) = await connect(), await connect()
+    changes = await change(journal)
+    await other.database.writer.run("BEGIN")
+    await other.database.writer.run("UPDATE $schema.records SET epoch = epoch + 1")
+    commit = journal.commit(changes)
+    while not await other.database.reader.run("SELECT 1 FROM pg_locks WHERE NOT granted"):
+        pass
+    await other.database.writer.run("COMMIT")
+    with pytest.raises(ChangeRefused, match="another life"):
+        await commit
+
+
 async def test_clusters_in_one_database_have_their_own_records(connect: Connect, postgres: LocalPostgres) -> None:
     (one, _), (other, _) = [await connect(postgres.url, cluster=name) for name in ("Shop-1", "\"; '")]
     await one.commit(await change(one))
