@@ -51,6 +51,16 @@ class Conflict(StateUnavailable):
     """A statement lost against another transaction, and had no effect."""
 
 
+class _Driver(native.Connection):  # type: ignore[misc]  # it has no types
+    def close(self) -> None:
+        """Close the socket's file, too. Else PyPy keeps a descriptor of each failed login until it collects garbage."""
+        file = self._sock
+        with suppress(native.Error, OSError):  # the connection has broken
+            super().close()
+        with suppress(OSError):
+            file.close()
+
+
 class Connection:
     """Connects when it is needed, and again after a failure. Call `close` at the end.
 
@@ -159,7 +169,7 @@ class Connection:
         sock.settimeout(self._timeout)
         theirs = sock.dup()  # TLS takes a socket over, and `close` needs one
         try:
-            self._driver = native.Connection(
+            self._driver = _Driver(
                 address.user,
                 host=host,
                 database=address.dbname or None,
@@ -207,8 +217,7 @@ class Connection:
             with sock, suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)  # else the driver's farewell could wait for a frozen server
         if driver is not None:
-            with suppress(native.Error, OSError):
-                driver.close()
+            driver.close()
 
 
 def _array(values: Iterable[int | bytes | None]) -> str:
