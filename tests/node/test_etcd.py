@@ -86,6 +86,17 @@ async def test_a_node_without_etcd_is_not_ready_and_the_doctor_says_why() -> Non
                 await client.unary_unary("/orbit.lite.DirectoryPeer/Vacate", b"", bytes, timeout=30)
 
 
+async def test_a_bank_on_raft_changes_to_etcd_and_postgresql_with_its_money(
+    cluster: Cluster, database_url: str, tmp_path: Path
+) -> None:
+    async with OrbitNode(port=0, node_id="a", data_dir=tmp_path / "a", actors=[Account]) as node:
+        await node.actor(Account, "alice").credit(100)
+    async with await cluster.start("a", data_dir=tmp_path / "a", state=database_url, actors=[Account]) as node:
+        await ready(node)
+    async with await cluster.start("b", state=database_url, actors=[Account]) as node:
+        assert await node.actor(Account, "alice").balance() == 100
+
+
 async def test_the_bank_runs_on_etcd_and_postgresql_with_own_certificates(
     cluster: Cluster, authority: Any, database_url: str
 ) -> None:
