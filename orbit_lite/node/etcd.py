@@ -164,9 +164,15 @@ class _RaftClaim:
 
     def __init__(self, node: LocalNode, raft: NodeConsensus, url: str) -> None:
         self.directory = ReplicatedDirectory(raft.consensus, raft.directory, lease_duration=node.config.lease_duration)
-        self.waits = "it has not reached its Raft group yet"
+        self._waits = "it has not reached its Raft group yet"
         self._node = node
         self._url = url
+
+    @property
+    def waits(self) -> str:
+        """Why the node may not host actors. Without its Raft group it would keep actors whose state it cannot save."""
+        lost = "" if self.directory.has_lease else str(self.directory.failure or "it has lost its Raft group")
+        return self._waits or lost
 
     def _info(self, url: str) -> NodeInfo:
         return replace(self._node.info, capabilities=NodeCapabilities(tags={DIRECTORY_TAG: url}))
@@ -176,14 +182,14 @@ class _RaftClaim:
         for url in ("", self._url):  # a node may have started between the two
             await self._register(url)
             while others := [node for node, named in directories_of(self.directory.machine) if named is None]:
-                self.waits = f"{others[0]} still uses the directory in Raft: restart it with --directory, too"
+                self._waits = f"{others[0]} still uses the directory in Raft: restart it with --directory, too"
                 await self.directory.next_change()
-        self.waits = ""
+        self._waits = ""
 
     async def _register(self, url: str) -> None:
         while True:
             try:
                 return await self.directory.set_self(self._info(url))
             except OrbitError as error:
-                self.waits = f"it has not reached its Raft group yet: {error}"
+                self._waits = f"it has not reached its Raft group yet: {error}"
                 await asyncio.sleep(_RETRY)

@@ -172,6 +172,8 @@ async def test_a_raft_group_moves_to_etcd_and_never_uses_two_directories(cluster
     a = await start("a", port=a.port)
     await ready(a, b)
     assert await b.actor(Account, "alice").balance() == 5
+    await a.consensus.remove_node(b.node_id)
+    await until(lambda: a.directory.hosts_of("Account") == (a.node_id,))
     with pytest.raises(ConfigurationError, match=f"add --directory {cluster.etcd.url}"):
         await (await start("c", join=[a.url], directory=None)).serve_forever()
     with pytest.raises(ConfigurationError, match="keeps the state of actors in raft"):

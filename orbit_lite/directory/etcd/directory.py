@@ -15,7 +15,7 @@ from typing import Any
 
 from orbit_lite.actors.routing import check_names
 from orbit_lite.converters.records import actor_to_text
-from orbit_lite.directory.etcd.keys import Member, member_key, partition_of
+from orbit_lite.directory.etcd.keys import PARTITIONS, Member, member_key, partition_of
 from orbit_lite.directory.etcd.partitions import Partitions, most_holdings
 from orbit_lite.directory.etcd.ports import Host, Peer, Store
 from orbit_lite.directory.etcd.session import PATIENCE, Session
@@ -278,8 +278,7 @@ class EtcdDirectory:
         if (member := view.live.get(owner.life)) is None:
             return self._guess(reference) or "its partition has no owner"
         self._lookups += 1
-        if len(self._unchecked) < self._most_holdings:
-            self._unchecked[reference] = True
+        self._check_later(reference)
         try:
             answer = await self.partitions.peer(member).locate(owner, actor, holdings.life)
         except OrbitError as error:
@@ -320,13 +319,25 @@ class EtcdDirectory:
         """Why this node's partitions wait although no node has failed; empty: they do not."""
         if self._view.blind_until is None:
             return ""
-        if self._view.needs_terms:
-            return "the partitions have no owners yet"
+        gets_share = len(self._view.live) <= PARTITIONS and self._host.info.capabilities.addressable_types
+        if self._view.needs_terms or (gets_share and not self.partitions.tables):
+            return "it has not got its partitions yet"
         return next((table.waits for table in self.partitions.tables.values() if not table.is_complete), "")
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:
-        """See `Homes`. Raises OrbitError if the owner may still send the actor's calls here."""
+        """See `Homes`. If the owner does not answer, it sends the actor's calls here until a sweep reaches it."""
         self._drop(reference, epoch)
+        try:
+            await self._vacate(reference, epoch)
+        except OrbitError as error:
+            _log.debug("= %s is released later: %s", quote(str(reference)), error)
+            self._check_later(reference)
+
+    def _check_later(self, reference: AddressableReference) -> None:
+        if len(self._unchecked) < self._most_holdings:
+            self._unchecked[reference] = True
+
+    async def _vacate(self, reference: AddressableReference, epoch: int) -> None:
         actor = actor_to_text(reference)
         if (member := self._view.live.get(self._view.owners[partition_of(actor)].life)) is not None:
             await self.partitions.peer(member).vacate(actor, epoch)
@@ -360,7 +371,7 @@ class EtcdDirectory:
         if held:
             await self._host.give_way(0.0)  # another shard may have started one just now
         for actor, epoch in held:
-            await self.release(actor, epoch)
+            await self._vacate(actor, epoch)
         for actor in [actor for actor in unused if actor in self._unchecked]:
             # The answer with its grant may be lost. Ask again, so that a later round can release it.
             self._unchecked.pop(actor, None)

@@ -43,7 +43,7 @@ class Host(Protocol):
 
     @property
     def waits(self) -> str:
-        """Why the node may not register yet; empty: it may."""
+        """Why the node may not be a member now; empty: it may."""
 
     async def active(self, addressable_type: str) -> Collection[AddressableReference]:
         """Return the actors of a type that run here."""

@@ -129,7 +129,7 @@ class Session:
                         async for entries, _ in changes:
                             self._took(entries, self.view.apply(entries, loop.time()))
             except (OrbitError, builtins.TimeoutError) as error:
-                self._watch_problem = str(error)
+                self._watch_problem = _cause(error)
                 _log.debug("= the watch on etcd has ended: %s", error)
             finally:
                 self._watching = None
@@ -168,7 +168,7 @@ class Session:
                 _log.error("%s", error, extra={"code": error.orb_code})
                 return
             except OrbitError as error:
-                self.problem, failures = str(error), failures + 1
+                self.problem, failures = _cause(error), failures + 1
                 following = loop.time() + self.pause(failures)
                 self._must_renew.clear()
                 if began - self._conflict_since > self.lease_duration:  # the key of a dead node has expired by now
@@ -186,6 +186,8 @@ class Session:
 
     async def _renew(self) -> None:
         loop, view = asyncio.get_running_loop(), self.view
+        if waits := self._host.waits:
+            raise self._end_life(waits) if self.holdings.life else ClusterError(waits)
         if not self.holdings.life:
             await self._begin_life()
         life = self.holdings.life
@@ -223,8 +225,6 @@ class Session:
     async def _begin_life(self) -> None:
         await asyncio.sleep(self.lease.vacant_from - asyncio.get_running_loop().time())
         await self._await_watch()
-        if waits := self._host.waits:
-            raise ClusterError(waits)
         self._check_storage()
         self.holdings = Holdings(await self.store.grant(math.ceil(self.lease_duration * _TTL)), self.view)
 
@@ -296,7 +296,7 @@ class Session:
         self.leases_lost += 1
         self.problem = self.problem or "etcd did not confirm this node's registration in time"
         self._drop_life()
-        _log.error("the lease of %s is over, and its actors end: %s", self._host.info.id, self.problem)
+        _log.error("the lease of %s in etcd is over, and its actors end: %s", self._host.info.id, self.problem)
         self._lost(left)
 
     async def leave(self) -> None:
@@ -332,3 +332,8 @@ class Session:
                 except OrbitError as error:
                     _log.debug("= the partitions are assigned later: %s", error)
                 await asyncio.sleep(self.lease_duration * _ASSIGNING)
+
+
+def _cause(error: Exception) -> str:
+    """Return the error's text without what differs between attempts: each change of readiness is logged."""
+    return (error.message if isinstance(error, OrbitError) else str(error)).partition("; next attempt")[0]

@@ -218,3 +218,26 @@ async def test_an_owner_that_has_used_all_its_epochs_gets_a_new_term() -> None:
             table._grants = 2**COUNTER_BITS - 1
     assert all(epoch >> COUNTER_BITS > term for _, epoch in await cluster.homes())
     assert min(owner.term for owner in cluster.nodes["a"].directory.session.view.owners) > term
+
+
+@virtual_time
+async def test_a_release_that_does_not_reach_the_owner_is_repeated() -> None:
+    cluster = await running()
+    homes = zip(ACTORS, await cluster.homes(), strict=True)
+    await asyncio.sleep(2 * LEASE)
+    nodes = cluster.nodes
+    cluster.network.cut |= {frozenset((one.url, other.url)) for one in nodes.values() for other in nodes.values()}
+    await asyncio.gather(*(nodes[at].directory.release(one, nodes[at].actors.pop(one)) for one, (at, _) in homes))
+    assert cluster.total("placements")
+    cluster.network.cut.clear()
+    await asyncio.sleep(4 * LEASE)
+    assert cluster.total("placements") == 0
+
+
+@virtual_time
+async def test_a_node_that_cannot_save_state_gives_its_actors_away() -> None:
+    cluster = await running()
+    await cluster.homes()
+    cluster.nodes["b"].waits = "it has lost its Raft group"
+    await asyncio.sleep(2 * LEASE)
+    assert {name for name, _ in await cluster.homes()} == {"a", "c"}
