@@ -87,7 +87,7 @@ class Joining:
                     _log.info("node %s is a member of cluster %s", consensus.node_id, consensus.cluster_id)
                     return
             tries += 1
-            if tries >= _PATIENCE and reason != consensus.waits:
+            if tries == _PATIENCE or (tries > _PATIENCE and reason != consensus.waits):
                 _log.warning("node %s waits for its cluster: %s", consensus.node_id, reason)
             consensus.waits = reason
             await asyncio.sleep(_PAUSE.after(tries, random.random()))

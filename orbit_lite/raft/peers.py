@@ -60,6 +60,10 @@ class Peers:
         if configuration is before:
             return
         self._surveys.clear()
+        leader = self._core.leader
+        if leader is not None and leader not in self._store.peers() and (store := self._vouching.store_of(leader)):
+            # `admit` has checked it. `meet` would ask at the leader's address, and fail for good if that changes first.
+            self._spawn(self.remember(leader, store))
         self._vouching.is_replaced_by(member.node_id for member in configuration.members)
         old = {member.node_id: member.address for member in before.members} if before is not None else {}
         for member in configuration.members:

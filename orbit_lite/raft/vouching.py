@@ -43,6 +43,10 @@ class Vouching:
         check_store(node_id, store, known or None, "sender")
         return True
 
+    def store_of(self, node_id: NodeId) -> str:
+        """Return the store that a member has vouched for, or ""."""
+        return self._stores.get(node_id, "")
+
     def begin(self, now: float) -> bool:
         """Whether to ask all known nodes now."""
         if self._is_asking or now < self._next:

@@ -125,3 +125,21 @@ async def test_a_member_whose_disk_is_full_for_a_moment_notes_later_that_it_is_o
         while (kept := kept_identity(Path("data"))) is None or not kept.is_member:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     assert attempts == 2
+
+
+async def test_a_newcomer_finds_a_founder_that_moves_right_after_its_first_message(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Only the second message would make the newcomer ask for the founder's store."""
+    monkeypatch.setattr("orbit_lite.raft.peers.Peers.meet", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr("orbit_lite.raft.RaftConsensus.remember_peer", lambda *_: asyncio.sleep(0))
+    async with OrbitNode(config("one", new_cluster=True)) as one, OrbitNode(config("two", join=[one.url])) as two:
+        while len(two.consensus.get_cluster_nodes()) < 2:  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        await one.consensus.stop()
+        await one.stop()
+        while two.consensus.get_leader() is not None:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        assert one.node_id in two.consensus.store.peers()
+        async with OrbitNode(config("one", new_cluster=True)) as moved:
+            await addresses(two, moved, two)
