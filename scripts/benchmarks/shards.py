@@ -2,6 +2,9 @@
 
 The short method shows what a call costs. The long one needs so little load that all cores are free for the node, so it
 shows the speed-up even on a machine with two. ORBIT_SHARD_CARRIER chooses the carrier.
+
+On two cores both shards share one, and each gets smaller batches of calls than a single shard would. "In turn" gives
+all the load to one shard after the other, which shows the cost of a shard that has a core and a full load of its own.
 """
 
 from __future__ import annotations
@@ -28,9 +31,11 @@ class Case(NamedTuple):
     caller: str
     shards: int
     in_flight: int
+    in_turn: bool = False
 
     def __str__(self) -> str:
-        return f"{self.work}, from a {self.caller}, shards={self.shards}, {self.in_flight} in flight"
+        turn = ", in turn" if self.in_turn else ""
+        return f"{self.work}, from a {self.caller}, shards={self.shards}, {self.in_flight} in flight{turn}"
 
 
 def pair(work: str, caller: str = "client") -> tuple[Case, Case]:
@@ -39,13 +44,14 @@ def pair(work: str, caller: str = "client") -> tuple[Case, Case]:
 
 
 SHORT, LONG, DURABLE, PEER = pair("short"), pair("long"), pair("durable"), pair("short", "peer")
+IN_TURN = SHORT[0]._replace(in_turn=True), SHORT[1]._replace(in_turn=True)
 
 
 def shards(run: Run) -> Iterator[Step]:
     for contender in run.of_kind(OURS):
         state = State(run, contender)
         yield "shards: start", state.start
-        for cases in (SHORT, PEER[:1], LONG, DURABLE):
+        for cases in (SHORT, IN_TURN, PEER[:1], LONG, DURABLE):
             for repeat in range(run.repeats):
                 for case in reversed(cases) if repeat % 2 else cases:
                     yield f"shards: {case}, {contender.name}", partial(state.measure, case, repeat == 0)
@@ -96,6 +102,7 @@ class State:
     def _load(self, case: Case, seconds: float) -> list[dict[str, float]]:
         in_flight = max(1, case.in_flight // len(self._callers))
         order = {"url": self._urls[case.shards], "work": case.work, "caller": case.caller, "in_flight": in_flight}
+        order["turns"] = MANY if case.in_turn else 1
         with ThreadPoolExecutor(len(self._callers)) as pool:
             return list(pool.map(lambda caller: caller.ask("run", seconds=seconds, **order), self._callers))
 

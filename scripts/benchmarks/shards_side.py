@@ -19,6 +19,8 @@ from benchmarks.side import Command, serve
 from orbit_lite import OrbitClient, OrbitNode, actor
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.cli.pauses import limit_pauses
+from orbit_lite.model import AddressableReference
+from orbit_lite.model.shards import shard_of
 
 #: The type of the actors, the method, and its argument.
 WORKS = {"short": ("Adder", "add", 1), "long": ("Adder", "add", 50_000), "durable": ("Account", "credit", 1)}
@@ -74,12 +76,15 @@ class Caller:
 
     def __init__(self, owned: AsyncExitStack) -> None:
         self._owned = owned
-        self._calls: dict[tuple[str, str, str], list[load.Call]] = {}
+        self._calls: dict[tuple[str, str, str], dict[AddressableReference, load.Call]] = {}
 
     def commands(self) -> dict[str, Command]:
         return {"run": self.run}
 
-    async def run(self, url: str, work: str, caller: str, in_flight: int, seconds: float) -> dict[str, float]:
+    async def run(
+        self, *, turns: int, url: str, work: str, caller: str, in_flight: int, seconds: float
+    ) -> dict[str, float]:
+        """turns: call the actors of each of so many shards for an equal part of the time."""
         if (calls := self._calls.get((url, work, caller))) is None:
             access = OrbitClient(url) if caller == "client" else OrbitNode(port=0, seed_nodes=f"home@{url}")
             await self._owned.enter_async_context(access)
@@ -87,8 +92,12 @@ class Caller:
             actors = [access.actor(kind, f"key-{number}") for number in range(ACTORS)]
             for start in range(0, ACTORS, 200):
                 await asyncio.gather(*(one.invoke(method, 0) for one in actors[start : start + 200]))
-            calls = self._calls[url, work, caller] = [partial(one.invoke, method, argument) for one in actors]
-        return await load.closed_loop(calls, in_flight, seconds)
+            calls = self._calls[url, work, caller] = {
+                one.reference: partial(one.invoke, method, argument) for one in actors
+            }
+        groups = [[call for one, call in calls.items() if shard_of(one, turns) == turn] for turn in range(turns)]
+        parts = [await load.closed_loop(group, in_flight, seconds / turns) for group in groups]
+        return {name: sum(part[name] for part in parts) / (1 if name == "calls" else turns) for name in parts[0]}
 
 
 async def main() -> None:

@@ -153,7 +153,7 @@ function updateNode(row, node) {
     name.replaceChildren(address ? Object.assign(element("a", "", node.name), { href: address }) : node.name);
   }
   const notes = [node.state === "up" ? "" : node.state, node.role === "leader" ? "leads" : "", node.is_self ? "this page" : ""];
-  if (node.shards > 1) notes.push(`${node.shards} shards`);
+  if (node.shards > 1) notes.push(`${node.shards}\u00a0shards`);
   note.textContent = notes.filter(Boolean).join(", ");
   sparkline(row.querySelector("svg"), node.calls);
   const isDown = node.state === "down";

@@ -1,0 +1,20 @@
+"""`orbit-lite serve --shards`."""
+
+from __future__ import annotations
+
+import json
+import os
+from typing import Any
+
+import pytest
+
+
+@pytest.mark.skipif(os.name != "posix", reason="shards need Unix sockets")
+def test_status_lists_the_shards_and_sigterm_ends_them_all(start: Any) -> None:
+    node = start("serve", "--no-config", "--shards", 2, "-p", 0, "--json")
+    url = json.loads(node.stdout.readline())["url"]
+    status = json.loads(start("status", "--endpoint", url, "--json").communicate()[0])
+    assert [(row["shard"], row["restarts"]) for row in status["shards"]] == [(0, 0), (1, 0)]
+    node.terminate()
+    node.communicate()  # the shards hold the pipes, too
+    assert node.returncode == 0
