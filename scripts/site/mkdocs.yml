@@ -116,6 +116,8 @@ markdown_extensions:
 
 hooks: [hooks.py]
 plugins:
+  - autorefs:
+      resolve_closest: true # some names are public in two packages
   - search
   - offline
   - mkdocstrings:
