@@ -30,15 +30,21 @@ def measure(run: Run, contender: Contender) -> None:
         client.ask("connect", ports=server.ask("start"))
         for mode in MODES:
             client.ask("run", mode=mode, in_flight=IN_FLIGHT, seconds=run.warm_up(contender))
+        for side in (server, client):
+            side.ask("flush")
         calls, cpu = dict.fromkeys(MODES, 0.0), dict.fromkeys(MODES, 0.0)
         took = dict.fromkeys(MODES, 0.0)
         for turn in range(TURNS):
-            for mode in MODES if turn % 2 else reversed(MODES):
+            for mode in (OFF, METRICS, TRACES) if turn % 2 else (METRICS, OFF, TRACES):  # each follows traces as often
                 before = server.ask("usage")["cpu"]
                 found = client.ask("run", mode=mode, in_flight=IN_FLIGHT, seconds=run.seconds / TURNS)
                 calls[mode] += found["calls"]
                 took[mode] += found["calls"] / found["calls_per_s"]
                 cpu[mode] += server.ask("usage")["cpu"] - before + found["client_us"] * found["calls"] / 1e6
+                if mode == TRACES:
+                    exports = server.ask("flush"), client.ask("flush")
+                    took[mode] += max(exports)
+                    cpu[mode] += sum(exports)
         for mode in MODES:
             figures = {"calls_per_s": calls[mode] / took[mode], "cpu_us": cpu[mode] / calls[mode] * 1e6}
             run.results.add("telemetry", mode, contender.name, figures)

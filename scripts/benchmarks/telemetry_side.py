@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 from typing import Any
 
 from opentelemetry import trace
@@ -78,13 +79,20 @@ class Clients:
 
 async def main() -> None:
     provider = TracerProvider()
-    provider.add_span_processor(BatchSpanProcessor(Encoder(), schedule_delay_millis=500))
+    provider.add_span_processor(BatchSpanProcessor(Encoder(), schedule_delay_millis=60_000))
     trace.set_tracer_provider(provider)
+
+    async def flush() -> float:
+        """Export the spans of a turn, so that no other turn pays for them. Return the CPU seconds of that."""
+        before = time.process_time()
+        provider.force_flush()
+        return time.process_time() - before
+
     if sys.argv[1] == "server":
-        await serve({"start": Servers().start, "usage": usage})
+        await serve({"start": Servers().start, "usage": usage, "flush": flush})
     else:
         clients = Clients()
-        await serve({"connect": clients.connect, "run": clients.run})
+        await serve({"connect": clients.connect, "run": clients.run, "flush": flush})
 
 
 if __name__ == "__main__":
