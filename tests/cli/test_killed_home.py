@@ -7,6 +7,7 @@ import json
 import signal
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -40,15 +41,18 @@ class Account:
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
 async def test_the_end_of_a_node_costs_its_clients_a_delay_and_no_call(
-    start: Callable[..., Any], tmp_path: Path, end: signal.Signals
+    start: Callable[..., Any], orbit: Callable[..., Any], tmp_path: Path, end: signal.Signals
 ) -> None:
     (tmp_path / "accounts.py").write_text(ACCOUNTS, encoding="utf-8")
     processes, urls = {}, list[str]()
     for name in ("n0", "n1", "n2"):
         place = ("--join", urls[0].removeprefix("http://")) if urls else ("--new-cluster",)
-        options = ("-n", name, "-p", 0, "--data-dir", tmp_path / name, "--actors", "accounts", *place)
+        options = ("-n", name, "-p", 0, "--data-dir", tmp_path / name, "--actors", "accounts", "--insecure", *place)
         processes[name] = start("serve", "--no-config", "--json", "--die-with-parent", *options, modules=tmp_path)
         urls.append(json.loads(processes[name].stdout.readline())["url"])
+    status = partial(orbit, "raft", "status", "-e", urls[0], "--json")
+    while sum(member["voter"] for member in (await asyncio.to_thread(status)).document["members"]) < 3:
+        pass  # with fewer voters the end of one leaves no quorum
     credited, is_over = Counter[str](), False
 
     async def credit(client: OrbitClient, key: str) -> None:
