@@ -111,6 +111,7 @@ class Budgets:
             if self._updates < _MOST_UPDATES:
                 self._updates = min(_MOST_UPDATES, self._updates + frames * _UPDATES_PER_FRAME)
             self.useful += frames * _USEFUL_PER_FRAME
+        if frames or finished:  # an error is an answer without DATA
             self._strikes = 0
             self._last_ping = None
 

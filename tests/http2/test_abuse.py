@@ -277,6 +277,16 @@ def test_pings_that_measure_our_data_are_welcome(server: Wire) -> None:
     assert not server.connection.has_failed
 
 
+def test_a_ping_after_each_answer_is_welcome_even_if_all_answers_are_errors(server: Wire) -> None:
+    """An error has no DATA, but its HEADERS clear the strikes as well (gRFC A8)."""
+    for number in range(1, 20, 2):
+        (head,) = server.give(server.headers(number, end=True))
+        assert isinstance(head, HeadersReceived)
+        server.connection.send_headers(head.stream, server.RESPONSE, end=True)
+        server.give(server.ping())
+        assert not server.connection.has_failed
+
+
 def test_many_small_messages_that_are_read_are_welcome(server: Wire) -> None:
     connection = server.connection
     serve(server, server.headers(1))
