@@ -16,7 +16,7 @@ from typing import Any
 import betterproto
 import betterproto.lib.google.protobuf as pb
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite.codec import EncodeError, decode, encode
@@ -98,7 +98,6 @@ def text_of(value: object) -> str:
 
 
 @given(st.data())
-@settings(max_examples=40)
 def test_the_json_is_that_of_google_and_its_json_is_read(
     both: Any, google: Any, oracle: Oracle, pool: DescriptorPool, data: st.DataObject
 ) -> None:
@@ -118,7 +117,6 @@ def test_the_json_is_that_of_google_and_its_json_is_read(
 
 
 @given(st.data())
-@settings(max_examples=30)
 def test_generated_classes_read_what_they_show(both: Any, google: Any, data: st.DataObject) -> None:
     original = showable(data.draw(google.filled(both.name)))
     message = decode(both.ours, original.SerializeToString())

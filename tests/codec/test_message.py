@@ -185,7 +185,7 @@ def looks(message: Any) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("name", CLASSES)
-@settings(max_examples=60)
+@settings(max_examples=2 * settings().max_examples)
 @given(data=st.data())
 def test_it_does_what_betterprotos_does(features: ModuleType, lean: ModuleType, name: str, data: st.DataObject) -> None:
     plain_class, lean_class = getattr(features, name), getattr(lean, name)
@@ -207,7 +207,7 @@ def test_it_does_what_betterprotos_does(features: ModuleType, lean: ModuleType, 
 
 
 @pytest.mark.parametrize("name", [name for name in CLASSES if name not in ("Maps", "WellKnown")])
-@settings(max_examples=60)
+@settings(max_examples=2 * settings().max_examples)
 @given(data=st.data())
 def test_betterprotos_dict_and_json_make_the_same_message(
     features: ModuleType, lean: ModuleType, name: str, data: st.DataObject
@@ -420,7 +420,7 @@ def test_streams_hold_messages_with_and_without_their_size(lean: ModuleType) -> 
         lean.Scalars().load(io.BytesIO(b"\x08"), 5)
 
 
-@settings(max_examples=60)
+@settings(max_examples=2 * settings().max_examples)
 @given(data=st.data())
 def test_both_bases_read_and_write_the_same_bytes(
     lean: ModuleType, google: Any, both: Any, data: st.DataObject

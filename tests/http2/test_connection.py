@@ -623,14 +623,14 @@ def survives(reader: FrameReader, chunks: Iterable[bytes]) -> None:
 
 
 @given(st.booleans(), st.booleans(), st.lists(st.binary(max_size=60) | FRAMES, max_size=20))
-@settings(max_examples=200)
+@settings(max_examples=7 * settings().max_examples)
 def test_any_bytes_give_events(is_client: bool, is_ready: bool, chunks: list[bytes]) -> None:
     start = b"" if is_client else PREFACE
     survives(fresh(client=is_client), [start + b"\0\0\0\4\0\0\0\0\0", *chunks] if is_ready else chunks)
 
 
 @given(st.data(), st.booleans())
-@settings(max_examples=200)
+@settings(max_examples=7 * settings().max_examples)
 def test_any_change_of_a_session_gives_events(data: st.DataObject, is_client: bool) -> None:
     said = bytearray(SESSIONS[is_client])
     for _ in range(data.draw(st.integers(1, 4))):
