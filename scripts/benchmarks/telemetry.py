@@ -8,7 +8,8 @@ from functools import partial
 from benchmarks.processes import Contender, Process, available, halves
 from benchmarks.run import OURS, Run, Step
 
-OFF, METRICS, TRACES = MODES = ("off", "metrics", "metrics and traces")
+#: SDK is the least that traces can cost: each side makes as many spans by itself, and passes no context.
+OFF, METRICS, TRACES, SDK = MODES = ("off", "metrics", "metrics and traces", "metrics and the SDK's spans alone")
 IN_FLIGHT = 16
 #: Turns of each mode in one repeat.
 TURNS = 20
@@ -35,13 +36,13 @@ def measure(run: Run, contender: Contender) -> None:
         calls, cpu = dict.fromkeys(MODES, 0.0), dict.fromkeys(MODES, 0.0)
         took = dict.fromkeys(MODES, 0.0)
         for turn in range(TURNS):
-            for mode in (OFF, METRICS, TRACES) if turn % 2 else (METRICS, OFF, TRACES):  # each follows traces as often
+            for mode in MODES if turn % 2 else (METRICS, OFF, SDK, TRACES):  # each follows traces as often
                 before = server.ask("usage")["cpu"]
                 found = client.ask("run", mode=mode, in_flight=IN_FLIGHT, seconds=run.seconds / TURNS)
                 calls[mode] += found["calls"]
                 took[mode] += found["calls"] / found["calls_per_s"]
                 cpu[mode] += server.ask("usage")["cpu"] - before + found["client_us"] * found["calls"] / 1e6
-                if mode == TRACES:
+                if mode in (TRACES, SDK):
                     exports = server.ask("flush"), client.ask("flush")
                     took[mode] += max(exports)
                     cpu[mode] += sum(exports)

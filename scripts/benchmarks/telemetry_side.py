@@ -2,7 +2,7 @@
 
     python -m benchmarks.telemetry_side server
 
-All three are in one process, since two processes of the same program differ by more than we want to see. It answers
+All modes are in one process, since two processes of the same program differ by more than we want to see. It answers
 commands like side.py.
 """
 
@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
+from random import random
 from typing import Any
 
 from opentelemetry import trace
@@ -22,13 +23,15 @@ from benchmarks import load, works
 from benchmarks.contender import HOST
 from benchmarks.orbit_side import SCHEMA, Health
 from benchmarks.side import serve, usage
-from benchmarks.telemetry import MODES, OFF, TRACES
+from benchmarks.telemetry import MODES, OFF, SDK, TRACES
 from orbit_lite.rpc import ConnectionPool, PooledChannel, Server
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_proto.orbit.shared import HealthServiceStub
 
 #: Share of the calls that begin a trace.
 RATIO = 0.01
+TRACER = trace.get_tracer("bench")
+ATTRIBUTES = {"rpc.system.name": "grpc", "rpc.method": "orbit.shared.HealthService/Check", "rpc.status_code": "OK"}
 
 
 class Encoder(SpanExporter):  # type: ignore[misc]  # the SDK may be missing
@@ -43,10 +46,22 @@ def tracing(mode: str, ratio: float) -> CallTracing | None:
     return CallTracing(ratio) if mode == TRACES else None
 
 
+class HealthWithSpans(Health):
+    async def check(self, health_check_request: Any) -> Any:
+        if random() < RATIO:
+            TRACER.start_span("Check", attributes=ATTRIBUTES).end()
+        return works.answer_tiny(SCHEMA, health_check_request)
+
+
 class Servers:
     async def start(self) -> dict[str, int]:
         """Return the port of each mode."""
-        self.servers = {mode: Server([Health()], count=mode != OFF, tracing=tracing(mode, 0.0)) for mode in MODES}
+        self.servers = {
+            mode: Server(
+                [HealthWithSpans() if mode == SDK else Health()], count=mode != OFF, tracing=tracing(mode, 0.0)
+            )
+            for mode in MODES
+        }
         for server in self.servers.values():
             await server.start(HOST, 0)
         return {mode: server.port or 0 for mode, server in self.servers.items()}
@@ -70,8 +85,11 @@ class Clients:
 
     async def run(self, mode: str, in_flight: int, seconds: float) -> dict[str, float]:
         check = HealthServiceStub(self.channels[mode]).check
+        makes_spans = mode == SDK
 
         async def tiny() -> None:
+            if makes_spans and random() < RATIO:
+                TRACER.start_span("Check", attributes=ATTRIBUTES).end()
             works.read_tiny(await check(works.make_tiny(SCHEMA), timeout=works.TIMEOUT))
 
         return await load.closed_loop([tiny], in_flight, seconds)
