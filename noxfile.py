@@ -22,7 +22,7 @@ PYTHONS = nox.project.python_versions(PROJECT)
 PYPY_UNAVAILABLE = 3  # exit status of scripts/pypy.py when it finds no PyPy
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 #: What can differ on PyPy: generated code, buffers, asyncio, weak references, SQLite; and a node, to see the whole run.
-PYPY = ("actors", "records", "codec", "http2", "rpc", "storage", "services/test_actors.py", "node/test_node.py")
+PYPY = ("actors", "records", "codec", "http2", "rpc", "storage", "services/actors/test_service.py", "node/test_node.py")
 #: What is alike everywhere and takes PyPy long: processes that start and end, and files with damage.
 NOT_PYPY = ("rpc/server/test_workers.py", "storage/test_damage.py")
 LOCK = ROOT / "requirements-dev.txt"

@@ -197,7 +197,7 @@ def join(*, token: str, file: Path | None, name: str | None, as_json: bool) -> N
     import getpass
     import socket
 
-    from orbit_lite.node.values import Contact
+    from orbit_lite.node.settings.values import Contact
     from orbit_lite.rpc import Endpoint
     from orbit_lite.security import enrolment
     from orbit_lite.security.clusters import remember

@@ -16,7 +16,7 @@ from orbit_lite.cli.output import is_terminal, print_json, print_table
 from orbit_lite.errors import OrbitError, quote
 
 if TYPE_CHECKING:
-    from orbit_lite.services.rebalancing import Progress
+    from orbit_lite.services.admin.rebalancing import Progress
 
 __all__ = ["rebalance"]
 
@@ -85,7 +85,7 @@ async def _ask_all(
     """Return how far each node came, and why nodes failed."""
     import asyncio
 
-    from orbit_lite.services.rebalancing import request_rebalance
+    from orbit_lite.services.admin.rebalancing import request_rebalance
 
     hosts = await _hosts(endpoint, include, timeout)
     nodes: dict[str, Progress] = {}

@@ -82,8 +82,8 @@ def serve_node(
 
 def _invited(config: NodeConfig) -> NodeConfig:
     """Return the configuration with a token, if the cluster to join is one of this machine that wants one."""
-    from orbit_lite.node.identity import identified
-    from orbit_lite.node.values import Contact
+    from orbit_lite.node.settings.identity import identified
+    from orbit_lite.node.settings.values import Contact
     from orbit_lite.security.clusters import find
 
     if config.token is not None or config.cluster_file is not None or config.secure is False:

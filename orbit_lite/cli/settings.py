@@ -89,7 +89,7 @@ def node_options(function: _Function) -> _Function:
 def load(options: Mapping[str, Any]) -> LoadedConfig:
     """Return the configuration with the values of `node_options`. Warns on stderr. Raises ConfigurationError."""
     from orbit_lite.node import load_config
-    from orbit_lite.node.loading import SEARCH_PATH
+    from orbit_lite.node.settings.loading import SEARCH_PATH
     from orbit_lite.security.signing import can_sign
 
     said = dict(options)

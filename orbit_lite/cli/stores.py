@@ -39,7 +39,7 @@ def _data_dir(function: _Function) -> _Function:
 
 
 def _store(data_dir: Path) -> Path:
-    from orbit_lite.node.config import raft_directory
+    from orbit_lite.node.settings.config import raft_directory
 
     return raft_directory(data_dir)
 
@@ -234,7 +234,7 @@ def restore(*, file: Path, data_dir: Path, node_id: str, seed_nodes: str | None,
 
 def _restore(file: Path, said: dict[str, object], *, as_json: bool) -> int:
     from orbit_lite.node import load_config
-    from orbit_lite.node.values import derived_seed_id
+    from orbit_lite.node.settings.values import derived_seed_id
     from orbit_lite.raft import Configuration, Member, founding_id
     from orbit_lite.storage import import_snapshot, read_backup
 

@@ -12,10 +12,10 @@ from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import NodeId, Records
 from orbit_lite.model.shards import node_of
-from orbit_lite.node.config import NodeConfig
 from orbit_lite.node.parts import Part
 from orbit_lite.node.protection import Protection
 from orbit_lite.node.routes import Located, Routes
+from orbit_lite.node.settings.config import NodeConfig
 from orbit_lite.node.tracing import traced
 from orbit_lite.rpc import ConnectionPool, DrainResult, Server, ServerCall
 from orbit_lite.rpc.tracing import CallTracing
@@ -27,8 +27,8 @@ from orbit_lite.services import (
     TransactionPeerService,
     TransactionsService,
 )
+from orbit_lite.services.actors.shards import Relaying, ShardsService
 from orbit_lite.services.callers import CLUSTER_METADATA
-from orbit_lite.services.shards import Relaying, ShardsService
 from orbit_lite.telemetry import GRPC, Sample
 
 __all__ = ["Hosting", "make_pool"]

@@ -27,26 +27,26 @@ from orbit_lite.config import suggestion
 from orbit_lite.errors import ConfigurationError, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.model.shards import shard_tags
-from orbit_lite.node.administration import Administration
+from orbit_lite.node.admin.administration import Administration
+from orbit_lite.node.admin.examiner import Examiner
+from orbit_lite.node.admin.health import NodeHealth
+from orbit_lite.node.admin.visibility import Visibility
 from orbit_lite.node.certificates import Certificates, with_cluster_file
-from orbit_lite.node.certification import Certification
-from orbit_lite.node.cluster import Cluster
-from orbit_lite.node.config import NodeConfig
-from orbit_lite.node.examiner import Examiner
-from orbit_lite.node.health import NodeHealth
+from orbit_lite.node.cluster.certification import Certification
+from orbit_lite.node.cluster.cluster import Cluster
+from orbit_lite.node.cluster.rebalancing import Rebalancer
 from orbit_lite.node.hosting import Hosting, make_pool
-from orbit_lite.node.identity import identified, with_raft
 from orbit_lite.node.listening import listen
-from orbit_lite.node.loading import Reload, reloadable
-from orbit_lite.node.modules import load_actors
 from orbit_lite.node.parts import DrainReport, Part, Parts
 from orbit_lite.node.process import process_samples, shard_count
 from orbit_lite.node.protection import Protection
 from orbit_lite.node.readiness import Facts, Verdict
-from orbit_lite.node.rebalancing import Rebalancer
+from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.identity import identified, with_raft
+from orbit_lite.node.settings.loading import Reload, reloadable
+from orbit_lite.node.settings.modules import load_actors
 from orbit_lite.node.signals import Signals
 from orbit_lite.node.state import STATUS, NodeState
-from orbit_lite.node.visibility import Visibility
 from orbit_lite.raft import RaftConsensus, StateMachines
 from orbit_lite.rpc import DrainResult, Endpoint, Server
 from orbit_lite.security.bearer import Authenticate

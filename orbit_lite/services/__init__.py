@@ -1,9 +1,12 @@
 """Orbit's RPCs: the services that this process offers to peers, and the clients with which it calls others."""
 
-from orbit_lite.services.activity import ActivityClient, ActivityService, NodeActivity
-from orbit_lite.services.actors import ActorsService
-from orbit_lite.services.admin import AdminClient, DrainOutcome, NodeAdministration, NodeAdminService
-from orbit_lite.services.admin_reports import (
+from orbit_lite.services.actors.connection import OrbitConnectionService
+from orbit_lite.services.actors.peers import PeerStreams
+from orbit_lite.services.actors.service import ActorsService
+from orbit_lite.services.actors.stream import InvocationStream
+from orbit_lite.services.admin.activity import ActivityClient, ActivityService, NodeActivity
+from orbit_lite.services.admin.diagnosis import Contact, DiagnosisClient, DiagnosisService, Examination
+from orbit_lite.services.admin.reports import (
     ActorListing,
     ActorReport,
     Announcement,
@@ -12,21 +15,18 @@ from orbit_lite.services.admin_reports import (
     NodeView,
     TransactionListing,
 )
-from orbit_lite.services.connection import OrbitConnectionService
-from orbit_lite.services.coordination import TransactionsService
-from orbit_lite.services.diagnosis import Contact, DiagnosisClient, DiagnosisService, Examination
+from orbit_lite.services.admin.service import AdminClient, DrainOutcome, NodeAdministration, NodeAdminService
 from orbit_lite.services.health import GrpcHealthService, HealthState, HealthWatch, OrbitHealthService, ServingStatus
 from orbit_lite.services.health_client import HealthClient
-from orbit_lite.services.participation import TransactionPeers, TransactionPeerService
-from orbit_lite.services.peers import PeerStreams
-from orbit_lite.services.raft import RaftServer, raft_services, start_raft_server
-from orbit_lite.services.raft_admin import RaftAdminClient, RaftAdminService, RaftMemberReport, RaftReport
-from orbit_lite.services.raft_transport import GrpcRaftTransport
+from orbit_lite.services.raft.admin import RaftAdminClient, RaftAdminService, RaftMemberReport, RaftReport
+from orbit_lite.services.raft.service import RaftServer, raft_services, start_raft_server
+from orbit_lite.services.raft.transport import GrpcRaftTransport
 from orbit_lite.services.reflection import reflection_services
 from orbit_lite.services.reflection_client import ReflectionClient
-from orbit_lite.services.sender import BroadcastResult, Delivery, GrpcTransactionMessageSender
-from orbit_lite.services.stream import InvocationStream
-from orbit_lite.services.transactions import OrbitTransactionService
+from orbit_lite.services.transactions.coordination import TransactionsService
+from orbit_lite.services.transactions.participation import TransactionPeers, TransactionPeerService
+from orbit_lite.services.transactions.sender import BroadcastResult, Delivery, GrpcTransactionMessageSender
+from orbit_lite.services.transactions.service import OrbitTransactionService
 
 __all__ = [
     "ActivityClient",

@@ -17,8 +17,8 @@ from orbit_lite.errors import AuthenticationError, ConfigurationError, ConnectEr
 from orbit_lite.model import Identity, NodeId
 from orbit_lite.node import NodeConfig, OrbitNode
 from orbit_lite.node.certificates import Certificates, Standing, is_loopback, standing_of
-from orbit_lite.node.consensus import NodeConsensus
-from orbit_lite.node.values import Contact
+from orbit_lite.node.cluster.consensus import NodeConsensus
+from orbit_lite.node.settings.values import Contact
 from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_lite.security import ClusterCredentials
 from orbit_lite.security.authority import Authority

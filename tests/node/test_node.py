@@ -28,10 +28,10 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, InvocationRequest, Message, NodeId, NodeStatus
 from orbit_lite.node import NodeConfig, NodeState, OrbitClient, OrbitNode
-from orbit_lite.node.loading import Reload
+from orbit_lite.node.settings.loading import Reload
 from orbit_lite.rpc import Channel, FailedPrecondition
 from orbit_lite.services import AdminClient, Announcement, HealthClient, NodeReport, ServingStatus
-from orbit_lite.services.stream import OPEN_STREAM
+from orbit_lite.services.actors.stream import OPEN_STREAM
 from orbit_lite.telemetry import configure_logging
 from orbit_proto.orbit.shared import MessageProto
 

@@ -26,9 +26,9 @@ from orbit_lite.security.config import SecurityConfig
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.permissions import METHODS
 from orbit_lite.services import AdminClient, Announcement
-from orbit_lite.services.actor_peer import ActorPeer
+from orbit_lite.services.actors.peer import ActorPeer
 from orbit_lite.services.callers import CLUSTER_METADATA
-from orbit_lite.services.raft_admission import Claim, ask_to_join
+from orbit_lite.services.raft.admission import Claim, ask_to_join
 from orbit_lite.telemetry.families import HELP
 
 #: No message begins like this. So a call that is let in fails when its request is read, and changes nothing.

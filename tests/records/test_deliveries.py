@@ -12,7 +12,7 @@ import pytest
 from orbit_lite import OrbitNode
 from orbit_lite.errors import ClusterError, InvocationFailed
 from orbit_lite.model import AddressableReference, Change, ChangeSet, InvocationRequest, LaterCall
-from orbit_lite.node.actions import perform
+from orbit_lite.node.admin.actions import perform
 from orbit_lite.raft import StoreFailed
 from orbit_lite.records import Deliveries, Journal, LoneLog, RecordsAdministration, RecordsMachine
 from orbit_lite.records import deliveries as deliveries_module

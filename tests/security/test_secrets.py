@@ -12,7 +12,7 @@ import pytest
 
 from orbit_lite import OrbitNode
 from orbit_lite.errors import AuthenticationError
-from orbit_lite.node.values import Contact
+from orbit_lite.node.settings.values import Contact
 from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_lite.security import ClusterFile, JoinToken
 from orbit_lite.security.clusters import credentials_of

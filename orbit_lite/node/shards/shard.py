@@ -20,12 +20,12 @@ from typing import Final, cast
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import NodeId, TransactionView
 from orbit_lite.model.shards import node_of
-from orbit_lite.node.config import NodeConfig
+from orbit_lite.node.cluster.replicated import GRACE
 from orbit_lite.node.hosting import Hosting, make_pool
 from orbit_lite.node.parts import Part, Parts
 from orbit_lite.node.process import process_samples
 from orbit_lite.node.protection import Protection
-from orbit_lite.node.replicated import GRACE
+from orbit_lite.node.settings.config import NodeConfig
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.logs import Forwarder, set_levels
 from orbit_lite.node.shards.program import Registration, load

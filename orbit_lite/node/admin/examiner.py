@@ -1,0 +1,196 @@
+"""Measures a running node for `orbit-lite doctor`: its disk, its event loop, and how it reaches the other members."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import statistics
+import tempfile
+import time
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Protocol
+
+import orbit_lite
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import Directory, NodeId, NodeView
+from orbit_lite.node.readiness import Verdict
+from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.raft import RaftConsensus
+from orbit_lite.rpc import ConnectionPool, Unimplemented
+from orbit_lite.services import AdminClient, Contact, DiagnosisClient, Examination
+from orbit_lite.telemetry import Sample
+from orbit_lite.telemetry.recorder import Event, Recorder
+
+__all__ = ["Examiner"]
+
+#: Seconds in which another member, or the disk, must answer.
+_PATIENCE = 2.0
+#: Calls to each member; the fastest one counts.
+_CALLS = 3
+#: Members that one node calls: all nodes do so at the same time.
+_MOST_CONTACTS = 20
+#: Writes to the disk, and how much each writes; the median counts.
+_WRITES = 7
+_WRITE = b"\0" * 4096
+#: How often and for how long the event loop is watched, in seconds.
+_STEP = 0.01
+_STEPS = 30
+_EXPIRY = "orbit_tls_cert_expiry_seconds"
+
+
+class Examined(Protocol):
+    """The node: an OrbitNode."""
+
+    node_id: NodeId
+    config: NodeConfig
+    directory: Directory
+    pool: ConnectionPool
+
+    @property
+    def consensus(self) -> RaftConsensus: ...
+    def readiness(self) -> Verdict: ...
+    def samples(self) -> Iterator[Sample]: ...
+
+
+class Examiner:
+    """Examines one node, and keeps its flight recorder; see `services.Diagnosable`."""
+
+    def __init__(self, node: Examined, call_etcd: Callable[[], Awaitable[Sequence[Contact]]]) -> None:
+        self._call_etcd = call_etcd
+        self._node = node
+        self.recorder = Recorder()
+        self._measuring: asyncio.Task[Examination] | None = None
+        self._writing: asyncio.Task[tuple[float | None, int | None]] | None = None
+        if node.config.raft:
+            self.recorder.position = node.consensus.position
+            node.consensus.tell(self.recorder.note)
+
+    @property
+    def events(self) -> Sequence[Event]:
+        """The last events, the oldest first."""
+        return self.recorder.events
+
+    async def examine(self, *, thoroughly: bool) -> Examination:
+        """Return what the node is. Callers who want measurements at the same time share them."""
+        if not thoroughly:
+            return self._examination()
+        if self._measuring is None:
+            self._measuring = asyncio.get_running_loop().create_task(self._measure(), name="examination")
+            self._measuring.add_done_callback(self._measured)
+        return await asyncio.shield(self._measuring)
+
+    def _measured(self, _: asyncio.Task[Examination]) -> None:
+        self._measuring = None
+
+    async def close(self) -> None:
+        """Stop measuring, and keep no more events."""
+        self.recorder.close()
+        tasks = [task for task in (self._measuring, self._writing) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    # ------------------------------------------------------------ measurements
+
+    def _examination(self, **measured: object) -> Examination:
+        node = self._node
+        raft = node.config.raft
+        expiry = (sample.value for sample in node.samples() if sample.name == _EXPIRY)
+        return Examination(
+            node_id=str(node.node_id),
+            cluster_id=node.config.cluster_id,
+            version=orbit_lite.__version__,
+            now=time.time(),
+            problems=node.readiness().problems,
+            data_dir=str(node.config.data_dir or ""),
+            election_timeout=node.config.consensus.election_timeout_min if raft else None,
+            certificate_expires_in=next((value for value in expiry if isinstance(value, float)), None),
+            **measured,  # type: ignore[arg-type]  # fields of Examination
+        )
+
+    async def _measure(self) -> Examination:
+        others = [view for view in self._node.directory.members() if not view.is_self]
+        lag = await _loop_lag()
+        sync, free = await self._measure_disk()
+        if len(others) > _MOST_CONTACTS:  # each node takes those after itself, so that all are called
+            others = sorted(others, key=lambda view: view.node.id < self._node.node_id)[:_MOST_CONTACTS]
+        etcd, contacts = await asyncio.gather(self._call_etcd(), asyncio.gather(*map(self._call, others)))
+        return self._examination(loop_lag=lag, sync=sync, free_bytes=free, contacts=tuple(contacts), etcd=tuple(etcd))
+
+    async def _measure_disk(self) -> tuple[float | None, int | None]:
+        """See `_try_disk`. A disk that hangs has taken all our patience, and its thread waits on: we need no second."""
+        if (folder := self._node.config.data_dir) is None:
+            return None, None
+        if self._writing is None or self._writing.done():
+            self._writing = asyncio.create_task(asyncio.to_thread(_try_disk, folder), name="measure disk")
+        done, _ = await asyncio.wait([self._writing], timeout=_PATIENCE)
+        return self._writing.result() if done else (_PATIENCE, None)
+
+    async def _call(self, view: NodeView) -> Contact:
+        """Call a member at the address that the cluster knows."""
+        name, address = str(view.node.id), view.node.url
+        if not address:
+            return Contact(node_id=name, address="", error="the cluster knows no address of it")
+        channel = self._node.pool.channel(address, retry=False)
+        try:
+            return await self._compare_clocks(DiagnosisClient(channel), name, address)
+        except Unimplemented:
+            pass
+        except OrbitError as error:
+            return Contact(node_id=name, address=address, error=error.message, orb_code=error.orb_code)
+        try:
+            report = await AdminClient(channel).status(timeout=_PATIENCE)
+        except Unimplemented:  # an Orbit-RS node
+            return Contact(node_id=name, address=address)
+        except OrbitError as error:
+            return Contact(node_id=name, address=address, error=error.message, orb_code=error.orb_code)
+        return Contact(node_id=name, address=address, answers=str(report.node.id), version=report.version)
+
+    async def _compare_clocks(self, peer: DiagnosisClient, name: str, address: str) -> Contact:
+        best: Contact | None = None
+        for _ in range(_CALLS):
+            began, asked = time.perf_counter(), time.time()
+            found = await peer.examine(thoroughly=False, timeout=_PATIENCE)
+            took = time.perf_counter() - began
+            if best is None or took < best.round_trip:
+                best = Contact(
+                    node_id=name,
+                    address=address,
+                    answers=found.node_id,
+                    round_trip=took,
+                    clock_offset=found.now - asked - took / 2,
+                    version=found.version,
+                )
+        assert best is not None  # noqa: S101  # for mypy
+        return best
+
+
+async def _loop_lag() -> float:
+    """Return by how many seconds the event loop was late at worst."""
+    loop, worst = asyncio.get_running_loop(), 0.0
+    for _ in range(_STEPS):
+        due = loop.time() + _STEP
+        await asyncio.sleep(_STEP)
+        worst = max(worst, loop.time() - due)
+    return worst
+
+
+def _try_disk(folder: Path) -> tuple[float | None, int | None]:
+    """Return how long a small write takes until it is on disk, and how many bytes are free. None: it does not work."""
+    try:
+        free = shutil.disk_usage(folder).free
+    except OSError:
+        free = None
+    try:
+        times = []
+        with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+            for _ in range(_WRITES):
+                began = time.perf_counter()
+                file.write(_WRITE)
+                os.fsync(file.fileno())
+                times.append(time.perf_counter() - began)
+        return statistics.median(times), free
+    except OSError:  # above all because the disk is full
+        return None, free

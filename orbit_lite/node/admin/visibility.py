@@ -1,0 +1,235 @@
+"""All that a node shows of itself and its cluster: what it did lately, and the admin port."""
+
+from __future__ import annotations
+
+import asyncio
+import platform
+import time
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Protocol
+
+import orbit_lite
+from orbit_lite.actors import ActorSystem
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import Directory, NodeInfo
+from orbit_lite.node.admin.actions import perform
+from orbit_lite.node.admin.chronicle import Standing
+from orbit_lite.node.admin.overview import ClusterState, Member, short_name, state_of
+from orbit_lite.node.admin.recent import Recent
+from orbit_lite.node.admin.watch import ClusterWatch
+from orbit_lite.node.listening import listen, listen_near
+from orbit_lite.node.parts import Part
+from orbit_lite.node.protection import Protection
+from orbit_lite.node.readiness import Verdict
+from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.values import is_wildcard
+from orbit_lite.raft import RaftConsensus
+from orbit_lite.records import RecordsAdministration
+from orbit_lite.rpc import ConnectionPool, Endpoint
+from orbit_lite.services import ActivityService, NodeActivity
+from orbit_lite.telemetry import Sample
+from orbit_lite.telemetry.recorder import Recorder
+from orbit_lite.transactions import TwoPhaseCommit
+from orbit_lite.web import AdminPort, Application
+
+__all__ = ["Visibility"]
+
+#: As in Orbit-RS.
+_USUAL_PORT = 8080
+_MOST_METHODS = 50
+_MOST_RECORDED = 8
+_MOST_ERRORS = 5
+_PATIENCE = 0.5  # seconds
+#: Begins the log lines of errors in the flight recorder.
+_ERROR = "error: "
+
+
+class Visible(Protocol):
+    """The node: an OrbitNode."""
+
+    config: NodeConfig
+    started_at: float
+    actors: ActorSystem
+    directory: Directory
+    pool: ConnectionPool
+
+    @property
+    def info(self) -> NodeInfo: ...
+    @property
+    def in_flight(self) -> int: ...
+    @property
+    def consensus(self) -> RaftConsensus: ...
+    @property
+    def two_phase(self) -> TwoPhaseCommit: ...
+    def readiness(self) -> Verdict: ...
+    def samples(self) -> Iterator[Sample]: ...
+    def actor_samples(self) -> Iterator[Sample]: ...
+
+
+class Visibility:
+    """What one node shows. Implements `web.Subject`."""
+
+    def __init__(
+        self, node: Visible, records: RecordsAdministration, protection: Protection, recorder: Recorder
+    ) -> None:
+        self.recent = Recent(node.actor_samples, self._standing)
+        self.directory, self.pool = node.directory, node.pool
+        #: Of the admin page; empty: there is none.
+        self.url = ""
+        self._node = node
+        self._records = records
+        self._protection = protection
+        self._recorder = recorder
+        self._watch = ClusterWatch(self, self._state)
+        self._port_number = 0
+        self._server: AdminPort | None = None
+
+    @property
+    def port(self) -> Part:
+        """The part that serves the admin port. It starts early and closes late, so that probes see both."""
+        return Part("admin port", start=self._open, close=self._close)
+
+    @property
+    def past(self) -> Part:
+        """The part that notes what happens, from when the node is in its cluster."""
+        recent = self.recent
+        services = [ActivityService(self)]
+        return Part("activity", services=services, start=recent.start, close=recent.close, samples=recent.samples)
+
+    async def _open(self) -> None:
+        """Open the admin port, if the node is to have one. Raises IoError."""
+        host, port = self._node.config.http_bind, self._node.config.http_port
+        if port is None:
+            return
+        if isinstance(port, int):
+            listener = listen(host, port, option="--http-port")
+        else:
+            listener = listen_near(host, _USUAL_PORT)
+        try:
+            self._port_number = listener.getsockname()[1]
+            self._server = AdminPort(Application(self))
+            await self._server.start(listener)
+        except BaseException:
+            listener.close()
+            raise
+        name = "localhost" if host == "127.0.0.1" or is_wildcard(host) else host
+        self.url = f"http://[{name}]:{self._port_number}" if ":" in name else f"http://{name}:{self._port_number}"
+
+    async def _close(self) -> None:
+        await self._watch.close()
+        if self._server is not None:
+            await self._server.close()
+
+    # ------------------------------------------------------------ web.Subject
+
+    @property
+    def names(self) -> frozenset[str]:
+        """See `web.Subject`: the names from the configuration, and the one by which other nodes call this one."""
+        config, url = self._node.config, self._node.info.url
+        advertised = Endpoint.parse(url).host if url else None
+        return frozenset(name.lower() for name in (*config.http_hosts, config.http_bind, advertised) if name)
+
+    def about(self) -> Mapping[str, str]:
+        """See `web.Subject`."""
+        return {
+            "version": orbit_lite.__version__,
+            "python": f"{platform.python_implementation()} {platform.python_version()}",
+            "node": short_name(self._node.info.id),
+            "cluster": self._node.config.cluster_id,
+        }
+
+    def readiness(self) -> Verdict:
+        """See `web.Subject`."""
+        return self._node.readiness()
+
+    def warnings(self) -> tuple[str, ...]:
+        """See `web.Subject`."""
+        return self._protection.warnings()
+
+    def samples(self) -> Iterator[Sample]:
+        """See `web.Subject`."""
+        return self._node.samples()
+
+    async def act(self, token: str, request: Mapping[str, str]) -> str:
+        """See `web.Subject`."""
+        return await perform(self._node, self._records, self._protection.operator(token), request)
+
+    async def watch(self) -> AsyncIterator[bytes]:
+        """See `web.Subject`."""
+        number = 0
+        while True:
+            try:
+                number, state = await self.look(number)
+            except OrbitError:
+                return  # the node stops
+            yield state.encode()
+
+    # ------------------------------------------------------------ for the admin service
+
+    async def look(self, after: int = 0) -> tuple[int, str]:
+        """Return a look at the whole cluster; see `ClusterWatch.look`."""
+        return await self._watch.look(after)
+
+    def activity(self, after: int) -> NodeActivity:
+        """Return what this node did since this second of Unix time."""
+        node, activity, credentials = self._node, self.recent.activity, self._protection.credentials
+        errors = [event for event in self._recorder.events if event.at > after and event.text.startswith(_ERROR)]
+        return NodeActivity(
+            now=time.time(),
+            seconds=tuple(activity.seconds(after)),
+            methods=tuple(activity.methods(_MOST_METHODS)),
+            actors=node.actors.count_by_type(),
+            problems=node.readiness().problems,
+            uptime=time.monotonic() - node.started_at,
+            version=orbit_lite.__version__,
+            page_port=self._port_number,
+            lag=self.recent.lag,
+            in_flight_calls=node.in_flight,
+            certificate_expires=0 if credentials is None else int(credentials.expires),
+            errors=tuple((event.at, event.text.removeprefix(_ERROR)) for event in errors[-_MOST_ERRORS:]),
+        )
+
+    # ------------------------------------------------------------ what this node knows of the cluster
+
+    def _standing(self) -> Standing:
+        node, silent = self._node, self._watch.silent
+        members = {
+            short_name(view.node.id): "down" if view.node.id in silent else state_of(view)
+            for view in node.directory.members()
+        }
+        problems = node.readiness().problems
+        if not node.config.raft:
+            return Standing(members=members, problems=problems)
+        leader = node.consensus.get_leader()
+        return Standing(
+            leader="" if leader is None else short_name(leader),
+            term=node.consensus.get_current_term(),
+            needs_leader=True,
+            members=members,
+            problems=problems,
+        )
+
+    async def _state(self, now: float, members: Sequence[Member]) -> ClusterState:
+        node, has_log = self._node, self._node.config.raft
+        state = ClusterState(
+            cluster_id=node.config.cluster_id, now=now, members=members, events=self.recent.chronicle.events
+        )
+        if has_log and not node.consensus.is_running:
+            return state  # its disk may have failed, which holds the rest
+        calls = []
+        with suppress(OrbitError, TimeoutError):  # the page must go on, and say that the database is down
+            async with asyncio.timeout(_PATIENCE):
+                calls = await self._records.recorded(_MOST_RECORDED)
+        recorded, parked = self._records.count_recorded()
+        return replace(
+            state,
+            voters=frozenset(node.consensus.status().configuration.voters) if has_log else None,
+            leader=node.consensus.get_leader() if has_log else None,
+            term=node.consensus.get_current_term() if has_log else 0,
+            transactions=[view for view in node.two_phase.views() if view.is_in_doubt] if has_log else (),
+            recorded=[(str(actor), call) for actor, call in calls],
+            recorded_count=recorded,
+            parked_count=parked,
+        )

@@ -1,0 +1,147 @@
+"""Polls all members once a second while an admin page or `orbit-lite top` is open. All viewers share one poll."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Protocol
+
+from orbit_lite.errors import ClusterError, NetworkError, OrbitError, TimeoutError
+from orbit_lite.model import Directory, NodeId, NodeView
+from orbit_lite.node.admin.chronicle import Event
+from orbit_lite.node.admin.overview import ClusterState, Member, overview, short_name
+from orbit_lite.rpc import ConnectionPool
+from orbit_lite.services import ActivityClient, NodeActivity
+from orbit_lite.telemetry.activity import KEPT_SECONDS
+
+__all__ = ["ClusterWatch"]
+
+#: Seconds after the beginning of a second, when all nodes have counted the last one.
+_LATER = 0.2
+#: Seconds in which a node must answer.
+_PATIENCE = 0.7
+#: Looks without anybody who waits for the next, after which the watch ends.
+_IDLE_LOOKS = 5
+#: Seconds after the last look, when the directory itself knows who is down: its leases are shorter.
+_MEMORY = 30.0
+
+
+class Watched(Protocol):
+    """What the watch needs of its node."""
+
+    directory: Directory
+    pool: ConnectionPool
+
+    def activity(self, after: int) -> NodeActivity: ...
+
+
+class ClusterWatch:
+    """state: returns what the node knows itself, together with these members."""
+
+    def __init__(self, node: Watched, state: Callable[[float, Sequence[Member]], Awaitable[ClusterState]]) -> None:
+        self._node = node
+        self._state = state
+        self._members: dict[NodeId, Member] = {}
+        self._number = 0
+        self._looked = 0.0  # by the monotonic clock
+        self._latest = ""
+        self._seen = asyncio.Event()
+        self._is_awaited = False
+        self._is_closed = False
+        self._task: asyncio.Task[None] | None = None
+
+    @property
+    def silent(self) -> frozenset[NodeId]:
+        """The members that did not answer at the last look; empty some time after it."""
+        if time.monotonic() - self._looked > _MEMORY:
+            return frozenset()
+        return frozenset(node_id for node_id, member in self._members.items() if member.is_silent)
+
+    async def look(self, after: int = 0) -> tuple[int, str]:
+        """Return what the cluster looks like, as JSON, and the number of this look. Wait for one after number `after`.
+
+        Raises ClusterError when the node stops.
+        """
+        while True:
+            if self._is_closed:
+                raise ClusterError("the node stops")
+            if self._task is not None and self._task.done():
+                ended, self._task = self._task, None
+                ended.result()  # raises what has ended it
+            if self._task is None:
+                self._latest = ""
+                self._task = asyncio.create_task(self._look_on(), name="watch cluster")
+            if self._latest and self._number > after:
+                return self._number, self._latest
+            self._is_awaited = True
+            await self._seen.wait()
+
+    async def _look_on(self) -> None:
+        idle = 0
+        try:
+            while idle < _IDLE_LOOKS:
+                idle = 0 if self._is_awaited else idle + 1
+                self._is_awaited = False
+                await self._look_once()
+                self._tell()
+                await asyncio.sleep(1.0 - (time.time() - _LATER) % 1.0)
+        finally:
+            self._tell()
+
+    def _tell(self) -> None:
+        """Wake all who wait for the next look."""
+        seen, self._seen = self._seen, asyncio.Event()
+        seen.set()
+
+    async def _look_once(self) -> None:
+        views = self._node.directory.members()
+        self._members = {view.node.id: self._member(view) for view in views}
+        await asyncio.gather(*map(self._ask, self._members.values()))
+        members = list(self._members.values())
+        self._latest = json.dumps(overview(await self._state(time.time(), members)), separators=(",", ":"))
+        self._number += 1
+        self._looked = time.monotonic()
+
+    def _member(self, view: NodeView) -> Member:
+        known = self._members.get(view.node.id)
+        if known is None:
+            return Member(view)
+        known.view = view
+        return known
+
+    async def _ask(self, member: Member) -> None:
+        """Get what the member did since the last time, and count by this node's clock."""
+        try:
+            if member.view.is_self:
+                activity = self._node.activity(member.last)
+            else:
+                channel = self._node.pool.channel(member.view.node.url, retry=False)
+                activity = await ActivityClient(channel).activity(member.last, timeout=_PATIENCE)
+        except OrbitError as error:
+            member.missed += 1
+            is_late = isinstance(error, TimeoutError) and member.missed > 1  # one late answer means nothing
+            member.is_silent = is_late or isinstance(error, NetworkError)  # others at least say what is wrong
+            return
+        now = time.time()
+        skew = round(activity.now - now)
+        for second in activity.seconds:
+            member.seconds[second.at - skew] = second
+            member.last = second.at
+        member.last = min(member.last, int(activity.now))  # its clock may have been set back
+        for at, text in activity.errors:
+            event = Event(at, f"{short_name(member.view.node.id)}: {text}", "bad")
+            if event not in member.errors:  # an answer may repeat the errors of its last second
+                member.errors.append(event)
+        for at in [at for at in member.seconds if at < now - KEPT_SECONDS - 2]:
+            del member.seconds[at]
+        member.activity, member.is_silent, member.missed = activity, False, 0
+
+    async def close(self) -> None:
+        """Stop, and tell all who wait."""
+        self._is_closed = True
+        self._tell()
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)

@@ -1,0 +1,1 @@
+"""OrbitClient, and how it chooses the node for a call."""

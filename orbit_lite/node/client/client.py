@@ -1,0 +1,305 @@
+"""A client that calls actors from a program outside the cluster."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
+from contextlib import aclosing
+from functools import partial
+from pathlib import Path
+from time import monotonic
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Self, TypeVar
+
+from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
+from orbit_lite.actors.arguments import parse_result
+from orbit_lite.actors.calls import call_ids
+from orbit_lite.actors.transactions.running import current_run, join_run, refuse_stream, run_transaction
+from orbit_lite.converters.actors import read_result, with_attempt, write_call
+from orbit_lite.errors import ConfigurationError, Executed, OrbitError
+from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, Json, Outcome
+from orbit_lite.node.client.nodes import Failover, Nodes
+from orbit_lite.node.tracing import in_span, in_transaction_span
+from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, PooledChannel, TransportConfig
+from orbit_lite.rpc.tls import TlsLike
+from orbit_lite.rpc.tracing import CallTracing
+from orbit_lite.security.bookmarks import local_node
+from orbit_lite.security.clusters import credentials_of, nearby
+from orbit_lite.security.renewal import FileRenewal
+from orbit_lite.services.actors.sharded_peer import ShardedPeer
+from orbit_lite.services.actors.shards import Probes
+from orbit_lite.services.transactions.attendance import Attendance, ClientRun, Coordinator
+from orbit_lite.telemetry.tracing import Tracing
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.client.balance.group import EndpointGroup
+    from orbit_lite.rpc.client.balance.resolve import TargetLike
+
+__all__ = ["OrbitClient"]
+
+_log = logging.getLogger("orbit_lite.node.client")
+
+_Result = TypeVar("_Result")
+
+#: Seconds of silence before a node has to answer a ping, and to answer it. So a frozen node is noticed before a call's
+#: time is over, and another one can take the call.
+_SILENCE, _ANSWER = 10.0, 5.0
+_DEFAULT = "http://localhost:50051"
+
+
+def _surroundings() -> tuple[Path | None, Sequence[str] | None]:
+    """Return the cluster file and the URLs that the command line would use here."""
+    url, file = os.environ.get("ORBIT_ENDPOINT"), os.environ.get("ORBIT_CLUSTER_FILE")
+    if file:
+        return Path(file), [url] if url else None
+    return nearby(url or local_node(_DEFAULT))
+
+
+def _entrances(
+    target: TargetLike, pool: ConnectionPool, service_config: str | Mapping[str, Any] | None
+) -> EndpointGroup | str:
+    """Return the nodes to balance over, or the URL of the only one."""
+    only = target[0] if isinstance(target, list | tuple) and len(target) == 1 else target
+    if isinstance(only, str) and "," not in only and not only.startswith("dns:") and service_config is None:
+        return pool.credentials.member(only).url
+    from orbit_lite.rpc.client.balance.group import EndpointGroup  # noqa: PLC0415  # a single node needs none of it
+
+    group = EndpointGroup(target, pool, service_config=service_config)
+    if group.config.methods:
+        _log.warning(
+            "OrbitClient ignores methodConfig: it retries by itself whenever an actor's call is safe to repeat"
+        )
+    return group
+
+
+class OrbitClient(ActorAccess):
+    """Invokes actors through any node of a cluster.
+
+    `OrbitClient()` finds nodes and credentials as the command line does: by ORBIT_ENDPOINT and ORBIT_CLUSTER_FILE, or
+    those of the cluster that `orbit-lite serve` runs on this machine.
+
+    server_urls: the nodes to call first; None = those in the cluster file. If a call surely did not run, the client
+    tries another of them as long as the call has time, so you can restart a cluster node by node. The nodes may pass on
+    the first call of an actor; later calls go to its home directly, if the client can reach it.
+    It may be any target of a BalancedChannel, such as `dns:///orbit:50051`; see there for policy, zone, service_config.
+    cluster_file: credentials for a cluster with certificates; `orbit-lite cert export` writes it.
+    ssl, token: without such a file, the context for all but `http://` URLs, and what the client shows as its identity.
+    namespace: the cluster's namespace. request_timeout: seconds for a call. connection_timeout: seconds for a dial, and
+    until calls fail because none of several nodes can be reached.
+    wrap_arguments: send `{"value", "type_name"}` objects to Orbit-RS nodes, as their actors expect; False: bare values.
+
+    trace_ratio: share of the calls that begin a trace, from 0 to 1; None = no traces, even if the program has one.
+
+    Use as an async context manager, or call `close`.
+    """
+
+    def __init__(
+        self,
+        server_urls: TargetLike | None = None,
+        *,
+        cluster_file: Path | str | None = None,
+        ssl: TlsLike | None = None,
+        token: str | None = None,
+        namespace: str = "default",
+        connection_timeout: float = 10.0,
+        request_timeout: float = 30.0,
+        wrap_arguments: bool = True,
+        config: TransportConfig | None = None,
+        policy: str = "least_request",
+        zone: str | None = None,
+        service_config: str | Mapping[str, Any] | None = None,
+        breaker: BreakerConfig | None = None,
+        trace_ratio: float | None = None,
+    ) -> None:
+        file, credentials = None, None
+        if server_urls is None and cluster_file is None and ssl is None and token is None:
+            cluster_file, server_urls = _surroundings()
+        if cluster_file is not None:
+            if ssl is not None:
+                raise ConfigurationError("ssl: the cluster file has the certificates already")
+            file, credentials = credentials_of(Path(cluster_file))
+        if server_urls is None:
+            server_urls = (_DEFAULT,) if file is None else file.endpoints
+        if not server_urls:
+            raise ConfigurationError("server_urls is empty: name at least one node")
+        self.namespace = namespace
+        self._wrap_arguments = wrap_arguments
+        self._request_timeout = request_timeout
+        transport = config or TransportConfig(
+            connect_timeout=connection_timeout,
+            request_timeout=request_timeout,
+            keep_alive_interval=_SILENCE,
+            keep_alive_timeout=_ANSWER,
+        )
+        self._tracing = None if trace_ratio is None else Tracing(trace_ratio)
+        tracing = None if trace_ratio is None else CallTracing(0.0)
+        shown = None if token is None else {"authorization": f"Bearer {token}"}
+        self._pool = ConnectionPool(
+            transport,
+            pool=PoolConfig(policy=policy),
+            breaker=breaker,
+            zone=zone,
+            ssl=credentials or ssl,
+            metadata=shown,
+            tracing=tracing,
+        )
+        self._probes = Probes(self._pool)
+        self._renewal: FileRenewal | None = None
+        if cluster_file is not None and credentials is not None:
+            self._renewal = FileRenewal(Path(cluster_file), credentials, self._pool)
+        entrances = _entrances(server_urls, self._pool, service_config)
+        self._nodes = Nodes(entrances, self._pool, self._peer, connection_timeout)
+        self._ids = call_ids()
+        self._attendance = Attendance(self._pool)
+
+    def _peer(self, channel: PooledChannel) -> ShardedPeer:
+        return ShardedPeer(channel, self._pool, self._probes, wrap_arguments=self._wrap_arguments)
+
+    def _way(self) -> ActorCaller:
+        return self
+
+    def invoke(
+        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+    ) -> Coroutine[Any, Any, Json]:
+        """Call a method and wait for its result. Raises OrbitError, whose `executed` says if the call may have run."""
+        work = self._invoke(reference, method, args, timeout)
+        return work if self._tracing is None or not self._tracing.wants() else in_span(reference, method, work)
+
+    async def _invoke(
+        self, reference: AddressableReference, method: str, args: Sequence[Json], timeout: float | None
+    ) -> Json:
+        run = current_run.get()
+        if run is not None and run.owner is self and not run.is_over:
+            return await run.invoke(reference, method, args, timeout=timeout)
+        call = write_call(reference, method, render_arguments(args), next(self._ids))
+        doubt: OrbitError | None = None  # the first error after which the call may have run
+        began, failover = monotonic(), None
+        left = self._request_timeout if timeout is None else timeout
+        deadline = began + left
+        if (way := self._nodes.known(reference, began)) is None:
+            way = await self._nodes.pick(deadline)
+            left = deadline - monotonic()
+        while True:
+            try:
+                reply = await way.peer.shard_for(reference).invoke(call, timeout=left)
+                break
+            except OrbitError as error:
+                if doubt is None and error.executed is not Executed.NO:
+                    doubt, call = error, with_attempt(call, Attempt.IF_DURABLE)
+                    deadline = min(deadline, monotonic() + ANSWERS_KEPT / 2)
+                failover = failover or Failover(self._nodes, reference, began)
+                way = await failover.after(way, error, deadline, doubt)
+                left = max(0.0, deadline - monotonic())
+        value, home = read_result(reply)
+        if home is not None and not way.peer.crossed(home[0]):
+            self._nodes.passed_on(reference, way, *home)
+        return parse_result(value)
+
+    async def stream(
+        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+    ) -> AsyncGenerator[Json, None]:
+        """Call a method that is an async generator; see `ActorRef.stream`. timeout: seconds for all values."""
+        refuse_stream(self, reference, method)
+        call = write_call(reference, method, render_arguments(args))
+        sent = monotonic()
+        failover = Failover(self._nodes, reference, sent)
+        deadline = sent + (self._request_timeout if timeout is None else timeout)
+        way = self._nodes.known(reference, sent) or await self._nodes.pick(deadline)
+        has_begun = False
+        while True:
+            try:
+                peer = way.peer.shard_for(reference)
+                async with aclosing(peer.stream(call, timeout=max(0.0, deadline - monotonic()))) as replies:
+                    async for reply in replies:
+                        has_begun = True
+                        yield parse_result(read_result(reply)[0])
+                return
+            except OrbitError as error:
+                if has_begun:
+                    raise
+                way = await failover.after(way, error, deadline)
+
+    # ------------------------------------------------------------ transactions
+
+    def run_transaction(
+        self,
+        function: Callable[..., Awaitable[_Result]],
+        args: Sequence[object],
+        *,
+        id: str | None = None,
+        timeout: float | None = None,
+    ) -> Coroutine[Any, Any, _Result]:
+        """Run a function as a transaction, which one of the nodes coordinates; ActorCaller."""
+        work = self._run_transaction(function, args, id, timeout)
+        return work if self._tracing is None or not self._tracing.wants() else in_transaction_span(function, work)
+
+    async def _run_transaction(
+        self,
+        function: Callable[..., Awaitable[_Result]],
+        args: Sequence[object],
+        id: str | None,
+        timeout: float | None,
+    ) -> _Result:
+        if (run := current_run.get()) is not None and run.owner is self and not run.is_over:
+            return await join_run(run, function, args)
+        limit = self._request_timeout if timeout is None else timeout
+        deadline = monotonic() + limit
+
+        async def begin(since: int | None) -> ClientRun | Outcome:
+            run = ClientRun(self, id, since, deadline)
+            if id is not None and since is not None:  # the reason may be that the id has committed before
+                known = await self._ask_any(partial(self._begin, run), deadline)
+                return known if known.is_committed else run
+            if not self._attendance:
+                await self.coordinator(None, deadline)  # raises at once if no node can be reached
+            return run
+
+        settle = None if id is None else partial(self.outcome, id)
+        return await run_transaction(begin, function, args, settle=settle, timeout=limit)
+
+    async def _begin(self, run: ClientRun, url: str, timeout: float) -> Outcome:
+        return await run.begin(await self._attendance.find(url, timeout))
+
+    async def coordinator(self, key: Hashable, deadline: float) -> Coordinator:
+        """Return a node that coordinates transactions: the home of the actor `key`, if it is known."""
+        return await self._ask_any(self._attendance.find, deadline, key)
+
+    async def outcome(self, id: str) -> Outcome:
+        """Return how a transaction ended; see `ActorAccess.outcome`."""
+        return await self._ask_any(partial(self._attendance.settle, id), monotonic() + self._request_timeout)
+
+    async def _ask_any(
+        self, ask: Callable[[str, float], Awaitable[_Result]], deadline: float, key: Hashable = None
+    ) -> _Result:
+        """Return the answer of the first node that gives one. ask: takes the node's URL and the seconds left."""
+        failover = Failover(self._nodes, key, now := monotonic())
+        way = self._nodes.known(key, now) or await self._nodes.pick(deadline)
+        while True:
+            try:
+                return await ask(way.peer.shard_for(key).url, deadline - monotonic())
+            except OrbitError as error:
+                way = await failover.after(way, error, deadline)
+
+    async def close(self) -> None:
+        """End the connections. Calls in flight fail with an error that says whether they may have run."""
+        if self._renewal is not None:
+            await self._renewal.close()
+        await self._probes.close()
+        await self._attendance.close()
+        await self._nodes.close()
+        await self._pool.close()
+
+    async def __aenter__(self) -> Self:
+        self._pool.start_background_tasks()
+        if self._renewal is not None:
+            self._renewal.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    def __repr__(self) -> str:
+        return f"<OrbitClient {self._nodes.name}>"

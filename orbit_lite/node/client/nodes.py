@@ -1,0 +1,229 @@
+"""Choose the node for each attempt of a client's call: the actor's home if it is known, else as the balancer picks."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+import random
+from collections.abc import Callable, Collection, Coroutine, Hashable
+from math import inf
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from orbit_lite.backoff import Backoff
+from orbit_lite.converters import ConnectionInfoResponseConverter
+from orbit_lite.errors import (
+    ChangeRefused,
+    ClusterError,
+    ConnectError,
+    DeadlockError,
+    Executed,
+    LoadShed,
+    NetworkError,
+    OrbitError,
+    OverloadedError,
+    TimeoutError,
+    quote,
+)
+from orbit_lite.node.client.homes import KnownHomes, Way
+from orbit_lite.rpc import ConnectionPool, Endpoint, PooledChannel
+from orbit_lite.services.actors.sharded_peer import ShardedPeer
+from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.client.balance.group import EndpointGroup
+    from orbit_lite.rpc.client.balance.member import Member
+
+__all__ = ["Failover", "Nodes"]
+
+_log = logging.getLogger("orbit_lite.node.client")
+
+#: Attempts to reach an actor's home directly, and the pauses after them.
+_MEETINGS, _PAUSE = 6, Backoff(growth=2.0)
+#: Pauses before a call goes to a node again where it has failed.
+_AGAIN = Backoff(0.05, 2.0, growth=2.0, low=0.5, high=1.0)
+#: Least seconds for which a home that failed is not called directly.
+_AWAY = 0.5
+
+
+class Nodes:
+    """The nodes that a client knows.
+
+    entrances: several, or the URL of the only one, which needs no balancer. peer: returns what calls a node's actors.
+    patience: seconds until calls fail because none of several entrances can be reached.
+    """
+
+    def __init__(
+        self,
+        entrances: EndpointGroup | str,
+        pool: ConnectionPool,
+        peer: Callable[[PooledChannel], ShardedPeer],
+        patience: float,
+    ) -> None:
+        self.pool = pool
+        self.homes = KnownHomes(self._entrance)
+        self._of_actor = self.homes.of_actor
+        self._peer = peer
+        self._patience = patience
+        self._ways: dict[Member, Way[ShardedPeer]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.only: Way[ShardedPeer] | None = None
+        if isinstance(entrances, str):
+            channel = pool.channel(entrances, retry=False)
+            self.only, self.name = Way(channel.endpoint, peer(channel)), channel.endpoint.url
+        else:
+            self._group, self.name = entrances, entrances.name
+            entrances.on_removed = self._removed
+
+    def known(self, key: Hashable, now: float) -> Way[ShardedPeer] | None:
+        """Return the node for a call of the actor `key` if there is no choice. Otherwise use `pick`."""
+        if self._of_actor and (home := self._of_actor.get(key)) is not None and home.away_until <= now:
+            return home
+        return self.only
+
+    async def pick(self, deadline: float, tried: Collection[Way[ShardedPeer]] = ()) -> Way[ShardedPeer]:
+        """Return one of several entrances, if possible one that was not tried. Raises ConnectError."""
+        group, now = self._group, monotonic()
+        avoided = [group.members.get(way.endpoint) for way in tried] if tried else ()
+        member = group.pick_now(now, avoided)
+        deadline = min(deadline, now + self._patience)
+        while member is None or not member.is_ready:
+            try:
+                member = await group.wait(member, deadline, avoided)
+            except OrbitError as error:
+                if not error.retryable or monotonic() + _AGAIN.first >= deadline:
+                    raise ConnectError(error.message, retryable=error.retryable) from error
+                await asyncio.sleep(_AGAIN.first)
+                member = group.pick_now(monotonic(), avoided)
+        return self._ways.get(member) or self._add(member)
+
+    def avoid(self, way: Way[ShardedPeer], seconds: float) -> None:
+        """Prefer other nodes for at least so long."""
+        way.away_until = max(way.away_until, monotonic() + max(seconds, _AWAY))
+        if self.only is None:
+            self._group.eject(way.endpoint, seconds)
+
+    def _add(self, member: Member) -> Way[ShardedPeer]:
+        way = self._ways[member] = Way(member.channel.endpoint, self._peer(member.channel))
+        return way
+
+    def _entrance(self, endpoint: Endpoint) -> Way[ShardedPeer] | None:
+        if self.only is not None:
+            return self.only if self.only.endpoint == endpoint else None
+        member = self._group.members.get(endpoint)
+        return None if member is None else self._ways.get(member) or self._add(member)
+
+    def _removed(self, member: Member) -> None:
+        if (way := self._ways.pop(member, None)) is not None:
+            way.away_until = inf
+            self._spawn(self._retire(way.peer), f"leave {way.endpoint}")
+
+    async def _retire(self, peer: ShardedPeer) -> None:
+        """End the stream of a node that is no entrance any more, when its calls have had their time."""
+        try:
+            await asyncio.sleep(self.pool.config.request_timeout)
+        finally:
+            await peer.close()
+
+    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        # In a context of its own: the task must not inherit the deadline of the present call.
+        task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    # ------------------------------------------------------------ homes
+
+    def passed_on(self, key: Hashable, way: Way[ShardedPeer], node_id: str, url: str) -> None:
+        """Note that a node has passed a call on to the actor's home."""
+        if (endpoint := self.homes.passed_on(key, way, url)) is not None:
+            home = self.homes.learn(url, endpoint, self._peer(self.pool.channel(endpoint.url, retry=False)))
+            self._spawn(self._meet(url, home, node_id), f"meet {endpoint}")
+
+    async def _meet(self, url: str, home: Way[ShardedPeer], node_id: str) -> None:
+        """Let calls go directly to an actor's home, once it has said that it is the node that was named.
+
+        From here, another node may answer at that address, or none. After some attempts the client forgets the address
+        until it is named again. Meanwhile calls go through the entrances.
+        """
+        for attempt in range(_MEETINGS):
+            if await self._is_there(home.endpoint, node_id):
+                home.away_until = 0.0
+                return
+            await asyncio.sleep(_PAUSE.after(attempt + 1, random.random()))
+        del self.homes.learned[url]
+
+    async def _is_there(self, endpoint: Endpoint, node_id: str) -> bool:
+        stub = ConnectionServiceStub(self.pool.channel(endpoint.url))
+        try:
+            answer = await stub.get_connection_info(ConnectionInfoRequestProto(), timeout=self._patience)
+            found = str(ConnectionInfoResponseConverter.from_proto(answer).node_id)
+        except OrbitError as error:
+            _log.info("%s cannot be reached from here: %s", quote(node_id), error, extra={"code": error.orb_code})
+            return False
+        if found != node_id:
+            _log.warning("%s answers at %s, where %s was expected", quote(found), endpoint, quote(node_id))
+        return found == node_id
+
+    async def close(self) -> None:
+        """End the background work and the streams. The pool stays open."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        ways = list(self._ways.values()) if self.only is None else [self.only]
+        self._ways.clear()
+        await asyncio.gather(*(way.peer.close() for way in ways))
+
+
+class Failover:
+    """The further attempts of one call. key: its actor, or None. sent: when the first attempt began."""
+
+    def __init__(self, nodes: Nodes, key: Hashable, sent: float) -> None:
+        self._nodes = nodes
+        self._key = key
+        self._sent = sent
+        self._tried: set[Way[ShardedPeer]] = set()
+        self._pauses = self._sheds = 0
+
+    async def after(
+        self, way: Way[ShardedPeer], error: OrbitError, deadline: float, doubt: OrbitError | None = None
+    ) -> Way[ShardedPeer]:
+        """Return the node for the next attempt, once it is time for that. Raises the error if there is none.
+
+        doubt: an error after which the call may have run, and may be repeated all the same. It is raised instead of one
+        that only says that the last attempt did not run.
+        """
+        nodes, has_run = self._nodes, error.executed is not Executed.NO
+        final = error if has_run or doubt is None else doubt
+        if not self._note(way, error) or (has_run and doubt is None) or monotonic() >= deadline:
+            raise final
+        self._tried.add(way)
+        try:
+            following = nodes.known(self._key, monotonic()) or await nodes.pick(deadline, self._tried)
+        except ConnectError:
+            raise final from final.__cause__
+        if following in self._tried:
+            self._pauses += 1
+            pause = _AGAIN.after(self._pauses, random.random())
+            if monotonic() + pause >= deadline:
+                raise final
+            await asyncio.sleep(pause)
+        _log.info("the call is retried after an error: %s", error, extra={"code": error.orb_code})
+        self._sent = monotonic()
+        return following
+
+    def _note(self, way: Way[ShardedPeer], error: OrbitError) -> bool:
+        """Learn from an error, and return whether another attempt may succeed."""
+        nodes = self._nodes
+        if not error.retryable or not isinstance(error, NetworkError | TimeoutError | ClusterError):
+            return False
+        if isinstance(error, LoadShed):  # the home stays known: other nodes would only pass the call on to it
+            self._sheds += 1
+            return self._sheds <= nodes.pool.config.retry_attempts
+        if nodes.homes.of_actor.get(self._key) is way:
+            del nodes.homes.of_actor[self._key]
+        if isinstance(error, OverloadedError):
+            return False  # the actor is overloaded, whichever node takes the call
+        if not isinstance(error, DeadlockError | ChangeRefused):  # those are about the actor
+            nodes.avoid(way, monotonic() - self._sent if error.executed is Executed.NO else 0.0)
+        return not (way is nodes.only and isinstance(error, ConnectError))

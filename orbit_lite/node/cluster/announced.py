@@ -1,0 +1,134 @@
+"""A node's place in a cluster without consensus, where nodes announce themselves and names decide where actors live.
+
+When a node joins or leaves, some actors move. As long as both nodes can talk, an actor ends on the old node before it
+starts on the new one: a node that joins lets calls in when all others have answered, and they answer when they have
+ended the actors that move to it. A node that leaves ends its actors before it tells the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from orbit_lite.directory import AnnouncedDirectory, Placement
+from orbit_lite.model import NodeId, NodeInfo
+from orbit_lite.node.cluster.announcer import Announcer
+from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node.parts import Part
+from orbit_lite.node.readiness import Facts
+from orbit_lite.services import Announcement, Contact
+
+__all__ = ["AnnouncedMembership"]
+
+_log = logging.getLogger("orbit_lite.node.announced")
+
+#: Seconds that a stopping node spends on telling its peers.
+_FAREWELL = 0.5
+#: Seconds that a starting node waits for its seeds, and that its peers wait until actors that move to it have ended.
+_JOIN = 3.0
+_MOVE = 1.0
+#: Seconds that actors have to end on a draining node before they may live elsewhere.
+_LEAVE = 0.5
+
+
+class AnnouncedMembership:
+    """See `Membership`."""
+
+    def __init__(self, node: LocalNode) -> None:
+        config = node.config
+        self.directory = AnnouncedDirectory(
+            node.node_id,
+            lease_duration=config.lease_duration,
+            placement=Placement(config.placement),
+            seeds=config.seed_nodes,
+        )
+        self.foundation = ()
+        self.presence = (Part("announcements", start=self._join, drain=self._retreat, share=0.2, close=self._leave),)
+        self._node = node
+        self._announcer = Announcer(
+            node.announcement,
+            self.directory.table,
+            node.pool,
+            interval=config.announce_interval,
+            changed=self._make_way,
+            gone=self._forget,
+        )
+        self._moves: set[asyncio.Task[int]] = set()
+
+    def facts(self, facts: Facts) -> Facts:
+        """See `Membership`."""
+        return replace(facts, refusal=self._announcer.refusal)
+
+    async def examine(self) -> Sequence[Contact]:
+        """See `Membership`. This directory has no servers."""
+        return ()
+
+    def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
+        """Replace the nodes that the configuration names, and announce this node to them."""
+        self.directory.table.set_seeds(seeds)
+        for endpoint in seeds.values():
+            self._announcer.add(endpoint, is_seed=True)
+
+    # ------------------------------------------------------------ this node
+
+    async def _join(self) -> None:
+        self._describe()
+        await self._announcer.start(self._node.config.seed_nodes.values(), timeout=_JOIN)
+
+    def _describe(self) -> None:
+        self.directory.table.set_self(self._node.info, incarnation=self._node.incarnation)
+
+    def tell(self) -> None:
+        """Tell the other nodes at once that this one hosts other types than before."""
+        self._describe()
+        self._announcer.announce_soon()
+
+    async def _retreat(self, limit: float) -> None:
+        """Tell the other nodes that this one drains, so that they place nothing new here."""
+        actors = self._node.actors
+        try:
+            if sum(view.is_active for view in self.directory.members()) > 1:
+                # The other nodes run our actors as soon as we tell them, so the actors end first. Calls wait meanwhile.
+                actors.hold()
+                await actors.leave(min(limit, _LEAVE))
+            self._describe()
+            await self._announcer.announce_now(limit)
+        finally:
+            actors.let_in()
+
+    async def _leave(self) -> None:
+        if self._node.info.url:  # else it never served
+            self._describe()
+            await self._announcer.announce_now(_FAREWELL)
+        await self._announcer.close()
+        for move in self._moves:
+            move.cancel()
+        await asyncio.gather(*self._moves, return_exceptions=True)
+
+    # ------------------------------------------------------------ other nodes
+
+    async def take_in(self, announcement: Announcement, *, host: str) -> None:
+        """Take in a node that announces itself, and end the actors that now belong to it. See `Announcer.hear`."""
+        await self._announcer.hear(announcement, host=host)
+        if self._moves:
+            await asyncio.wait(self._moves, timeout=_MOVE)
+
+    def _forget(self, node_id: NodeId) -> None:
+        self._node.peers.forget(node_id)
+
+    def _make_way(self, node: NodeInfo) -> None:
+        """End the actors that belong to other nodes, now that this node has joined or hosts other types."""
+        move = asyncio.get_running_loop().create_task(self._node.actors.move_out(), name=f"make way for {node.id}")
+        self._moves.add(move)
+        move.add_done_callback(self._moved)
+
+    def _moved(self, move: asyncio.Task[int]) -> None:
+        self._moves.discard(move)
+        if move.cancelled():
+            return
+        if (error := move.exception()) is not None:
+            _log.error("%s failed", move.get_name(), exc_info=error)
+        elif count := move.result():
+            _log.info("%d actors ended here, because their place is on another node now", count)

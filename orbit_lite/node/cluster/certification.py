@@ -1,0 +1,73 @@
+"""The part of a node that issues certificates to others and renews its own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from orbit_lite.model import NodeId
+from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node.parts import Part
+from orbit_lite.raft import RaftConsensus
+from orbit_lite.security import JoinToken
+from orbit_lite.security.enrolment import EnrolmentService
+from orbit_lite.security.registrar import INVITED, MACHINE, Registrar
+from orbit_lite.security.upkeep import Upkeep
+
+__all__ = ["CERTIFICATES", "Certification"]
+
+#: The name of the state machine.
+CERTIFICATES: Final = MACHINE
+
+
+class Certification:
+    """Registrar, service and upkeep of one node, as one part of it."""
+
+    def __init__(self, node: LocalNode, consensus: RaftConsensus, *, changed: Callable[[], object]) -> None:
+        """changed: called in a thread after each change of the node's cluster file.
+
+        Raises IoError, ConfigurationError for a damaged file of the authority."""
+        certificates, self._consensus = node.certificates, consensus
+        self._node = node
+        self.registrar = Registrar(
+            consensus,
+            certificates.record,
+            cluster=node.config.cluster_id,
+            authority_file=certificates.authority_file,
+            cluster_file=certificates.file,
+            life=node.config.certificate_life,
+            endpoints=self._endpoints,
+            is_member=self._is_member,
+        )
+        self._upkeep = Upkeep(
+            certificates.file,
+            certificates.record,
+            self.registrar,
+            node.pool,
+            hosts=certificates.hosts,
+            leads=consensus.is_leader,
+            changed=changed,
+        )
+        self.part = Part(
+            "certificates",
+            services=[EnrolmentService(self.registrar, certificates.record)],
+            start=self._start,
+            close=self._upkeep.close,
+        )
+
+    def _start(self) -> None:
+        """Raises IoError, ConfigurationError for a damaged file of the authority."""
+        self.registrar.open()
+        self._upkeep.start()
+
+    async def invite(self, role: str, seconds: float, *, once: bool) -> JoinToken:
+        """Return a token that lets others join, once the cluster has a leader. Raises OrbitError."""
+        return await self.registrar.invite(INVITED[role], seconds, once=once)
+
+    def _endpoints(self) -> list[str]:
+        """Return the URLs of all members, this one's first."""
+        members = self._consensus.core.configuration.members if self._consensus.is_running else ()
+        return list(dict.fromkeys([self._node.info.url, *(member.address for member in members if member.address)]))
+
+    def _is_member(self, node_id: NodeId) -> bool:
+        return self._consensus.core.configuration.member(node_id) is not None

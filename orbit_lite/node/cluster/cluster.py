@@ -1,0 +1,95 @@
+"""Cluster: a node's three independent choices.
+
+- whether it runs Raft: `NodeConsensus`
+- its directory: a `Membership`
+- where the records of durable actors are: a `Storage`
+
+No other code asks what was chosen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from importlib.util import find_spec
+
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.model import Directory
+from orbit_lite.node.cluster.announced import AnnouncedMembership
+from orbit_lite.node.cluster.consensus import NodeConsensus
+from orbit_lite.node.cluster.ports import LocalNode, Membership, Storage
+from orbit_lite.node.cluster.replicated import ReplicatedMembership
+from orbit_lite.node.cluster.storage import MemoryStorage, RaftStorage
+from orbit_lite.node.cluster.two_phase import NodeTwoPhase
+from orbit_lite.node.readiness import Facts
+from orbit_lite.raft import RaftConsensus, StateMachines
+from orbit_lite.records import HoldingJournal
+from orbit_lite.transactions import TwoPhaseCommit
+
+__all__ = ["Cluster"]
+
+
+class Cluster:
+    """The cluster, as one node sees it.
+
+    foundation: parts that start before the node's actors, and end after them. presence: parts that start when it
+    serves, and drain before any work ends.
+    """
+
+    def __init__(self, node: LocalNode, machines: StateMachines) -> None:
+        """Raises ConfigurationError, StoreLocked, StoreCorrupt."""
+        raft = self.raft = NodeConsensus(node, machines) if node.config.raft else None
+        try:
+            self.membership = _membership(node, raft, lambda: self.storage.identity)
+            self.directory = self.membership.directory
+            self.storage: Storage = _storage(node, raft, self.directory)
+        except BaseException:
+            if raft is not None:
+                raft.store.close()
+            raise
+        self.records, self.kept = self.storage.records, self.storage.kept
+        self.foundation = [*self.membership.foundation, *self.storage.foundation]
+        self.presence = [*self.storage.presence, *self.membership.presence]
+        self._two_phase: NodeTwoPhase | None = None
+        if raft is not None:
+            self.foundation.insert(0, raft.part)
+            if isinstance(self.records, HoldingJournal):
+                self._two_phase = NodeTwoPhase(node, raft, self.directory, self.records)
+                self.foundation.append(self._two_phase.part)
+
+    @property
+    def consensus(self) -> RaftConsensus:
+        """The replicated log. Raises ConfigurationError when there is none."""
+        if self.raft is None:
+            raise ConfigurationError("this node takes no part in consensus: it needs raft=True")
+        return self.raft.consensus
+
+    @property
+    def two_phase(self) -> TwoPhaseCommit:
+        """Transactions with those outside the log. Raises ConfigurationError when there is none."""
+        if self._two_phase is None:
+            raise ConfigurationError("transactions with those outside need a log: start the node with data_dir")
+        return self._two_phase.driver
+
+    def facts(self, *, is_starting: bool, is_stopping: bool) -> Facts:
+        """Return what the node knows about itself, together with its state in the cluster."""
+        consensus = None if self.raft is None else self.raft.standing()
+        facts = Facts(is_starting=is_starting, is_stopping=is_stopping, consensus=consensus)
+        return self.storage.facts(self.membership.facts(facts))
+
+
+def _membership(node: LocalNode, raft: NodeConsensus | None, identity: Callable[[], str | None]) -> Membership:
+    if node.config.directory is not None:
+        from orbit_lite.node.cluster.etcd import EtcdMembership  # noqa: PLC0415  (only for nodes that use it)
+
+        return EtcdMembership(node, raft, node.config.directory, identity)
+    return AnnouncedMembership(node) if raft is None else ReplicatedMembership(node, raft)
+
+
+def _storage(node: LocalNode, raft: NodeConsensus | None, directory: Directory) -> Storage:
+    if node.config.state is None:
+        return MemoryStorage(node, directory) if raft is None else RaftStorage(node, raft)
+    if find_spec("pg8000") is None:
+        raise ConfigurationError("`state` needs a driver for PostgreSQL: pip install 'orbit-lite[postgres]'")
+    from orbit_lite.node.cluster.database import PostgresStorage  # noqa: PLC0415  (it needs the extra)
+
+    return PostgresStorage(node, raft, directory, node.config.state)

@@ -1,0 +1,206 @@
+"""A node's part in consensus: its log, its transport, and the state machines that every log has."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import Any
+
+from orbit_lite.directory.replicated.machine import DirectoryMachine
+from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
+from orbit_lite.model import Identity as Certified
+from orbit_lite.model import LiteKind, NodeId
+from orbit_lite.node.cluster.backup import backup
+from orbit_lite.node.cluster.certification import CERTIFICATES
+from orbit_lite.node.cluster.joining import Joining
+from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node.cluster.voters import Voters
+from orbit_lite.node.parts import Part
+from orbit_lite.node.readiness import ConsensusFacts
+from orbit_lite.node.settings.config import NodeConfig, raft_directory
+from orbit_lite.node.settings.identity import Identity, check_identity, keep_identity, kept_identity
+from orbit_lite.node.settings.values import derived_seed_id
+from orbit_lite.raft import FoundedApart, JoinRefused, RaftConsensus, StateMachines
+from orbit_lite.records import ACTORS, RecordsMachine
+from orbit_lite.security.entries import Revoke, encode
+from orbit_lite.security.registrar import INVITED
+from orbit_lite.services import GrpcRaftTransport, raft_services
+from orbit_lite.services.raft.admin import RaftAdminService
+from orbit_lite.services.raft.admission import Admission, AdmissionService
+from orbit_lite.storage import SqliteLogStore, restore_machines
+from orbit_lite.transactions import DECISIONS, DecisionMachine
+
+__all__ = ["NodeConsensus"]
+
+_log = logging.getLogger("orbit_lite.node")
+
+#: Seconds that a stopping leader waits until another node leads.
+_HAND_OVER = 1.0
+
+
+class NodeConsensus:
+    """Runs Raft on one node. `part` starts and stops it.
+
+    Each log has all machines, whether or not this node uses them: it must be able to apply what other members write.
+    """
+
+    def __init__(self, node: LocalNode, machines: StateMachines) -> None:
+        """Open the node's store. Its configuration comes from `identified`. Raises StoreLocked, StoreCorrupt."""
+        node_id, config = node.node_id, node.config
+        if config.data_dir is None:
+            raise InternalError("a node that takes part in consensus needs a place for its log")
+        self._node = node
+        self._config = config
+        self._folder = config.data_dir
+        self._is_last = False  # no other node took the leadership over
+        self.store = SqliteLogStore.open(raft_directory(self._folder))
+        try:
+            if self.store.is_empty:
+                keep_identity(self._folder, Identity(node_id))  # the next start finds it, even if this one fails
+            else:
+                check_identity(self._folder, node_id)
+            self._build(node_id, config, machines)
+        except BaseException:
+            self.store.close()
+            raise
+
+    def _build(self, node_id: NodeId, config: NodeConfig, machines: StateMachines) -> None:
+        for name in (LiteKind.DIRECTORY, ACTORS, DECISIONS, CERTIFICATES):
+            if name in machines:
+                raise ConfigurationError(f"machines: '{name}' is the name of the node's own: choose another one")
+        self.directory = DirectoryMachine()
+        self.decisions = DecisionMachine()
+        self.records = RecordsMachine(self._folder / "actors", owner=self.store.store_id)
+        self._machines = {
+            **machines,
+            LiteKind.DIRECTORY: self.directory,
+            ACTORS: self.records,
+            DECISIONS: self.decisions,
+            CERTIFICATES: self._node.certificates.record,
+        }
+        founders = _founders(node_id, config)
+        self.consensus = RaftConsensus(
+            node_id,
+            founders,
+            config.consensus,
+            store=self.store,
+            machines=self._machines,
+            cluster_id=config.cluster_id,
+            join=bool(config.join),
+        )
+        self.transport = GrpcRaftTransport(node_id, founders, pool=self._node.pool)
+        contacts = (*config.join, *config.seed_nodes.values())
+        self._joining = Joining(self.consensus, self.transport, contacts, settled=self._joined)
+        self._admission = Admission(self.consensus, self.transport)
+        self._voters = Voters(self.consensus, may_vote=self._may_vote)
+        self.consensus.on_failed(self._failed)
+        self.part = Part(
+            "consensus",
+            services=self._services(),
+            start=self._start,
+            drain=self._hand_over,
+            close=self._close,
+            samples=self.consensus.samples,
+        )
+
+    def _failed(self, failure: OrbitError) -> None:
+        if isinstance(failure, JoinRefused | FoundedApart):
+            self._node.refuse_to_run(failure)
+
+    def _joined(self) -> None:
+        keep_identity(self._folder, Identity(self.consensus.node_id, is_member=True))
+
+    def _services(self) -> list[Any]:
+        """Return the services for peers and operators."""
+        admin = RaftAdminService(
+            self.consensus,
+            allow_remote=self._config.allow_remote_drain,
+            backup=partial(backup, self.consensus, self._machines),
+            add=self._admission.add,
+            removed=self._lock_out,
+        )
+        return [*raft_services(self.consensus, voters_only={CERTIFICATES}), AdmissionService(self._admission), admin]
+
+    def _may_vote(self, node_id: NodeId) -> bool:
+        """Return whether a node was invited as a voter, if the cluster has certificates."""
+        record = self._node.certificates.record
+        voter = Certified.of_node(self._config.cluster_id, node_id, *INVITED["voter"])
+        return not record.newest or record.has_valid(voter.uri)
+
+    async def _lock_out(self, node_id: NodeId) -> None:
+        """Revoke the certificates of a node that was removed, if the cluster has any."""
+        if not self._node.certificates.record.newest:
+            return
+        name = Certified.of_node(self._config.cluster_id, node_id).name
+        try:
+            await self.consensus.propose(CERTIFICATES, encode(Revoke(name, int(time.time()))), timeout=_HAND_OVER)
+        except OrbitError as error:  # the leader has removed itself
+            _log.warning("%s is removed, but its certificate still counts: `orbit-lite cert revoke`: %s", name, error)
+
+    def standing(self) -> ConsensusFacts:
+        """Return the node's state in the consensus."""
+        consensus = self.consensus
+        if not consensus.is_running and consensus.failure is None:
+            return ConsensusFacts(has_leader=False)  # it has not started, or has stopped
+        members = consensus.get_cluster_nodes()
+        return ConsensusFacts(
+            failure=str(consensus.failure or ""),
+            is_member=consensus.node_id in members,
+            was_member=bool(members),
+            waits=consensus.waits,
+            lacks=consensus.lacks,
+            has_leader=consensus.get_leader() is not None,
+        )
+
+    async def _start(self) -> None:
+        """Start consensus.
+
+        Raises StoreCorrupt; ClusterMismatch for another node's store; ConfigurationError for a node that has no cluster
+        and has no order to found or join one.
+        """
+        await asyncio.to_thread(restore_machines, self.store.directory, self._machines)
+        await self.consensus.start(self.transport)
+        self._voters.start()
+        kept = kept_identity(self._folder)
+        self._joining.start(self._node.info.url, was_member=kept is not None and kept.is_member)
+
+    async def _close(self) -> None:
+        """Hand the leadership over if this node leads, and stop consensus.
+
+        Take each step even if others fail: above all, close the store.
+        """
+        async with AsyncExitStack() as steps:  # the last one first
+            steps.callback(self.store.close)
+            steps.push_async_callback(asyncio.to_thread, self.records.close)
+            steps.push_async_callback(self.transport.close)
+            steps.push_async_callback(self.consensus.stop)
+            steps.push_async_callback(self._hand_over)
+            steps.push_async_callback(self._joining.close)
+            steps.push_async_callback(self._voters.close)
+
+    async def _hand_over(self, _: float = 0.0) -> None:
+        """Let another node lead, so that the cluster does not have to wait for an election timeout."""
+        if not self.consensus.is_leader() or len(self.consensus.get_cluster_nodes()) == 1 or self._is_last:
+            return
+        try:
+            leader = await self.consensus.transfer_leadership(timeout=_HAND_OVER)
+        except OrbitError as error:
+            self._is_last = True  # do not wait as long again when the node stops
+            _log.info("node %s could not hand the leadership over: %s", self.consensus.node_id, error)
+        else:
+            _log.info("node %s handed the leadership over to %s", self.consensus.node_id, leader)
+
+
+def _founders(node_id: NodeId, config: NodeConfig) -> Mapping[NodeId, str]:
+    """Return the nodes that found the cluster, with their addresses; none if this node founds no cluster."""
+    if config.new_cluster:
+        return {node_id: ""}
+    if config.join or not config.seed_nodes:
+        return {}
+    if any(seed == derived_seed_id(url) for seed, url in config.seed_nodes.items()):
+        return {}  # a founder must be known by its name, not only by its address
+    return {node_id: "", **config.seed_nodes}

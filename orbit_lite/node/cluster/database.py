@@ -1,0 +1,132 @@
+"""The records of a node's durable actors in the database that `state` names. Needs the extra `postgres`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+import os
+from dataclasses import replace
+from itertools import chain
+
+from orbit_lite.directory import AnnouncedDirectory
+from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
+from orbit_lite.model import Directory
+from orbit_lite.node.cluster.consensus import NodeConsensus
+from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node.cluster.storage import delivering
+from orbit_lite.node.parts import Part
+from orbit_lite.node.readiness import Facts
+from orbit_lite.records import Deliveries, HoldingJournal, RecordsAdministration
+from orbit_lite.records.postgres.address import Address
+from orbit_lite.records.postgres.database import Database
+from orbit_lite.records.postgres.moving import move_records, open_store
+from orbit_lite.records.postgres.store import PostgresStore
+from orbit_lite.records.postgres.upkeep import Upkeep
+from orbit_lite.telemetry.logs import report_failure
+
+__all__ = ["PostgresStorage"]
+
+_log = logging.getLogger("orbit_lite.node")
+
+#: Seconds between two attempts to open the store, and between two looks for calls that other nodes have recorded.
+_RETRY = 0.5
+_POLL = 1.0
+
+
+class PostgresStorage:
+    """See `Storage`. Every node writes its own entries, and makes a share of the recorded calls."""
+
+    def __init__(self, node: LocalNode, raft: NodeConsensus | None, directory: Directory, url: str) -> None:
+        try:
+            address = Address.parse(url, os.environ)
+        except ValueError as error:
+            raise ConfigurationError(f"state, together with the variables PG…: must be {error}") from error
+        self._node = node
+        self._raft = raft
+        self._directory = directory
+        self._database = Database(address, node.config.cluster_id)
+        store = self._store = PostgresStore(self._database)
+        self._work: asyncio.Task[None] | None = None
+        records = self.records = HoldingJournal(
+            self,
+            store,
+            name=f"{node.node_id}/{node.incarnation}",
+            clock=lambda: 0,  # the database has its own
+            # A node without Raft waits until one that has the decision releases the actor.
+            is_in_doubt=(lambda _: True) if raft is None else raft.decisions.is_in_doubt,
+            catch_up=None if raft is None else raft.consensus.read,
+        )
+        self.kept = RecordsAdministration(records, store)
+        self.foundation = (
+            Part(
+                "records",
+                start=self._start,
+                drain=records.drain,
+                close=self._close,
+                samples=lambda: chain(self.kept.samples(), store.samples()),
+            ),
+        )
+        deliveries = Deliveries(records, store, leads=lambda: not store.problem, longest_pause=_POLL)
+        self.presence = (delivering(deliveries, node),)
+
+    @property
+    def identity(self) -> str:
+        """What tells these records from those of other clusters; empty until the database has answered."""
+        return self._database.identity
+
+    def facts(self, facts: Facts) -> Facts:
+        """See `Storage`."""
+        return replace(facts, records=self._store.problem)
+
+    async def propose(self, machine: str, data: bytes, *, timeout: float | None = None) -> bytes:
+        """See `Log`. Refuse where two nodes may run an actor: one of them would answer from an old state."""
+        if isinstance(self._directory, AnnouncedDirectory) and len(self._directory.members()) > 1:
+            raise ConfigurationError(
+                "several nodes with durable actors must agree on where each one lives, which seed nodes do not: "
+                "use --directory etcd://…, or --new-cluster and --join",
+                executed=Executed.NO,
+            )
+        return await self._store.propose(machine, data)
+
+    async def _start(self) -> None:
+        """Raises ConfigurationError if the database refuses the node. While it is down, the node is not ready."""
+        if self._raft is not None:
+            self._database.identity = self._raft.records.state.head.moved_to
+        try:
+            await self._database.read_clock()
+            if self._raft is None:  # else it may need a leader
+                await self._open()
+        except StateUnavailable as error:
+            _log.warning("durable actors wait for %s", error.message)
+        self._work = asyncio.create_task(self._run(), name="database", context=contextvars.Context())
+        self._work.add_done_callback(report_failure)
+
+    async def _open(self) -> None:
+        raft = self._raft
+        if raft is None:
+            await open_store(self._database)
+        else:
+            self._store.waits = f"the records of the Raft log, if any, are moving to {self._database}"
+            await raft.consensus.read()
+            await move_records(self._database, raft.consensus, raft.records, f"raft {raft.consensus.founding}")
+        self._store.waits = ""
+
+    async def _run(self) -> None:
+        while self._store.waits:
+            try:
+                await self._open()
+            except OrbitError as error:
+                self._store.waits = error.message
+                if isinstance(error, ConfigurationError):
+                    self._node.refuse_to_run(error)
+                    return
+                await asyncio.sleep(_RETRY)
+        await Upkeep(self._store).run()
+
+    async def _close(self) -> None:
+        if self._work is not None:
+            self._work.cancel()
+            await asyncio.gather(self._work, return_exceptions=True)
+        await self.records.close()
+        await self._database.close()

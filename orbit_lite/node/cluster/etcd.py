@@ -1,0 +1,195 @@
+"""A node's membership in a cluster whose directory is in etcd."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+
+from orbit_lite.directory import Placement, ReplicatedDirectory
+from orbit_lite.directory.etcd.directory import EtcdDirectory
+from orbit_lite.directory.etcd.service import DirectoryPeerClient, DirectoryPeerService
+from orbit_lite.directory.etcd.session import PATIENCE
+from orbit_lite.directory.etcd.store import EtcdStore
+from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
+from orbit_lite.etcd import Etcd
+from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
+from orbit_lite.node.cluster.consensus import NodeConsensus
+from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node.cluster.replicated import DIRECTORY_TAG, directories_of
+from orbit_lite.node.cluster.storage import NO_STORAGE
+from orbit_lite.node.parts import Part
+from orbit_lite.node.readiness import Facts
+from orbit_lite.services import Announcement, Contact
+from orbit_lite.services.callers import check_node
+
+__all__ = ["EtcdMembership"]
+
+_log = logging.getLogger("orbit_lite.node")
+
+#: Seconds between two attempts to reach the Raft group.
+_RETRY = 0.2
+
+
+class EtcdMembership:
+    """See `Membership`; also the `Host` of its directory. identity: returns `Storage.identity`."""
+
+    def __init__(
+        self, node: LocalNode, raft: NodeConsensus | None, url: str, identity: Callable[[], str | None]
+    ) -> None:
+        config = node.config
+        patience = config.lease_duration * PATIENCE
+        self._node = node
+        self._identity = identity
+        self._etcd = Etcd(url, timeout=patience)
+        self._claim = None if raft is None else _RaftClaim(node, raft, self._etcd.config.url)
+        self._was_ready = False
+        self.refuse_to_run = node.refuse_to_run
+        directory = self.directory = EtcdDirectory(
+            EtcdStore(self._etcd, config.cluster_id),
+            partial(DirectoryPeerClient, node.pool, patience),
+            self,
+            incarnation=node.incarnation,
+            lease_duration=config.lease_duration,
+            placement=Placement(config.placement),
+        )
+        self.set_seeds(config.seed_nodes)
+        self.foundation = (
+            Part("etcd", close=self._etcd.close),
+            Part(
+                "directory",
+                services=[DirectoryPeerService(directory.partitions, check_node)],
+                start=self._start,
+                drain=self._leave,
+                close=self._close,
+                samples=directory.samples,
+            ),
+        )
+        self.presence = (Part("announcements", drain=self._retreat),)
+
+    # ------------------------------------------------------------ Membership
+
+    def facts(self, facts: Facts) -> Facts:
+        """See `Membership`. A node that was ready stays so while a partition is rebuilt, since all others serve."""
+        directory, session = self.directory, self.directory.session
+        has_lease = directory.permit() is not None
+        waits = session.problem if not has_lease else "" if self._was_ready else directory.cold_start
+        self._was_ready |= has_lease and not waits
+        problem = waits and f"the directory at {self._etcd.config.url} does not serve this node: {waits}"
+        return replace(facts, superseded=str(session.failure or ""), has_lease=has_lease, directory=problem)
+
+    def tell(self) -> None:
+        """Register this node's present types."""
+        self.directory.session.announce()
+
+    def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
+        """Replace the seeds, whose addresses count for nodes that do not register."""
+        self.directory.seeds = {**self._node.config.partners, **seeds}
+
+    async def take_in(self, announcement: Announcement, *, host: str) -> None:
+        """Refuse a node that hosts actors without etcd: its actors could run in the cluster, too."""
+        if announcement.node.capabilities.addressable_types:
+            raise ClusterError(
+                f"the members of this cluster register in etcd: start {announcement.node.id} with "
+                f"--directory {self._etcd.config.url}"
+            )
+
+    async def examine(self) -> Sequence[Contact]:
+        """Return how this node reaches each endpoint of etcd."""
+        return [
+            Contact(node_id="etcd", address=status.endpoint, error="; ".join(status.problems), version=status.version)
+            for status in await self._etcd.status()
+        ]
+
+    def _start(self) -> None:
+        registry = self._node.actors.registry
+        for actor_type in map(registry.get, registry.types):
+            if actor_type is not None and actor_type.state is not None and self._identity() is None:
+                raise ConfigurationError(f"{actor_type.name} has a durable `state`, but {NO_STORAGE}")
+        self.directory.start()
+        if self._claim is not None:
+            self.directory.spawn(self._claim.take(), "replace the directory of Raft")
+
+    async def _retreat(self, _: float) -> None:
+        """Tell the cluster to place no more actors here, and to give this node's partitions to others."""
+        self.tell()
+
+    async def _leave(self, _: float) -> None:
+        await self.directory.leave()
+        if self._claim is not None:
+            await self._claim.directory.leave()
+
+    async def _close(self) -> None:
+        try:
+            await self.directory.stop()
+        finally:
+            if self._claim is not None:
+                await self._claim.directory.stop()
+
+    # ------------------------------------------------------------ Host
+
+    @property
+    def info(self) -> NodeInfo:
+        return self._node.info
+
+    @property
+    def storage(self) -> str:
+        return self._identity() or ""
+
+    @property
+    def waits(self) -> str:
+        if self._claim is not None and self._claim.waits:
+            return self._claim.waits
+        return "it has not reached the state of its actors yet" if self._identity() == "" else ""
+
+    async def active(self, addressable_type: str) -> Sequence[AddressableReference]:
+        return await self._node.actors.references(addressable_type)
+
+    async def give_way(self, left: float) -> None:
+        if ended := await self._node.actors.give_way(left):
+            _log.warning("%d actors ended here: they may live on other nodes now", ended)
+
+    def forget(self, node_id: NodeId) -> None:
+        self._node.peers.forget(node_id)
+
+
+class _RaftClaim:
+    """Keeps the members of one Raft group from using two directories at once, which would run actors twice.
+
+    The node registers in Raft's directory, too, without actor types. It waits until no member uses that directory, and
+    then names etcd there. From then on a node that starts without `directory` refuses to run.
+    """
+
+    def __init__(self, node: LocalNode, raft: NodeConsensus, url: str) -> None:
+        self.directory = ReplicatedDirectory(raft.consensus, raft.directory, lease_duration=node.config.lease_duration)
+        self._waits = "it has not reached its Raft group yet"
+        self._node = node
+        self._url = url
+
+    @property
+    def waits(self) -> str:
+        """Why the node may not host actors. Without its Raft group it would keep actors whose state it cannot save."""
+        lost = "" if self.directory.has_lease else str(self.directory.failure or "it has lost its Raft group")
+        return self._waits or lost
+
+    def _info(self, url: str) -> NodeInfo:
+        return replace(self._node.info, capabilities=NodeCapabilities(tags={DIRECTORY_TAG: url}))
+
+    async def take(self) -> None:
+        await self.directory.start(self._info(""), incarnation=self._node.incarnation)
+        for url in ("", self._url):  # a node may have started between the two
+            await self._register(url)
+            while others := [node for node, named in directories_of(self.directory.machine) if named is None]:
+                self._waits = f"{others[0]} still uses the directory in Raft: restart it with --directory, too"
+                await self.directory.next_change()
+        self._waits = ""
+
+    async def _register(self, url: str) -> None:
+        while True:
+            try:
+                return await self.directory.set_self(self._info(url))
+            except OrbitError as error:
+                self._waits = f"it has not reached its Raft group yet: {error}"
+                await asyncio.sleep(_RETRY)

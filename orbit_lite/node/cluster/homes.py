@@ -1,0 +1,83 @@
+"""Keeps a node's actors in step with the replicated directory."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+from collections.abc import Coroutine
+from typing import Any, Protocol
+
+from orbit_lite.actors import ActorSystem
+from orbit_lite.directory import NodeChange, NodeFull, ReplicatedDirectory, Resync
+from orbit_lite.model import NodeId
+
+__all__ = ["HomeWatch"]
+
+_log = logging.getLogger("orbit_lite.node.homes")
+
+
+class Connections(Protocol):
+    """Connections to other nodes: PeerStreams."""
+
+    def forget(self, node_id: NodeId) -> None:
+        """Forget a node that is gone."""
+        ...
+
+
+class HomeWatch:
+    """Ends actors before they may run elsewhere, and ends streams to nodes that the cluster has given up.
+
+    This node's own clock says when its actors must end, because a node that is cut off does not hear of changes. A
+    change in the directory has already happened, so actors that no longer belong here end at once. Call `start`, and
+    `close` when the actors are closed.
+    """
+
+    def __init__(self, directory: ReplicatedDirectory, actors: ActorSystem, peers: Connections) -> None:
+        self._directory = directory
+        self._actors = actors
+        self._peers = peers
+        self._watch = directory.watch()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def start(self) -> None:
+        """Begin to follow the directory."""
+        self._directory.on_lease_lost = self._lease_lost
+        self._spawn(self._follow(), "follow the directory")
+
+    async def close(self) -> None:
+        """Stop following."""
+        self._directory.on_lease_lost = None
+        self._watch.close()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        # In an empty context: the task must not inherit the deadline of a running call.
+        task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
+        self._tasks.add(task)
+        task.add_done_callback(self._ended)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            _log.error("%s failed", task.get_name(), exc_info=error)
+
+    def _lease_lost(self, left: float) -> None:
+        self._spawn(self._give_way(left), "put actors away")
+
+    async def _give_way(self, left: float) -> None:
+        if ended := await self._actors.give_way(left):
+            _log.warning("%d actors ended here: they may live on other nodes now", ended)
+
+    async def _follow(self) -> None:
+        async for change in self._watch:
+            match change:
+                case NodeChange(_, node_id, record) if node_id != self._actors.node_id:
+                    if record is None:
+                        self._peers.forget(node_id)
+                case NodeFull(_, node_id) if node_id == self._actors.node_id:
+                    await self._actors.make_room()
+                case NodeChange() | Resync() if self._directory.has_lease:  # without a lease, the clock ends all actors
+                    await self._give_way(0.0)

@@ -1,0 +1,194 @@
+"""Lets a node join its cluster at each start: it tells the leader its name and address until the leader has settled it.
+
+So a new node becomes a member, and a member that comes back at another address is found again. A node that must wait
+says why, in the log and in `orbit-lite raft status`. A node that is refused for good leaves consensus.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+import random
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import ClusterError, OrbitError, Status
+from orbit_lite.raft import JoinRefused, RaftConsensus
+from orbit_lite.raft.identity import store_name
+from orbit_lite.services import GrpcRaftTransport
+from orbit_lite.services.raft.admission import Claim, Verdict, ask_to_join
+from orbit_lite.services.raft.links import who_is_at
+from orbit_lite.telemetry.logs import report_failure
+
+__all__ = ["Joining"]
+
+_log = logging.getLogger("orbit_lite.node")
+
+#: The pause between two attempts.
+_PAUSE = Backoff(0.1, 5.0)
+#: Attempts after which we warn with the reason for the wait: a cluster that starts has no leader at first.
+_PATIENCE = 8
+
+
+class Joining:
+    """Asks until the leader has settled this node's name and address.
+
+    contacts: addresses to ask, besides the members that the store knows. settled: called in a thread, once this node is
+    a member.
+    """
+
+    def __init__(
+        self,
+        consensus: RaftConsensus,
+        transport: GrpcRaftTransport,
+        contacts: Sequence[str],
+        *,
+        settled: Callable[[], None],
+    ) -> None:
+        self._consensus = consensus
+        self._transport = transport
+        self._contacts = contacts
+        self._settled = settled
+        self._was_member = False
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self, address: str, *, was_member: bool) -> None:
+        """Begin to ask, once others can reach this node at `address`. was_member: it was a member before."""
+        self._was_member = was_member
+        self._consensus.waits = "it has just begun to ask"
+        work = self._run(address)
+        # In an empty context: the task must not inherit the deadline of a running call.
+        self._task = asyncio.get_running_loop().create_task(work, name="join", context=contextvars.Context())
+        self._task.add_done_callback(report_failure)
+
+    async def close(self) -> None:
+        """Stop asking."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    async def _run(self, address: str) -> None:
+        consensus, tries = self._consensus, 0
+        while consensus.is_running:
+            try:
+                reason = await self._try(address)
+            except JoinRefused as error:
+                consensus.fail(error)
+                return
+            if not reason:
+                try:
+                    await asyncio.to_thread(self._settled)
+                except OrbitError as error:  # a full disk, say: without the note, a removed node would join again
+                    reason = f"it cannot note that it is a member: {error}"
+                else:
+                    consensus.waits = ""
+                    _log.info("node %s is a member of cluster %s", consensus.node_id, consensus.cluster_id)
+                    return
+            tries += 1
+            if tries == _PATIENCE or (tries > _PATIENCE and reason != consensus.waits):
+                _log.warning("node %s waits for its cluster: %s", consensus.node_id, reason)
+            consensus.waits = reason
+            await asyncio.sleep(_PAUSE.after(tries, random.random()))
+
+    async def _try(self, address: str) -> str:
+        """Try once. Return the reason if it is not settled yet, else an empty text. Raises JoinRefused."""
+        consensus = self._consensus
+        store = store_name(consensus.store.store_id, consensus.store.life)
+        claim = Claim(consensus.cluster_id, consensus.node_id, store, consensus.founding, self._was_member, address)
+        if not consensus.is_leader():
+            return await self._ask_all(claim)
+        member = consensus.core.configuration.member(consensus.node_id)
+        if member is not None and member.address == address:
+            return ""
+        if len(consensus.get_cluster_nodes()) > 1 and (reason := await self._ask_all(claim)):
+            return reason  # no other node has reached this one at its new address
+        try:
+            await consensus.move_node(consensus.node_id, address, timeout=_PAUSE.longest)
+        except OrbitError as error:  # another change is under way, or this node no longer leads
+            return error.message
+        return ""
+
+    async def _ask_all(self, claim: Claim) -> str:
+        """Ask one contact after the other, the leader first, until one settles it. Return the reasons if none does.
+
+        Raises JoinRefused when no contact is left that could let this node in. One refusal is not enough, because it
+        may come from a contact that is not a member.
+        """
+        reasons: dict[str, str] = {}
+        refusal: JoinRefused | None = None
+        is_awaited = False
+        done = {claim.address}
+        waiting = deque(self._addresses())
+        while waiting:
+            contact = waiting.popleft()
+            if contact in done:
+                continue
+            done.add(contact)
+            try:
+                verdict = await self._ask(contact, claim)
+            except JoinRefused as error:
+                refusal = refusal or error
+                continue
+            except OrbitError as error:
+                reasons[contact] = _reason(error)
+                continue
+            if verdict is None:
+                continue
+            if verdict.is_settled:
+                return ""
+            reasons[contact] = verdict.waits
+            is_awaited = is_awaited or bool(verdict.waits)
+            if leader := await self._note_leader(verdict):
+                waiting.appendleft(leader)
+        if refusal is None and not reasons and self._is_newcomer:
+            refusal = JoinRefused(
+                f"{claim.node_id} cannot join itself: name another node, or found a cluster with --new-cluster"
+            )
+        hopes = [f"{contact}: {reason}" for contact, reason in reasons.items() if reason]
+        # A member can hope for silent nodes, which it has known before. A new node knows only their addresses.
+        if refusal is not None and not is_awaited and (self._is_newcomer or not hopes):
+            raise refusal
+        return "; ".join(hopes) or "no other node is known"
+
+    async def _ask(self, contact: str, claim: Claim) -> Verdict | None:
+        """Ask the node at an address. Return None if that is this node itself. Raises JoinRefused, OrbitError."""
+        try:
+            if self._is_newcomer:  # it knows no node yet, and would refuse the leader that adds it
+                said = await who_is_at(self._transport.pool, contact)
+                if said.store == claim.store:
+                    return None
+                self._consensus.peers.believe(said)
+            return await ask_to_join(self._transport.pool, contact, claim)
+        except OrbitError as error:
+            if error.code is not Status.FAILED_PRECONDITION:
+                raise
+            reason = error.message.removeprefix(ClusterError.prefix)
+            raise JoinRefused(f"{contact} refuses this node: {reason}") from error
+
+    @property
+    def _is_newcomer(self) -> bool:
+        return not self._consensus.core.configuration.members
+
+    def _addresses(self) -> list[str]:
+        """Return the addresses to ask, the leader's first."""
+        consensus, known = self._consensus, self._transport.addresses()
+        leader = consensus.get_leader()
+        members = [member.address for member in consensus.core.configuration.members]
+        contacts = (known.get(leader, "") if leader else "", *self._contacts, *members, *known.values())
+        return [contact for contact in contacts if contact]
+
+    async def _note_leader(self, verdict: Verdict) -> str:
+        """Return the leader's address, and remember it: a new node cannot learn it otherwise before it has the log."""
+        if verdict.leader is None or not verdict.leader_address:
+            return ""
+        if verdict.leader not in self._transport.addresses():
+            await self._transport.update_node_address(verdict.leader, verdict.leader_address)
+        return verdict.leader_address
+
+
+def _reason(error: OrbitError) -> str:
+    if error.code is Status.UNIMPLEMENTED:
+        return "this node takes no part in consensus; start it with --new-cluster, or ask another one"
+    return error.message

@@ -1,0 +1,87 @@
+"""The interfaces between a node, its kind of directory, and the place of its records. `Cluster` chooses them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Protocol
+
+from orbit_lite.actors import ActorSystem
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import Directory, NodeId, NodeInfo, Records
+from orbit_lite.node.certificates import Certificates
+from orbit_lite.node.parts import Part
+from orbit_lite.node.readiness import Facts
+from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.records import RecordsAdministration
+from orbit_lite.rpc import ConnectionPool
+from orbit_lite.services import Announcement, Contact, OrbitTransactionService, PeerStreams
+
+__all__ = ["LocalNode", "Membership", "Storage"]
+
+
+class LocalNode(Protocol):
+    """The node, as its cluster sees it. `actors` and `peers` exist once the node starts."""
+
+    node_id: NodeId
+    incarnation: int
+    config: NodeConfig
+    transactions: OrbitTransactionService
+    pool: ConnectionPool
+    actors: ActorSystem
+    peers: PeerStreams
+    certificates: Certificates
+
+    @property
+    def info(self) -> NodeInfo: ...
+
+    def announcement(self) -> Announcement: ...
+
+    def refuse_to_run(self, reason: OrbitError) -> None:
+        """End the node, because its configuration keeps it out of its cluster, and it could never serve anybody."""
+
+
+class _Component(Protocol):
+    @property
+    def foundation(self) -> Sequence[Part]:
+        """Parts that start before the node's actors, and end after them."""
+
+    @property
+    def presence(self) -> Sequence[Part]:
+        """Parts that start when the node serves, and drain before any work ends."""
+
+    def facts(self, facts: Facts) -> Facts:
+        """Return the facts, with what this component knows about the node's readiness."""
+
+
+class Membership(_Component, Protocol):
+    """A kind of directory, with the parts that keep it up to date."""
+
+    @property
+    def directory(self) -> Directory: ...
+
+    def tell(self) -> None:
+        """Tell the other nodes that this one hosts other types than before."""
+
+    async def take_in(self, announcement: Announcement, *, host: str) -> None:
+        """Take in a node that announces itself from this host. Raises OrbitError when it cannot be a member."""
+
+    async def examine(self) -> Sequence[Contact]:
+        """Return how this node reaches the servers that keep the directory."""
+
+    def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
+        """Replace the nodes that the configuration names."""
+
+
+class Storage(_Component, Protocol):
+    """A place for the records of durable actors, with the parts that write them and make recorded calls."""
+
+    @property
+    def records(self) -> Records: ...
+
+    @property
+    def identity(self) -> str | None:
+        """What tells these records from those of other clusters. Empty: not known yet. None: they are not durable."""
+
+    @property
+    def kept(self) -> RecordsAdministration:
+        """The records, as operators see them."""

@@ -1,0 +1,112 @@
+"""A node's membership in a cluster whose directory is a state machine of Raft."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from orbit_lite.directory import DirectoryMachine, NodeChange, Placement, ReplicatedDirectory
+from orbit_lite.errors import ClusterError, ConfigurationError
+from orbit_lite.model import NodeId, NodeStatus
+from orbit_lite.node.cluster.consensus import NodeConsensus
+from orbit_lite.node.cluster.homes import HomeWatch
+from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node.parts import Part
+from orbit_lite.node.readiness import Facts
+from orbit_lite.services import Announcement, Contact
+
+__all__ = ["DIRECTORY_TAG", "GRACE", "ReplicatedMembership", "directories_of"]
+
+#: Tag of the members that keep their directory in etcd: its URL, or empty while they wait to use it.
+DIRECTORY_TAG = "directory"
+#: Last part of a node's lease, in which it ends its actors and runs no call any more.
+GRACE = 0.1
+#: Steps of the cluster's clock within a lease, and the longest of them in seconds.
+_TICKS = 8
+_LONGEST_TICK = 1.0
+
+
+def directories_of(machine: DirectoryMachine) -> list[tuple[NodeId, str | None]]:
+    """Return the members that run, each with its `DIRECTORY_TAG`; None: it uses this directory."""
+    running = (record.info for record in machine.nodes.values() if record.info.status is not NodeStatus.STOPPED)
+    return [(info.id, info.capabilities.tags.get(DIRECTORY_TAG)) for info in running]
+
+
+class ReplicatedMembership:
+    """See `Membership`."""
+
+    def __init__(self, node: LocalNode, raft: NodeConsensus) -> None:
+        config, lease = node.config, node.config.lease_duration
+        self._node = node
+        self._machine = raft.directory
+        self._homes: HomeWatch | None = None
+        self.directory = ReplicatedDirectory(
+            raft.consensus,
+            raft.directory,
+            lease_duration=lease,
+            tick_interval=min(_LONGEST_TICK, lease / _TICKS),
+            placement=Placement(config.placement),
+            seeds={**config.partners, **config.seed_nodes},
+            expected_nodes=config.expected_nodes,
+            grace=lease * GRACE,
+        )
+        self.foundation = (Part("directory", start=self._start, drain=self._leave, close=self._close),)
+        self.presence = (Part("announcements", drain=self._retreat),)
+
+    def facts(self, facts: Facts) -> Facts:
+        """See `Membership`."""
+        return replace(facts, superseded=str(self.directory.failure or ""), has_lease=self.directory.has_lease)
+
+    def tell(self) -> None:
+        """Register this node's present types."""
+        self.directory.announce(self._node.info)
+
+    async def examine(self) -> Sequence[Contact]:
+        """See `Membership`. This directory has no servers."""
+        return ()
+
+    def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
+        """Replace the seeds, whose addresses count for nodes that do not register."""
+        self.directory.set_seeds({**self._node.config.partners, **seeds})
+
+    async def take_in(self, announcement: Announcement, *, host: str) -> None:
+        """Refuse a node that hosts actors but is not registered: its actors could run in the cluster, too.
+
+        A node without actors is not a member, but may call those of the cluster.
+        """
+        node = announcement.node
+        if node.capabilities.addressable_types and node.id not in self._machine.nodes:
+            raise ClusterError(
+                f"the members of this cluster agree by consensus, and {node.id} takes no part in it: "
+                f"start that node with --join {self._node.info.url.removeprefix('http://')}"
+            )
+
+    def _check_directory(self, change: object) -> None:
+        """Refuse to run when this node registers while other members find their actors by etcd."""
+        node = self._node
+        if not isinstance(change, NodeChange) or change.node_id != node.node_id or change.record is None:
+            return
+        for other, url in directories_of(self._machine) if change.record.incarnation >= node.incarnation else ():
+            if url:
+                self.directory.announce(replace(node.info, status=NodeStatus.STOPPED))
+                node.refuse_to_run(ConfigurationError(f"{other} keeps the directory in etcd: add --directory {url}"))
+
+    async def _start(self) -> None:
+        self._machine.listen(self._check_directory)
+        await self.directory.start(self._node.info, incarnation=self._node.incarnation)
+        self._homes = HomeWatch(self.directory, self._node.actors, self._node.peers)
+        self._homes.start()
+
+    async def _retreat(self, _: float) -> None:
+        """Tell the cluster to place no more actors here. Those here keep their homes until their calls are done."""
+        self.tell()
+
+    async def _leave(self, _: float) -> None:
+        await self.directory.leave()
+
+    async def _close(self) -> None:
+        try:
+            if self._homes is not None:
+                await self._homes.close()
+        finally:
+            await self.directory.stop()

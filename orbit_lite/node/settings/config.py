@@ -1,0 +1,242 @@
+"""NodeConfig: all settings of a node."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from orbit_lite.actors import ActorConfig
+from orbit_lite.config import FLAG, NAMES, PATH, TEXT, Config, choice, flag, number, seconds, section, setting, whole
+from orbit_lite.errors import ConfigurationError, quote
+from orbit_lite.model import NodeId
+from orbit_lite.model.shards import MAX_SHARDS, node_of
+from orbit_lite.node.settings.values import (
+    CONTACTS,
+    DATABASE,
+    DIRECTORY,
+    HTTP_PORT,
+    NODE_ID,
+    PLACEMENT,
+    SEEDS,
+    SHARDS,
+    advertised_url,
+)
+from orbit_lite.raft import RaftConfig
+from orbit_lite.rpc import BreakerConfig, PoolConfig, RetryConfig, ServerConfig, TransportConfig
+from orbit_lite.security import JoinToken
+from orbit_lite.security.config import SecurityConfig
+
+__all__ = ["CLUSTER_FILE", "NodeConfig", "raft_directory"]
+
+LOG_LEVELS = {
+    "debug": "debug",
+    "trace": "debug",  # Orbit-RS has a level below debug
+    "info": "info",
+    "warning": "warning",
+    "warn": "warning",
+    "error": "error",
+    "critical": "critical",
+}
+CARRIERS = {name: name for name in ("process", "thread", "interpreter")}
+LOG_FORMATS = {name: name for name in ("auto", "text", "json")}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeConfig(Config):
+    """Settings of a node. Durations are seconds.
+
+    Each value may also be written as in a configuration file: `node_id="shop:one"`, `data_dir="data"`, `"30s"`. Raises
+    ConfigurationError for a value that is malformed or out of range.
+    """
+
+    node_id: NodeId | None = setting(None, NODE_ID, key="server.node_id", fallbacks=("NODE_ID", "POD_NAME"))
+    """Who this node is; None = a random key in the namespace "default", new at every start, or the one in `data_dir`
+    for a node that takes part in consensus."""
+
+    bind: str = setting("127.0.0.1", TEXT, key="server.bind_address")
+    """Host or address to listen on. A node that other machines can reach needs certificates, see `secure`."""
+
+    advertise: str | None = setting(None, TEXT, key="server.advertise")
+    """`HOST`, `HOST:PORT` or URL under which others reach this node; None = `bind`, or the machine's name if that
+    means all interfaces."""
+
+    zone: str | None = setting(None, TEXT, key="server.zone")
+    """The availability zone or rack of this node. Balanced calls prefer the same host, then the same zone."""
+
+    data_dir: Path | None = setting(None, PATH, key="server.data_dir")
+    """Where durable state is kept. A node that has it and names no other node is a cluster of its own, with Raft on. A
+    node that finds its log there goes on with it.
+    None = a folder of the current directory named after the node, if there is any state."""
+
+    shards: int | str = setting(1, SHARDS, key="server.shards")
+    """Event loops that run this node's actors; "auto" = one for each core that the process may use."""
+
+    shard_port: int = whole(0, 0, 65536 - MAX_SHARDS, key="server.shard_port")
+    """Port of shard 1; the next shards take the next ports. 0 = any free ones. Callers that cannot reach these ports
+    use the main one."""
+
+    shard_carrier: str = setting("process", choice(CARRIERS), key="server.shard_carrier")
+    """What each further shard runs on: a process, a thread (for free-threaded Python), or an interpreter (Python
+    3.14)."""
+
+    dev_mode: bool = flag(False, key="server.dev_mode")
+    """For development: the log level is debug unless you set it."""
+
+    port: int = whole(50051, 0, 65535, key="protocols.grpc.port", variable="ORBIT_GRPC_PORT", fallbacks=("PORT",))
+    """Port to listen on; 0 = any free one."""
+
+    reflection: bool = flag(True, key="protocols.grpc.reflection", variable="ORBIT_GRPC_REFLECTION")
+    """Serve grpc.reflection, which tells callers what this node serves."""
+
+    server: ServerConfig = section(ServerConfig, key="protocols.grpc", prefix="ORBIT_GRPC_")
+
+    http_port: int | str | None = setting(None, HTTP_PORT, key="protocols.http.port", variable="ORBIT_HTTP_PORT")
+    """Port of the admin page, of probes and metrics; "auto" = 8080, or the next free one. `orbit-lite serve` takes
+    "auto" unless you say otherwise."""
+
+    http_bind: str = setting("127.0.0.1", TEXT, key="protocols.http.bind_address", variable="ORBIT_HTTP_BIND")
+    """Address to listen on for HTTP. Whoever reaches it sees the cluster, but can change nothing."""
+
+    http_hosts: tuple[str, ...] = setting((), NAMES, key="protocols.http.hosts", variable="ORBIT_HTTP_HOSTS")
+    """Further host names under which browsers may open the admin page. Addresses, localhost and the advertised name
+    always work."""
+
+    actor_modules: tuple[str, ...] = setting((), NAMES, key="actor_system.modules")
+    """Python modules whose actor classes this node hosts."""
+
+    actor_system: ActorConfig = section(ActorConfig, key="actor_system", prefix="ORBIT_ACTOR_")
+
+    placement: Mapping[str, NodeId] = setting(dict, PLACEMENT, key="actor_system.placement", variable=None)
+    """`Type:key` or `Type` → the node where such actors live; the same on all nodes."""
+
+    cluster_id: str = setting("default", TEXT, key="cluster.id")
+    """Nodes of another cluster are refused."""
+
+    seed_nodes: Mapping[NodeId, str] = setting(dict, SEEDS, key="cluster.seed_nodes", reloadable=True)
+    """Nodes that this one contacts first, with their endpoints; one that runs is enough."""
+
+    directory: str | None = setting(None, DIRECTORY, key="cluster.directory")
+    """etcd that keeps the members of the cluster, as `etcd://HOST:PORT,HOST:PORT`; the same on all nodes. None = the
+    Raft log, or announcements without one."""
+
+    partners: Mapping[NodeId, str] = setting(dict, SEEDS, key="cluster.partners")
+    """Nodes of other clusters, with their endpoints, that take part in transactions with this one; see `placement`."""
+
+    state: str | None = setting(None, DATABASE, key="cluster.state")
+    """Database for the state of durable actors, as `postgresql://USER@HOST/DATABASE`; the same on all nodes. Records in
+    the Raft log move there, for good. None = the Raft log, or memory without one."""
+
+    announce_interval: float = seconds(5.0, 0.1, 3600.0, key="cluster.announce_interval")
+    """Time between two announcements to one node."""
+
+    lease_duration: float = seconds(15.0, 0.2, 86_400.0, key="cluster.lease_duration")
+    """How long others believe an announcement. At least twice `announce_interval`, so that one may get lost."""
+
+    expected_nodes: int = whole(1, 1, 100_000, key="cluster.expected_nodes")
+    """Nodes that start together. In its first 10 s a node places no actor until so many have joined, so that the first
+    node does not get all actors. Members of Raft wait for each other without this, for 2 s. The directory on etcd
+    ignores it, and waits one lease."""
+
+    rebalance_rate: float | None = number(10.0, 0.01, 100_000.0, none="off", key="cluster.rebalance_rate")
+    """Actors a second that this node moves to nodes that have joined; None = only `orbit-lite rebalance` moves them."""
+
+    raft: bool = flag(False, key="raft.enabled", also=("ORBIT_RAFT_ENABLED",))
+    """Take part in consensus, which replicates the cluster's directory. `new_cluster` and `join` imply it. Without
+    them, the node continues in the cluster of its store, or founds one together with its `seed_nodes`, which must all
+    name the same nodes."""
+
+    new_cluster: bool = flag(False, key="raft.new_cluster", variable="ORBIT_RAFT_NEW_CLUSTER")
+    """Found a cluster, with only this node at first. No effect on a node that has a cluster."""
+
+    join: Sequence[str] = setting((), CONTACTS, key="raft.join", variable="ORBIT_RAFT_JOIN")
+    """Nodes in the cluster to join, as `HOST:PORT`; one that runs is enough. A cluster with certificates wants the line
+    that `orbit-lite invite` prints, `TOKEN@HOST:PORT`. No effect on a node that has a cluster."""
+
+    secure: bool | None = setting(None, FLAG, key="security.enabled", variable="ORBIT_SECURE")
+    """Whether all connections need certificates; None = as soon as other machines can reach the node, see `bind`."""
+
+    cluster_file: Path | None = setting(None, PATH, key="cluster.file", variable="ORBIT_CLUSTER_FILE")
+    """File by which this node joins, instead of `join`; `orbit-lite cert export` writes it. No effect on a node that
+    has a cluster."""
+
+    certificate_life: float = seconds(90 * 86_400.0, 60.0, key="security.certificate_life")
+    """Time for which the cluster's authority signs. Nodes renew their certificates at 50 to 80 % of it."""
+
+    consensus: RaftConfig = section(RaftConfig, key="raft", prefix="ORBIT_RAFT_")
+
+    security: SecurityConfig = section(SecurityConfig)
+
+    transport: TransportConfig = section(TransportConfig)
+
+    retry: RetryConfig = section(RetryConfig)
+
+    pool: PoolConfig = section(PoolConfig)
+
+    breaker: BreakerConfig = section(BreakerConfig)
+
+    log_level: str = setting("info", choice(LOG_LEVELS), key="logging.level", reloadable=True)
+    """debug, info, warning, error or critical."""
+
+    log_format: str = setting("auto", choice(LOG_FORMATS), key="logging.format")
+    """text, json, or auto: text on a terminal and JSON elsewhere."""
+
+    trace_ratio: float | None = number(None, 0.0, 1.0, none="off", key="tracing.ratio")
+    """Share of the calls that begin a trace of OpenTelemetry; 0 = only continue those of callers. Needs
+    opentelemetry-sdk."""
+
+    drain_timeout: float = seconds(30.0, 0.0, 86_400.0, key="drain.timeout")
+    """Time in which a stopping node finishes its work in flight."""
+
+    allow_remote_drain: bool = flag(False, key="drain.allow_remote", variable="ORBIT_DRAIN_ALLOW_REMOTE")
+    """Let other machines ask this node to drain and stop."""
+
+    def _check_together(self) -> None:
+        if any(char.isspace() or char in "/@" for char in self.bind):
+            raise ConfigurationError(f"bind={quote(self.bind)!r}: must be a host name or address, without a port")
+        if not self.cluster_id.isascii() or not self.cluster_id.isprintable():
+            raise ConfigurationError(f"cluster_id={quote(self.cluster_id)!r}: must be printable ASCII")
+        if self.node_id is not None and node_of(self.node_id) != self.node_id:
+            raise ConfigurationError(f"node_id={quote(self.node_id.key)!r}: only the ids of shards end in /shard-N")
+        least = 2 * self.announce_interval
+        if self.lease_duration < least:
+            raise ConfigurationError(
+                f"lease_duration={self.lease_duration!r}: must be at least {least:g}, twice announce_interval"
+            )
+        if self.new_cluster and self.join:
+            raise ConfigurationError("new_cluster=true: a node that founds a cluster cannot join another one, see join")
+        if self.new_cluster or self.join:
+            object.__setattr__(self, "raft", True)
+        if self.pool.service_config is not None:
+            from orbit_lite.rpc.client.balance.service_config import read_service_config  # noqa: PLC0415  # rarely used
+
+            read_service_config(self.pool.service_config)
+        if self.advertise is not None:
+            self.advertised_url(port=self.port or 1, hostname="localhost")
+
+    @property
+    def has_cluster_file(self) -> bool:
+        """Whether the node has certificates of its cluster from an earlier start."""
+        return self.data_dir is not None and (self.data_dir / CLUSTER_FILE).exists()
+
+    @property
+    def token(self) -> JoinToken | None:
+        """The token in `join`."""
+        return next((token for contact in self.join if (token := getattr(contact, "token", None)) is not None), None)
+
+    def advertised_url(self, *, port: int, hostname: str) -> str:
+        """Return the URL under which others reach the node.
+
+        port: the port that is bound; hostname: the machine's own name.
+        """
+        return advertised_url(self.advertise, bind=self.bind, port=port, hostname=hostname)
+
+
+#: The file in `data_dir` with the certificates of a node.
+CLUSTER_FILE: Final = "cluster.pem"
+
+
+def raft_directory(data_dir: Path) -> Path:
+    """Return the folder in `data_dir` that holds the log of consensus."""
+    return data_dir / "raft"

@@ -1,0 +1,107 @@
+"""The name of a node that keeps state, and the folder for that state.
+
+A folder of state belongs to one node for good, because it holds that node's votes and log. A file in it has the node's
+name. So a node without a configured name has the same one at each start, and a wrong name is noticed.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+import string
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote as percent_encoded
+
+from orbit_lite.errors import ConfigurationError, IoError, OrbitError
+from orbit_lite.model import NodeId
+from orbit_lite.node.settings.config import NodeConfig, raft_directory
+from orbit_lite.storage.files import replacing
+
+__all__ = ["Identity", "check_identity", "identified", "keep_identity", "kept_identity", "with_raft"]
+
+FILE: Final = "identity.json"
+
+_ALPHABET = string.ascii_lowercase + string.digits
+_DRAWN_LENGTH = 8
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """The content of the file. is_member: the node is a member of a cluster."""
+
+    node_id: NodeId
+    is_member: bool = False
+
+
+def with_raft(config: NodeConfig) -> NodeConfig:
+    """Return the configuration with Raft on if its data_dir needs that.
+
+    A folder that has a log goes on with it: else the node would serve without the state in it. With an empty folder, a
+    node that names no other node is a cluster of its own, unless etcd and a database leave nothing for Raft to keep.
+    """
+    if config.data_dir is None or config.raft:
+        return config
+    if config.seed_nodes or (config.directory and config.state):
+        return replace(config, raft=raft_directory(config.data_dir).exists())
+    return replace(config, new_cluster=True)
+
+
+def identified(config: NodeConfig) -> NodeConfig:
+    """Return the configuration with data_dir and node_id filled in.
+
+    data_dir becomes a folder of the current directory, named after the node or else after its port. node_id becomes the
+    name in that folder, or a new one. Raises ConfigurationError if the folder holds state without a name. Writes
+    nothing: see `keep_identity`.
+    """
+    drawn = NodeId("node-" + "".join(secrets.choice(_ALPHABET) for _ in range(_DRAWN_LENGTH)))
+    folder = config.data_dir or Path(_folder_name(config, drawn))
+    kept = kept_identity(folder)
+    if config.node_id is None and kept is None and raft_directory(folder).exists():
+        raise ConfigurationError(f"{folder} holds the state of a node and does not say which: name it with --node-id")
+    return replace(config, data_dir=folder, node_id=config.node_id or (drawn if kept is None else kept.node_id))
+
+
+def _folder_name(config: NodeConfig, drawn: NodeId) -> str:
+    if config.node_id is None:
+        return f"node-{config.port}.orbit" if config.port else f"{drawn.key}.orbit"
+    names = (config.node_id.namespace, config.node_id.key)
+    return "-".join(percent_encoded(name, safe="") for name in names if name != "default") + ".orbit"
+
+
+def kept_identity(folder: Path) -> Identity | None:
+    """Return the node whose state the folder holds; None if it has no name. Raises ConfigurationError, IoError."""
+    file = folder / FILE
+    try:
+        document = json.loads(file.read_text(encoding="utf-8"))
+        return Identity(NodeId.parse(document["node_id"]), document["is_member"] is True)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError as error:
+        raise IoError(f"{file}: {error.strerror or error}") from error
+    except (ValueError, LookupError, TypeError, OrbitError) as error:
+        raise ConfigurationError(f"{file} is damaged: remove it, and name the node with --node-id") from error
+
+
+def check_identity(folder: Path, node_id: NodeId) -> None:
+    """Check that the state in the folder is this node's. Raises ConfigurationError."""
+    kept = kept_identity(folder)
+    if kept is not None and kept.node_id != node_id:
+        raise ConfigurationError(
+            f"{folder} holds the state of {kept.node_id}, and this node is {node_id}: start it with "
+            f"--node-id {kept.node_id.namespace}:{kept.node_id.key}, or name another --data-dir"
+        )
+
+
+def keep_identity(folder: Path, identity: Identity) -> None:
+    """Write the node's name into its folder. Only for the process that has its store open. Raises IoError."""
+    if kept_identity(folder) == identity:
+        return
+    name = f"{identity.node_id.namespace}:{identity.node_id.key}"
+    document = {"node_id": name, "is_member": identity.is_member}
+    try:
+        with replacing(folder / FILE) as file:
+            file.write(json.dumps(document, indent=2).encode() + b"\n")
+    except OSError as error:
+        raise IoError(f"{folder / FILE}: {error.strerror or error}") from error

@@ -1,0 +1,209 @@
+"""Loads a node's configuration.
+
+Each value comes from the command line, else from the environment, else from the file, else from variables that other
+programs set (`NODE_ID`, `POD_NAME`, `PORT`), else it has its default. We keep the origin of each value.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import difflib
+import operator
+import tomllib
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from orbit_lite.config import Config, shown, suggestion
+from orbit_lite.errors import ConfigurationError, quote
+from orbit_lite.model import Json
+from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.table import SETTINGS, Setting
+
+__all__ = ["SEARCH_PATH", "LoadedConfig", "Reload", "load_config", "reloadable"]
+
+#: The places of the configuration file if none is named; the first that exists is read.
+SEARCH_PATH: tuple[Path, ...] = (Path("config/orbit-lite.toml"), Path("/etc/orbit/orbit-lite.toml"))
+
+
+@dataclass(frozen=True, slots=True)
+class LoadedConfig:
+    """A configuration and where it comes from.
+
+    origins: key of each setting → `default`, the file, the variable or `option`. path: the file that was read.
+    warnings: possible mistakes, one sentence each.
+    """
+
+    config: NodeConfig
+    origins: Mapping[str, str]
+    path: Path | None = None
+    warnings: tuple[str, ...] = ()
+
+    def rows(self) -> Iterator[tuple[str, Json, str]]:
+        """Yield each setting's key, its value as a file would have it (None: not set), and its origin."""
+        for setting in SETTINGS:
+            value = _get(self.config, setting)
+            written = setting.kind.none if value is None else setting.kind.show(value)
+            yield setting.key, written, self.origins[setting.key]
+
+
+def load_config(
+    path: Path | str | None = None,
+    *,
+    environ: Mapping[str, str],
+    overrides: Mapping[str, object] | None = None,
+    defaults: Mapping[str, object] | None = None,
+    search: Sequence[Path] = SEARCH_PATH,
+) -> LoadedConfig:
+    """Load a node's configuration.
+
+    path: the file to read; None = `ORBIT_CONFIG`, else the first of `search` that exists. overrides: the options of the
+    command line, by key (`protocols.grpc.port`) or attribute (`port`), as text or as value; None = not set. defaults:
+    the program's own, by key, instead of those of NodeConfig. Raises ConfigurationError, which names the file, variable
+    or option, the key, the value, and what is expected.
+    """
+    if path is None:
+        path = environ.get("ORBIT_CONFIG") or next((candidate for candidate in search if candidate.is_file()), None)
+    file = None if path is None else Path(path)
+    said = _options(overrides or {})
+    written = {} if file is None else _flatten(_read_file(file), file)
+    found: dict[str, tuple[object, str]] = {}
+    for setting in SETTINGS:
+        source = _find(setting, said, environ, written, file)
+        if source is None:
+            continue
+        raw, origin = source
+        try:
+            found[setting.key] = setting.kind.read(raw), origin
+        except ValueError as error:
+            raise ConfigurationError(f"{origin}: {setting.key} = {shown(raw)}: must be {error}") from error
+    if found.get("server.dev_mode", (False,))[0] and "logging.level" not in found:
+        found["logging.level"] = "debug", "server.dev_mode"
+    for key in ("raft.new_cluster", "raft.join"):
+        if found.get(key, (False,))[0]:
+            found["raft.enabled"] = True, key
+    for key, value in (defaults or {}).items():
+        found.setdefault(key, (value, "default"))
+    origins = {setting.key: found[setting.key][1] if setting.key in found else "default" for setting in SETTINGS}
+    return LoadedConfig(_build(found), origins, file, tuple(_doubtful_variables(environ)))
+
+
+def _find(
+    setting: Setting,
+    said: Mapping[str, object],
+    environ: Mapping[str, str],
+    written: Mapping[str, object],
+    file: Path | None,
+) -> tuple[object, str] | None:
+    if setting.key in said:
+        return said[setting.key], "option"
+    for variable in setting.env:
+        if environ.get(variable):
+            return environ[variable], variable
+    if setting.key in written:
+        return written[setting.key], str(file)
+    for variable in setting.fallback_env:
+        if environ.get(variable):
+            return environ[variable], variable
+    return None
+
+
+def _options(overrides: Mapping[str, object]) -> dict[str, object]:
+    names = {name: setting.key for setting in SETTINGS for name in (setting.attribute, setting.key)}
+    for name in overrides:
+        if name not in names:
+            raise ConfigurationError(f"option: unknown setting {name!r}{suggestion(name, names)}")
+    return {names[name]: value for name, value in overrides.items() if value is not None}
+
+
+def _read_file(file: Path) -> dict[str, Any]:
+    try:
+        return tomllib.loads(file.read_text(encoding="utf-8"))
+    except OSError as error:
+        raise ConfigurationError(f"{file}: cannot be read: {error.strerror or error}") from error
+    except UnicodeDecodeError as error:
+        raise ConfigurationError(f"{file}: is not UTF-8: {error}") from error
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigurationError(f"{file}: is not TOML: {error}") from error
+
+
+_KEYS = frozenset(setting.key for setting in SETTINGS)
+_TABLES = frozenset(key[:position] for key in _KEYS for position, char in enumerate(key) if char == ".")
+
+
+def _flatten(table: Mapping[str, object], file: Path, prefix: str = "") -> dict[str, object]:
+    """Return the values by dotted key. Raises ConfigurationError for an unknown setting."""
+    flat: dict[str, object] = {}
+    for name, value in table.items():
+        key = prefix + name
+        if key in _KEYS:
+            flat[key] = value
+        elif key not in _TABLES:
+            near = (known[len(prefix) :].partition(".")[0] for known in _KEYS if known.startswith(prefix))
+            kind = "table" if isinstance(value, dict) else "key"
+            hint = suggestion(name, sorted(set(near))) or suggestion(key, _KEYS)
+            raise ConfigurationError(f"{file}: unknown {kind} {quote(key)!r}{hint}")
+        elif isinstance(value, dict):
+            flat.update(_flatten(value, file, key + "."))
+        else:
+            raise ConfigurationError(f"{file}: {key} = {shown(value)}: must be a table [{key}]")
+    return flat
+
+
+def _build(found: Mapping[str, tuple[object, str]]) -> NodeConfig:
+    """Make the configuration. If a class refuses a field, its error names the field's key and origin."""
+    keys = {setting.attribute: setting.key for setting in SETTINGS}
+
+    def make(cls: type[Config], prefix: str) -> Any:
+        values: dict[str, object] = {}
+        for field in dataclasses.fields(cls):  # type: ignore[arg-type]  # each child is a dataclass
+            attribute = prefix + field.name
+            if "section" in field.metadata:
+                values[field.name] = make(field.metadata["section"], f"{attribute}.")
+            elif keys.get(attribute) in found:
+                values[field.name] = found[keys[attribute]][0]
+        try:
+            return cls(**values)
+        except ConfigurationError as error:
+            name, _, rest = error.message.partition("=")
+            key = keys[prefix + name]
+            origin = f"{found[key][1]}: " if key in found else ""
+            raise ConfigurationError(f"{origin}{key} = {rest}") from error
+
+    config: NodeConfig = make(NodeConfig, "")
+    return config
+
+
+#: Variables with our prefix that are not settings of a node.
+_OTHER_VARIABLES = frozenset({"ORBIT_CONFIG", "ORBIT_ENDPOINT", "ORBIT_TRACE"})
+
+
+def _doubtful_variables(environ: Mapping[str, str]) -> Iterator[str]:
+    known = _OTHER_VARIABLES | {variable for setting in SETTINGS for variable in setting.env}
+    for variable in sorted(environ):
+        if variable.startswith("ORBIT_") and variable not in known:
+            close = difflib.get_close_matches(variable, known, 1, cutoff=0.85)
+            if close:
+                yield f"variable {quote(variable)} has no meaning; {close[0]} has"
+
+
+def _get(config: NodeConfig, setting: Setting) -> Any:
+    return operator.attrgetter(setting.attribute)(config)
+
+
+@dataclass(frozen=True, slots=True)
+class Reload:
+    """Keys of changed settings. applicable: a running node can take the new value. restart: it keeps the old one."""
+
+    applicable: tuple[str, ...] = ()
+    restart: tuple[str, ...] = ()
+
+
+def reloadable(old: NodeConfig, new: NodeConfig) -> Reload:
+    """Return the changed settings, and whether a running node can apply them."""
+    changed = [setting for setting in SETTINGS if _get(old, setting) != _get(new, setting)]
+    return Reload(
+        tuple(setting.key for setting in changed if setting.reloadable),
+        tuple(setting.key for setting in changed if not setting.reloadable),
+    )

@@ -1,0 +1,122 @@
+"""Calls the actors behind one endpoint by the protocol that its node speaks.
+
+An orbit-lite node serves `orbit.lite.Actors`, where each call is a gRPC call. Any other node answers the first call
+with UNIMPLEMENTED, which proves that nothing ran. So we send it again by Orbit-RS's stream, and all later calls, too.
+When that stream is lost, another node may have the address, so we begin with gRPC calls again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from dataclasses import replace
+from time import monotonic
+
+from orbit_lite.actors.arguments import parse_arguments, render_arguments
+from orbit_lite.actors.routing import refuse_repeat
+from orbit_lite.converters.actors import read_call, write_result
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import Attempt, InvocationReason, NodeId
+from orbit_lite.rpc import Cardinality, Channel, Metadata, PooledChannel, Unimplemented
+from orbit_lite.services.actors.stream import InvocationStream
+
+__all__ = ["INVOKE", "STREAM", "ActorPeer"]
+
+INVOKE = "/orbit.lite.Actors/Invoke"
+STREAM = "/orbit.lite.Actors/Stream"
+
+
+class ActorPeer:
+    """One node, as callers of its actors see it. Messages are bytes, see `converters.actors`.
+
+    name: the node's name in errors; None: the channel's. source, target: our node id and the peer's, where they are
+    known; only the stream carries them. wrap_arguments: wrap those of calls on the stream, as Orbit-RS's actors expect.
+    """
+
+    def __init__(
+        self,
+        channel: Channel | PooledChannel,
+        *,
+        name: str | None = None,
+        source: NodeId | None = None,
+        target: NodeId | None = None,
+        wrap_arguments: bool = True,
+    ) -> None:
+        self._channel = channel
+        self._stream = InvocationStream(channel, peer=name, source=source, target=target)
+        self._has_stream_only = False
+        self._losses = 0
+        self._wrap_arguments = wrap_arguments
+
+    @property
+    def speaks_actors(self) -> bool:
+        """Whether the node serves `orbit.lite.Actors`, as far as we know."""
+        return not self._has_stream_only or self._stream.losses != self._losses
+
+    async def invoke(self, call: bytes, *, timeout: float, metadata: Metadata | None = None) -> bytes:
+        """Send an InvokeRequest and return the InvokeResponse.
+
+        timeout: seconds; the deadline of the calling handler counts, too. Raises the node's error, or the reason why
+        there is no answer; its `executed` says whether the call may have run.
+        """
+        if not self._has_stream_only or self._stream.losses != self._losses:
+            began = monotonic()
+            try:
+                return await self._channel.unary_unary(INVOKE, call, bytes, timeout=timeout, metadata=metadata)
+            except OrbitError as error:
+                error.method = _method_of(call)
+                if not isinstance(error, Unimplemented):
+                    raise
+                self._take_to_stream(error)
+                timeout = max(0.0, timeout - (monotonic() - began))
+        return await self._invoke_by_stream(call, timeout)
+
+    async def stream(
+        self, call: bytes, *, timeout: float, metadata: Metadata | None = None
+    ) -> AsyncGenerator[bytes, None]:
+        """Send an InvokeRequest and yield each InvokeResponse. Close the generator to end the call early.
+
+        Raises the same errors as `invoke`, and Unimplemented if the node has only Orbit-RS's stream, whose methods give
+        one value.
+        """
+        calling = self._channel.request(
+            STREAM, Cardinality.UNARY_STREAM, bytes, bytes, timeout=timeout, metadata=metadata
+        )
+        try:
+            async with calling as replies:
+                await replies.send_message(call, end=True)
+                async for reply in replies:
+                    yield reply
+        except OrbitError as error:
+            error.method = _method_of(call)
+            raise
+
+    def _take_to_stream(self, error: OrbitError) -> None:
+        """Note that the peer has no such service. Raises the error if an actor said that it has no such method."""
+        if error.orb_code != Unimplemented.orb_code:
+            raise error
+        self._has_stream_only = True
+        self._losses = self._stream.losses
+
+    async def _invoke_by_stream(self, call: bytes, timeout: float) -> bytes:
+        request, attempts = read_call(call)
+        if request.attempt is Attempt.IF_DURABLE:
+            raise refuse_repeat(request.reference, request.method)
+        if self._wrap_arguments:
+            arguments = render_arguments(parse_arguments(request.arguments), wrapped=True)
+            request = replace(request, arguments=arguments)
+        if attempts:
+            request = replace(request, reason=InvocationReason.REROUTED)
+        return write_result(await self._stream.invoke(request, attempts=attempts, timeout=timeout))
+
+    async def close(self) -> None:
+        """End the stream, if there is one, and wait for its end. The channel stays open: its owner closes it."""
+        await self._stream.close()
+
+    def __repr__(self) -> str:
+        return f"<ActorPeer {self._stream.peer}>" if self.speaks_actors else repr(self._stream)
+
+
+def _method_of(call: bytes) -> str:
+    """Return the method's name for errors: in gRPC, all actors have the same method."""
+    request, _ = read_call(call)
+    return f"{request.reference.addressable_type}.{request.method}"

@@ -1,0 +1,170 @@
+"""A node's connections to the actors of all other nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from typing import Protocol
+
+from orbit_lite.actors import ActorConfig
+from orbit_lite.converters.actors import read_result, with_attempt, with_forwards, with_home, write_call
+from orbit_lite.errors import ConnectionLost, Executed
+from orbit_lite.model import InvocationRequest, JsonText, NodeId, NodeResolver
+from orbit_lite.model.shards import node_of
+from orbit_lite.rpc import Channel, Metadata, PooledChannel, current_metadata
+from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
+from orbit_lite.services.actors.peer import ActorPeer
+from orbit_lite.services.callers import caller_metadata
+
+__all__ = ["PeerStreams"]
+
+#: Metadata of W3C's Trace Context and Baggage.
+_TRACE_CONTEXT = frozenset({"baggage", "traceparent", "tracestate"})
+
+
+class ChannelSource(Protocol):
+    """Provides channels to endpoints: a ConnectionPool."""
+
+    def channel(self, endpoint: str, *, retry: bool = True) -> Channel | PooledChannel: ...
+    def give_up(self, endpoint: str, reason: str) -> None: ...
+
+
+class PeerStreams:
+    """The Invoker of a running node.
+
+    node_id: who we are. resolver: knows where the other nodes are; we ask it for each call, to find a node that has
+    moved. config: the node's. name_home: returns the home that a reply names, by who answered and where.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        resolver: NodeResolver,
+        pool: ChannelSource,
+        config: ActorConfig | None = None,
+        *,
+        name_home: Callable[[NodeId, str], tuple[NodeId, str] | None] = lambda node_id, url: (node_id, url),
+    ) -> None:
+        #: Called with each node that is gone.
+        self.on_forget: Callable[[NodeId], None] | None = None
+        self._node_id = node_of(node_id)  # Orbit-RS knows no shards
+        self._name_home = name_home
+        self._resolver = resolver
+        self._pool = pool
+        self._config = config or ActorConfig()
+        self._peers: dict[NodeId, tuple[str, ActorPeer]] = {}
+        self._ending: set[asyncio.Task[None]] = set()
+        self._is_closed = False
+
+    async def invoke(
+        self, node_id: NodeId, request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None
+    ) -> JsonText:
+        """Invoke an actor on a node; see `Invoker`. Raises NodeNotFound when the node's address is not known."""
+        call = write_call(request.reference, request.method, request.arguments, request.call_id)
+        if request.attempt:
+            call = with_attempt(call, request.attempt)
+        if attempts:
+            call = with_forwards(call, attempts)
+        _, peer = await self._find(node_id)
+        timeout = self._config.invocation_timeout if timeout is None else timeout
+        # Shedding would park a recorded call, which is committed work, or abort a two-phase commit.
+        metadata = _context(is_critical=request.call_id[:1] == "@" or request.method[:1] == "$")
+        value, _ = read_result(await peer.invoke(call, timeout=timeout, metadata=metadata))
+        return value
+
+    async def stream(
+        self, node_id: NodeId, request: InvocationRequest, *, timeout: float
+    ) -> AsyncGenerator[JsonText, None]:
+        """Yield the values of a method that is an async generator; see `Invoker`."""
+        call = write_call(request.reference, request.method, request.arguments)
+        _, peer = await self._find(node_id)
+        async with aclosing(peer.stream(call, timeout=timeout, metadata=_context())) as replies:
+            async for reply in replies:
+                yield read_result(reply)[0]
+
+    async def pass_on_stream(
+        self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
+    ) -> AsyncGenerator[bytes, None]:
+        """Do as `pass_on`, for a method that gives many values."""
+        _, peer = await self._find(node_id)
+        replies = peer.stream(with_forwards(call, attempts), timeout=timeout, metadata=metadata)
+        async with aclosing(replies):
+            async for reply in replies:
+                yield reply
+
+    async def pass_on(
+        self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
+    ) -> bytes:
+        """Pass on an InvokeRequest, and return the InvokeResponse with the address where the actor lives.
+
+        That is the address that has just answered the call, so a peer cannot send callers to an invented one.
+        """
+        endpoint, peer = await self._find(node_id)
+        reply = await peer.invoke(with_forwards(call, attempts), timeout=timeout, metadata=metadata)
+        home = self._name_home(node_id, endpoint) if peer.speaks_actors else None
+        return reply if home is None else with_home(reply, *home)
+
+    async def _find(self, node_id: NodeId) -> tuple[str, ActorPeer]:
+        endpoint = await self._resolver.resolve_node(node_id)
+        if self._is_closed:
+            raise ConnectionLost("the connections to other nodes were closed", executed=Executed.NO, peer=str(node_id))
+        known = self._peers.get(node_id)
+        if known is not None:
+            if known[0] == endpoint:
+                return known
+            if node_id == node_of(node_id):
+                self._give_up(node_id)
+            else:
+                self._end(node_id)  # the shard's former endpoint may be the node's main port, which others use
+        peer = ActorPeer(
+            self._pool.channel(endpoint, retry=False),  # the actor may have another home by the next attempt
+            name=f"{node_id} at {endpoint}",
+            source=self._node_id,
+            target=node_id,
+            wrap_arguments=self._config.wrap_arguments,
+        )
+        found = self._peers[node_id] = endpoint, peer
+        return found
+
+    def forget(self, node_id: NodeId) -> None:
+        """Forget a node that is gone. Calls that wait for it fail with ConnectionLost."""
+        self._give_up(node_id)
+        if self.on_forget is not None:
+            self.on_forget(node_id)
+
+    def forget_shard(self, shard: NodeId) -> None:
+        """Drop the channel to a shard whose port has changed."""
+        if shard in self._peers:
+            self._end(shard)
+
+    def _give_up(self, node_id: NodeId) -> None:
+        for shard, (endpoint, _) in list(self._peers.items()):
+            if node_of(shard) == node_id:
+                self._end(shard)
+                self._pool.give_up(endpoint, f"{node_id} is gone")
+
+    def _end(self, node_id: NodeId) -> None:
+        _, peer = self._peers.pop(node_id)
+        ending = asyncio.get_running_loop().create_task(peer.close())
+        self._ending.add(ending)
+        ending.add_done_callback(self._ending.discard)
+
+    async def close(self) -> None:
+        """End all streams; calls in flight on them fail with ConnectionLost."""
+        self._is_closed = True
+        for node_id in list(self._peers):
+            self._end(node_id)
+        await asyncio.gather(*self._ending, return_exceptions=True)
+
+    def __repr__(self) -> str:
+        return f"<PeerStreams of {self._node_id}: {', '.join(repr(peer) for _, peer in self._peers.values())}>"
+
+
+def _context(*, is_critical: bool = False) -> Metadata | None:
+    """Return the trace and the client of the call that is being served, for calls that follow from it."""
+    pairs = [(name, value) for name, value in current_metadata().items() if name in _TRACE_CONTEXT]
+    pairs += caller_metadata()
+    if is_critical:
+        pairs.append((CRITICAL_METADATA, "1"))
+    return Metadata(pairs) if pairs else None

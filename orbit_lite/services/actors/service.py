@@ -1,0 +1,170 @@
+"""`orbit.lite.Actors`: one gRPC call for each call of an actor, from clients in any language and from other nodes.
+
+A call for an actor of another node is passed on as the bytes that came, and so is its result: we only read the names.
+The method runs in the gRPC handler, so the caller's deadline or cancellation ends it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Awaitable
+from contextlib import aclosing
+from functools import partial
+from time import monotonic
+from typing import Any, Protocol
+
+from orbit_lite.converters.actors import read_call, read_short, write_result
+from orbit_lite.errors import ConversionError, DrainingError, OrbitError
+from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassingHandler
+from orbit_lite.rpc import Internal, Metadata, ServerCall, current_call, current_deadline, current_metadata
+from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
+from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
+from orbit_lite.services.actors.peer import INVOKE, STREAM
+from orbit_lite.services.callers import AllowCall, caller_metadata, check_invocation
+from orbit_proto.orbit import lite
+
+__all__ = ["ActorsService", "for_caller"]
+
+#: Most characters of a call's id: durable actors remember it for minutes.
+_LONGEST_ID = 1_024
+
+
+class Passage(Protocol):
+    """The way to other nodes for calls that stay bytes: PeerStreams."""
+
+    async def pass_on(
+        self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
+    ) -> bytes:
+        """Return the InvokeResponse to an InvokeRequest."""
+        ...
+
+    def pass_on_stream(
+        self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield each InvokeResponse to an InvokeRequest."""
+        ...
+
+
+class _Response(bytes):
+    """An InvokeResponse of another node, passed on unchanged."""
+
+
+class ActorsService(lite.ActorsBase):
+    """Gives calls to `handler`.
+
+    passage: takes calls to other nodes. allow: raises AuthenticationError if the caller may not call a method of a
+    type.
+    """
+
+    def __init__(
+        self, node_id: NodeId, handler: PassingHandler, passage: Passage, allow: AllowCall | None = None
+    ) -> None:
+        self.node_id = node_id
+        #: Set when the node shuts down: it refuses new calls.
+        self.is_draining = False
+        self._handler = handler
+        self._passage = passage
+        self._allow = allow
+
+    def __mapping__(self) -> dict[str, Any]:
+        mapping = super().__mapping__()
+        invoke = mapping[INVOKE]._replace(request_type=bytes, reply_type=bytes)
+        stream = mapping[STREAM]._replace(func=self.serve_stream, request_type=bytes, reply_type=bytes)
+        return mapping | {INVOKE: invoke, STREAM: stream}
+
+    async def invoke(self, data: bytes) -> bytes:  # type: ignore[override]  # `__mapping__` says that messages stay bytes
+        """Return the InvokeResponse to an InvokeRequest. Raises the call's error, as the caller gets it."""
+        try:
+            begun = self._begin(data)
+            if begun is None:
+                request, attempts, timeout = self._read(data)
+                begun = self._handler.handle(
+                    request,
+                    source=self._source(),
+                    attempts=attempts,
+                    timeout=timeout,
+                    pass_on=partial(self._pass_on, data),
+                )
+            value = begun if isinstance(begun, str) else await begun
+        except OrbitError as error:
+            raise for_caller(error)  # noqa: B904  # it is the same error
+        return value if type(value) is _Response else write_result(value)
+
+    def _begin(self, data: bytes) -> str | Awaitable[JsonText] | None:
+        """Begin a short call that any client may make, as `PassingHandler.handle_at_once` does. Raises as `_read`."""
+        short = read_short(data)
+        if short is None or self.is_draining:
+            return None
+        reference, method, arguments, call_id, forwards = short
+        if call_id[:1] == "@" or method[:1] == "$":
+            return None
+        if self._allow is not None:
+            self._allow(reference.addressable_type, method)
+        deadline = current_deadline()
+        timeout = None if deadline is None else deadline.at - monotonic()
+        pass_on = None if forwards else partial(self._pass_on, data)
+        return self._handler.handle_at_once(reference, method, arguments, call_id, timeout=timeout, pass_on=pass_on)
+
+    async def serve_stream(self, call: ServerCall[bytes, bytes]) -> None:
+        """Send each value of a method that gives many, as fast as the caller takes them. Raises as `invoke`."""
+        data = await call.recv_message()
+        if data is None:
+            raise Internal("the request has no message")
+
+        async def send(value: JsonText) -> None:
+            await call.send_message(write_result(value))
+
+        async def pass_on(node_id: NodeId, attempts: int, timeout: float) -> JsonText:
+            metadata = _callers_metadata()
+            replies = self._passage.pass_on_stream(node_id, data, attempts=attempts, timeout=timeout, metadata=metadata)
+            async with aclosing(replies):
+                async for reply in replies:
+                    await call.send_message(reply)
+            return ""
+
+        try:
+            request, attempts, timeout = self._read(data)
+            await self._handler.handle(
+                request, source=self._source(), attempts=attempts, timeout=timeout, pass_on=pass_on, sink=send
+            )
+        except OrbitError as error:
+            raise for_caller(error)  # noqa: B904  # it is the same error
+
+    def _source(self) -> NodeId | None:
+        """Return our own id if the node drains and another of its shards calls: that is work which has begun."""
+        call = current_call() if self.is_draining else None
+        return self.node_id if call is not None and call.peer.host is None else None
+
+    def _read(self, data: bytes) -> tuple[InvocationRequest, int, float | None]:
+        """Return the call in an InvokeRequest, how often it was passed on, and the seconds that it has left."""
+        if self.is_draining and self._source() is None:
+            raise DrainingError(f"node {self.node_id} takes no new calls")
+        request, attempts = read_call(data)
+        check_invocation(request, self._allow)
+        if len(request.call_id) > _LONGEST_ID:
+            raise ConversionError("call_id", f"at most {_LONGEST_ID} characters are allowed")
+        deadline = current_deadline()
+        return request, attempts, None if deadline is None else deadline.at - monotonic()
+
+    async def _pass_on(self, call: bytes, node_id: NodeId, attempts: int, timeout: float) -> JsonText:
+        metadata = _callers_metadata()
+        return _Response(
+            await self._passage.pass_on(node_id, call, attempts=attempts, timeout=timeout, metadata=metadata)
+        )
+
+
+def for_caller(error: OrbitError) -> OrbitError:
+    """Tell the caller whether its call ran, even if the error comes from another node."""
+    error.peer = None
+    error.metadata = ((EXECUTED_METADATA, error.executed.value),)
+    return error
+
+
+def _callers_metadata() -> Metadata | None:
+    """Return the caller's metadata, such as a trace's context, without what nodes say about themselves."""
+    pairs = [
+        (name, value)
+        for name, value in current_metadata().items()
+        if not name.startswith("orbit-") or name == CRITICAL_METADATA
+    ]
+    pairs += caller_metadata()
+    return Metadata(pairs) if pairs else None

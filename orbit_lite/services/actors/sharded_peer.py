@@ -1,0 +1,100 @@
+"""A node as a client sees it: calls go to the shard that runs their actor.
+
+A client has no directory. It learns that a node has shards from the first reply that names one as the actor's home,
+and then asks the node for the ports of all. It dials them on the host that it uses already, so a node cannot send it to
+another machine.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncGenerator, Hashable
+from contextlib import aclosing
+from time import monotonic
+from typing import Any
+
+from orbit_lite.errors import ConnectError, OrbitError, ParseError
+from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.model.shards import node_of, shard_of, split_shard
+from orbit_lite.rpc import ConnectionPool, Deadline, Metadata, PooledChannel, deadline_scope
+from orbit_lite.services.actors.peer import ActorPeer
+from orbit_lite.services.actors.shards import PROBE_INTERVAL, Probes, ShardPort
+
+__all__ = ["ShardedPeer"]
+
+_log = logging.getLogger("orbit_lite.shards")
+
+
+class ShardedPeer(ActorPeer):
+    """The main port of a node that may have shards. options: those of `ActorPeer`."""
+
+    def __init__(self, channel: PooledChannel, pool: ConnectionPool, probes: Probes, **options: Any) -> None:
+        super().__init__(channel, **options)
+        self.url = channel.endpoint.url
+        self._pool = pool
+        self._probes = probes
+        self._shards: list[_Shard] = []
+        self._described: tuple[NodeId, tuple[int, ...]] | None = None
+        self._next_question = 0.0
+
+    def shard_for(self, key: Hashable) -> ShardedPeer | _Shard:
+        """Return the peer for the calls of an actor: its shard if that is reachable, else the main port."""
+        shards = self._shards
+        if not shards or not isinstance(key, AddressableReference) or not (index := shard_of(key, len(shards) + 1)):
+            return self
+        shard = shards[index - 1]
+        return shard if shard.port.is_usable() else self
+
+    def crossed(self, home: str) -> bool:
+        """Return whether the home that a reply names is a shard of this node. If so, learn the ports of all."""
+        try:
+            if not split_shard(NodeId.parse(home))[1]:
+                return False
+        except ParseError:
+            return False
+        if (now := monotonic()) >= self._next_question:
+            self._next_question = now + PROBE_INTERVAL
+            self._probes.spawn(self._learn(), f"learn the shards of {self.url}")
+        return True
+
+    async def _learn(self) -> None:
+        try:
+            node_id, numbers = described = await self._probes.describe(self.url)
+            if described != self._described and node_id == node_of(node_id):
+                ports = self._probes.ports_of(node_id, self.url, numbers)
+                self._described, self._shards = described, [_Shard(port, self, self._pool) for port in ports]
+        except OrbitError as error:
+            _log.info("%s did not name its shards: %s", self.url, error, extra={"code": error.orb_code})
+
+
+class _Shard:
+    """The port of one shard. A call that cannot connect goes to the main port instead."""
+
+    def __init__(self, port: ShardPort, main: ActorPeer, pool: ConnectionPool) -> None:
+        self.port = port
+        self.url = port.url
+        self._channel = pool.channel(port.url, retry=False)
+        self._peer = ActorPeer(self._channel)
+        self._main = main
+
+    async def invoke(self, call: bytes, *, timeout: float, metadata: Metadata | None = None) -> bytes:
+        """See `ActorPeer`."""
+        began = monotonic()
+        try:
+            return await self._peer.invoke(call, timeout=timeout, metadata=metadata)
+        except ConnectError:
+            self.port.failed()
+        return await self._main.invoke(call, timeout=max(0.0, began + timeout - monotonic()), metadata=metadata)
+
+    async def stream(self, call: bytes, *, timeout: float) -> AsyncGenerator[bytes, None]:
+        """See `ActorPeer`."""
+        began, peer = monotonic(), self._peer
+        try:
+            with deadline_scope(Deadline.after(timeout)):
+                await self._channel.connect()
+        except ConnectError:
+            self.port.failed()
+            peer = self._main
+        async with aclosing(peer.stream(call, timeout=max(0.0, began + timeout - monotonic()))) as replies:
+            async for reply in replies:
+                yield reply

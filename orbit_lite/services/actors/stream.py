@@ -1,0 +1,364 @@
+"""The stream on which this process invokes actors elsewhere, client side of `orbit.shared.ConnectionService`.
+
+An InvocationStream is one persistent OpenStream to one endpoint. Callers queue their requests and wait for futures. One
+task opens the stream on first use, sends the queue, and hands out the answers by message_id, so a call needs no task of
+its own. The ways of a call:
+
+    queued ──sent──> pending ──answer──> result or the peer's error
+       │                └──stream lost──> ConnectionLost, executed MAYBE (NO where the peer says that it ran nothing)
+       └──stream lost, or cannot be opened──> the reason, executed NO
+
+A caller that is cancelled or out of time leaves at any point; a later answer is dropped.
+
+After a loss, the next call opens the stream again; the channel limits how often it dials. Unsent calls fail with the
+stream, because their callers know better where to try again.
+Requests wait in a bounded queue while too many are unanswered or the transport is full; when the queue is full, they
+are refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+from collections import OrderedDict
+from typing import Any, Protocol
+
+from orbit_lite.converters import MessageContentConverter, MessageConverter
+from orbit_lite.converters.presence import fields, int64, required
+from orbit_lite.errors import (
+    ConnectError,
+    ConnectionLost,
+    ConversionError,
+    Executed,
+    InternalError,
+    NetworkError,
+    OrbitError,
+    OverloadedError,
+    ParseError,
+    SerializationError,
+    TimeoutError,
+)
+from orbit_lite.model import (
+    Content,
+    InvocationError,
+    InvocationRequest,
+    InvocationResponse,
+    JsonText,
+    Message,
+    NodeId,
+    Unicast,
+)
+from orbit_lite.rpc import Method, ResourceExhausted, current_deadline, rpc_error
+from orbit_lite.rpc.method import CardinalityLike
+from orbit_lite.services.actors.invocation_errors import read_error
+from orbit_proto.orbit.shared import MessageProto
+
+__all__ = ["InvocationStream", "StreamChannel"]
+
+log = logging.getLogger("orbit_lite.services")
+
+OPEN_STREAM = Method("/orbit.shared.ConnectionService/OpenStream", True, True, MessageProto, MessageProto)
+
+#: The name by which Orbit-RS clients address every server.
+ANY_SERVER = NodeId("server")
+
+#: Seconds in which we still read answers after sending has failed.
+READ_GRACE = 1.0
+
+#: Seconds in which the peer must end a stream that we have ended.
+CLOSE_GRACE = 0.5
+
+
+class StreamChannel(Protocol):
+    """Opens streams: a Channel, or a pool's channel to one endpoint."""
+
+    def request(
+        self, name: str, cardinality: CardinalityLike, request_type: type[Any], reply_type: type[Any], /
+    ) -> Any: ...
+
+
+class _Call:
+    """One open invocation."""
+
+    __slots__ = ("answer", "attempts", "is_sent", "message_id", "request")
+
+    def __init__(self, request: InvocationRequest, attempts: int) -> None:
+        self.request = request
+        self.attempts = attempts
+        self.answer: asyncio.Future[Content] = asyncio.get_running_loop().create_future()
+        self.message_id = 0  # on its stream; 0 = it has none yet
+        self.is_sent = False  # the whole request is with the transport
+
+    @property
+    def method(self) -> str:
+        return f"{self.request.reference.addressable_type}.{self.request.method}"
+
+    def fail(self, error: OrbitError) -> None:
+        if not self.answer.done():
+            self.answer.set_exception(error)
+
+
+class InvocationStream:
+    """One persistent stream over `channel`.
+
+    peer: the other end's name in errors. source: our node id; None for clients that are not nodes. target: the peer's
+    node id, if it is known. max_in_flight: unanswered calls, as many as an orbit-lite server runs at once for one
+    stream; further calls wait. max_waiting: calls that may wait, as in Orbit-RS. Call `close` at the end.
+    """
+
+    def __init__(
+        self,
+        channel: StreamChannel,
+        *,
+        peer: str | None = None,
+        source: NodeId | None = None,
+        target: NodeId | None = None,
+        max_in_flight: int = 1024,
+        max_waiting: int = 10_000,
+    ) -> None:
+        self.peer = peer if peer is not None else _name_of(channel)
+        #: Streams that were lost, or could not be opened.
+        self.losses = 0
+        self._channel = channel
+        self._max_in_flight = max_in_flight
+        self._max_waiting = max_waiting
+        self._source = source
+        self._target = Unicast(ANY_SERVER if target is None else target)
+        self._queue: OrderedDict[_Call, None] = OrderedDict()
+        self._pending: dict[int, _Call] = {}
+        self._next_id = 1
+        self._work = asyncio.Event()
+        self._runner: asyncio.Task[None] | None = None
+        self._is_open = False
+        self._is_closed = False
+
+    # ---------------------------------------------------------------- for callers
+
+    @property
+    def in_flight(self) -> int:
+        """Calls that were sent and have no answer yet."""
+        return len(self._pending)
+
+    @property
+    def waiting(self) -> int:
+        """Calls that wait to be sent."""
+        return len(self._queue)
+
+    async def invoke(self, request: InvocationRequest, *, attempts: int = 0, timeout: float) -> JsonText:
+        """Send one invocation and wait for its result.
+
+        attempts: how often it was passed on before. timeout: seconds; the deadline of the calling handler counts, too.
+        Raises the peer's error, TimeoutError, ConnectionLost, or the reason why the stream cannot be opened; `executed`
+        says whether the call may have run. Raises OverloadedError when too many calls wait.
+        """
+        call = _Call(request, attempts)
+        deadline = current_deadline()
+        limit = timeout if deadline is None else min(timeout, deadline.remaining())
+        self._admit(call, limit)
+        timer = asyncio.get_running_loop().call_later(limit, self._expire, call, limit)
+        try:
+            content = await call.answer
+        finally:
+            timer.cancel()
+            self._forget(call)
+        return self._result(call, content)
+
+    async def close(self) -> None:
+        """End the stream and its task; waiting calls fail with ConnectionLost.
+
+        If no call is open, we let the peer end its side, too, so that it counts the stream as a success. If the peer
+        takes too long, or calls are open, we reset the stream.
+        """
+        is_idle = self._is_open and not self._is_closed and not self._pending
+        self._refuse_calls()
+        if self._runner is None:
+            return
+        try:
+            if is_idle:
+                self._work.set()  # the writer ends our side
+                await asyncio.wait([self._runner], timeout=CLOSE_GRACE)
+        finally:
+            self._runner.cancel()
+        await asyncio.gather(self._runner, return_exceptions=True)
+
+    def _refuse_calls(self) -> None:
+        self._is_closed = True
+        self._fail_all(ConnectionLost("the stream was closed on this side"))
+
+    def _admit(self, call: _Call, limit: float) -> None:
+        if self._is_closed:
+            raise self._lost(call, ConnectionLost("the stream was closed on this side"))
+        if limit <= 0.0:
+            raise TimeoutError("no time was left to call", executed=Executed.NO, peer=self.peer, method=call.method)
+        if len(self._queue) >= self._max_waiting:
+            raise OverloadedError(
+                f"{len(self._queue)} calls wait to be sent, {len(self._pending)} for their answers",
+                peer=self.peer,
+                method=call.method,
+            )
+        self._queue[call] = None
+        self._work.set()
+        if self._runner is None:
+            # In a context of its own: the stream must not inherit the first caller's deadline.
+            self._runner = asyncio.get_running_loop().create_task(
+                self._run(), name=f"actor stream to {self.peer}", context=contextvars.Context()
+            )
+
+    def _expire(self, call: _Call, limit: float) -> None:
+        is_queued = call in self._queue
+        problem = f"not sent within {limit:g} s" if is_queued else f"no answer within {limit:g} s"
+        executed = Executed.NO if is_queued else Executed.MAYBE
+        call.fail(TimeoutError(problem, executed=executed, peer=self.peer, method=call.method))
+
+    def _forget(self, call: _Call) -> None:
+        self._queue.pop(call, None)
+        if self._pending.get(call.message_id) is call:
+            del self._pending[call.message_id]
+            self._work.set()
+
+    def _result(self, call: _Call, content: Content) -> JsonText:
+        match content:
+            case InvocationResponse(text):
+                return text
+            case InvocationError():
+                raise read_error(content, peer=self.peer, method=call.method)
+            case _:
+                problem = f"the answer is not a result: {type(content).__name__}"
+        raise SerializationError(problem, executed=Executed.MAYBE, peer=self.peer, method=call.method)
+
+    # ---------------------------------------------------------------- the stream's task
+
+    async def _run(self) -> None:
+        while True:
+            while not self._queue:
+                self._work.clear()
+                await self._work.wait()
+            try:
+                reason = await self._converse()
+            except OrbitError as error:  # the stream could not be opened
+                reason = error
+            except Exception as error:
+                log.exception("defect in the actor stream to %s", self.peer)
+                reason = InternalError(f"defect in the actor stream: {type(error).__name__}")
+            if self._is_closed:
+                return
+            self.losses += 1
+            log.debug("= actor stream to %s lost: %s", self.peer, reason)
+            self._fail_all(reason)
+
+    async def _converse(self) -> OrbitError:
+        """Run one stream from its opening to its end. Return the reason of its end."""
+        request = self._channel.request(OPEN_STREAM.path, OPEN_STREAM, MessageProto, MessageProto)
+        async with request as stream:
+            await stream.send_request()
+            self._next_id = 1
+            self._is_open = True
+            log.debug("= actor stream to %s opened", self.peer)
+            reader, writer = tasks = asyncio.create_task(self._read(stream)), asyncio.create_task(self._write(stream))
+            try:
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                if not reader.done():  # it may still have to read answers that have come
+                    await asyncio.wait([reader], timeout=READ_GRACE)
+                return (reader if reader.done() else writer).result()
+            finally:
+                self._is_open = False
+                for task in tasks:
+                    task.cancel()
+                await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _write(self, stream: Any) -> OrbitError:
+        """Send the queue, as fast as answers and flow control allow, until sending fails or the stream is closed."""
+        while True:
+            while not self._queue or len(self._pending) >= self._max_in_flight:
+                if self._is_closed:
+                    return await _end(stream)
+                self._work.clear()
+                await self._work.wait()
+            call, _ = self._queue.popitem(last=False)
+            if call.answer.done():  # its caller has left, perhaps with an error that says "not sent"
+                continue
+            call.message_id = self._next_id
+            self._next_id += 1
+            self._pending[call.message_id] = call
+            try:
+                await stream.send_message(self._request_of(call))
+                call.is_sent = True
+            except (ParseError, SerializationError, ResourceExhausted) as error:
+                # The message cannot be encoded, or is too large: nothing of it was sent, and other calls go on.
+                error.executed = Executed.NO
+                call.fail(error.at(peer=self.peer, method=call.method))
+            except OrbitError as error:
+                return error
+
+    def _request_of(self, call: _Call) -> MessageProto:
+        message = Message(call.message_id, call.request, self._source, self._target, call.attempts)
+        return MessageConverter.to_proto(message)
+
+    async def _read(self, stream: Any) -> OrbitError:
+        try:
+            async for proto in stream:
+                self._take(proto)
+        except OrbitError as error:
+            return error
+        return ConnectionLost("the peer ended the stream")
+
+    def _take(self, proto: MessageProto) -> None:
+        state = fields(proto)
+        message_id = int64(state, "message_id")
+        call = self._pending.pop(message_id, None)
+        if call is None:
+            log.debug("< %s answered message %d, for which nobody waits", self.peer, message_id)
+            return
+        if self._queue:
+            self._work.set()
+        try:
+            content = required(state, "content", MessageContentConverter.from_proto)
+        except ConversionError as error:
+            problem = f"the answer cannot be read: {error.message}"
+            call.fail(SerializationError(problem, executed=Executed.MAYBE, peer=self.peer, method=call.method))
+        else:
+            if not call.answer.done():
+                call.answer.set_result(content)
+
+    # ---------------------------------------------------------------- losses
+
+    def _fail_all(self, error: OrbitError) -> None:
+        for call in [*self._pending.values(), *self._queue]:
+            call.fail(self._lost(call, error))
+        self._pending.clear()
+        self._queue.clear()
+
+    def _lost(self, call: _Call, error: OrbitError) -> OrbitError:
+        """Return the call's error for the loss of its stream. Each call needs its own, as each is raised separately."""
+        executed = Executed.MAYBE if call.is_sent and error.executed is not Executed.NO else Executed.NO
+        made: OrbitError
+        if error.executed is Executed.NO and not isinstance(error, NetworkError):
+            # The peer has no such service, or we may not use it: the connection is not the problem.
+            made = rpc_error(error.code, error.message, retryable=error.retryable)
+        elif isinstance(error, ConnectError):
+            made = ConnectError(error.message)
+        else:
+            when = "the answer came" if call.is_sent else "the call was sent"
+            made = ConnectionLost(f"the stream was lost before {when}: {error.message}")
+        made.executed = executed
+        made.__cause__ = error
+        return made.at(peer=self.peer, method=call.method)
+
+    def __repr__(self) -> str:
+        state = "closed" if self._is_closed else "open" if self._is_open else "not open"
+        return f"<InvocationStream {self.peer} {state}, {self.in_flight} in flight, {self.waiting} waiting>"
+
+
+async def _end(stream: Any) -> OrbitError:
+    """End our side of a stream. Return the reason that counts if the peer gives none."""
+    try:
+        await stream.end()
+    except OrbitError as error:
+        return error
+    return ConnectionLost("the stream was closed on this side")
+
+
+def _name_of(channel: StreamChannel) -> str:
+    endpoint = getattr(channel, "endpoint", None)
+    return str(getattr(endpoint, "url", endpoint or "peer"))

@@ -1,0 +1,1 @@
+"""The RPCs with which operators inspect, drain and rebalance nodes."""

@@ -1,0 +1,290 @@
+"""How a node becomes a member of the cluster, and how the cluster follows a member that has moved.
+
+A node says who it is and where others can reach it (`orbit.lite.RaftMembership/Join`). The leader calls that address
+back and changes nothing unless the same node answers there with the same store. So every new member can be reached, and
+nobody can move a member by a claim alone.
+
+A request does what it can in a few seconds and says whether anything is left to do. The node repeats it until it is
+settled, even if the leader changes meanwhile. Then the node is a learner; `node.cluster.voters` decides who votes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+from orbit_lite.errors import OrbitError, quote
+from orbit_lite.model import NodeId
+from orbit_lite.raft import ChangeRefused, ClusterMismatch, Member, NotLeader, RaftConsensus, WipedNode
+from orbit_lite.raft.identity import check_founding, check_store, is_copy, store_name
+from orbit_lite.rpc import ConnectionPool, Endpoint, current_call
+from orbit_lite.services.callers import check_name
+from orbit_lite.services.raft.links import CALL_BACK, ask_once, who_is_at
+from orbit_lite.services.raft.transport import GrpcRaftTransport
+from orbit_proto.orbit import lite
+
+__all__ = ["Admission", "AdmissionService", "Claim", "Verdict", "ask_to_join"]
+
+#: Requests of one host that we handle at a time, since each calls an address that anybody may have named. The limit is
+#: per host, so that one host cannot keep others from joining.
+_MOST_AT_ONCE = 8
+#: Seconds for a change to be committed, and as many for a learner to catch up.
+_STEP = 4.0
+#: Seconds in which a node that an operator adds must catch up, and seconds between two attempts.
+_PATIENCE, _PAUSE = 60.0, 0.1
+#: Seconds that a whole request may take.
+_REQUEST = CALL_BACK * 2 + _STEP * 2 + 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """What a node says about itself.
+
+    store: see `store_name`. founding: see `founding_id`. was_member: it has been a member of the cluster before.
+    """
+
+    cluster_id: str
+    node_id: NodeId
+    store: str
+    founding: str
+    was_member: bool
+    address: str
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """A member's answer. waits: why the request is not settled yet. leader: if it is known, the node to ask next."""
+
+    is_settled: bool = False
+    waits: str = ""
+    founding: str = ""
+    leader: NodeId | None = None
+    leader_address: str = ""
+
+
+class Admission:
+    """Answers `Join` on every member; only the leader adds nodes."""
+
+    def __init__(self, consensus: RaftConsensus, transport: GrpcRaftTransport) -> None:
+        self._consensus = consensus
+        self._transport = transport
+        self._busy: set[tuple[str, NodeId]] = set()  # by the caller's host
+        self._adding: set[asyncio.Task[None]] = set()
+
+    async def join(self, claim: Claim, *, host: str = "") -> Verdict:
+        """Do what can be done now for a node that wants to join. host: the caller's host.
+
+        Raises ClusterMismatch, FoundedApart, WipedNode for a node that must give up.
+        """
+        consensus = self._consensus
+        if claim.store == store_name(consensus.store.store_id, consensus.store.life):
+            return self._not_yet("this is the node itself")
+        self._check(claim)
+        request = host, claim.node_id
+        if request in self._busy or sum(other == host for other, _ in self._busy) >= _MOST_AT_ONCE:
+            return self._not_yet(f"{consensus.node_id} is busy with an earlier request")
+        self._busy.add(request)
+        try:
+            if not consensus.core.configuration.members:
+                return self._not_yet(f"{consensus.node_id} has not joined a cluster itself; --new-cluster founds one")
+            if consensus.is_leader():
+                return await self._let_in(claim)
+            return await self._redirect(claim)
+        except (ClusterMismatch, WipedNode):
+            raise
+        except OrbitError as error:  # no majority, another change under way, a new leader: the node should ask again
+            return self._not_yet(error.message)
+        finally:
+            self._busy.discard(request)
+
+    async def add(self, node_id: NodeId, address: str, *, learner: bool = False) -> None:
+        """Add a node that an operator names, if that node answers at the address. A second time has no effect.
+
+        Raises NotLeader, ChangeRefused, ClusterMismatch, WipedNode.
+        """
+        consensus, address = self._consensus, Endpoint.parse(address).url
+        if not consensus.is_leader():
+            raise NotLeader(f"{consensus.node_id} is not the leader", leader=consensus.get_leader())
+        try:
+            theirs = await who_is_at(self._transport.pool, address)
+        except OrbitError as error:
+            raise ChangeRefused(
+                f"{node_id} does not answer at {address}, nothing was changed: {error.message}"
+            ) from error
+        name = NodeId.parse(theirs.node_id)
+        claim = Claim(theirs.cluster_id, name, theirs.store, theirs.founding, was_member=False, address=address)
+        if claim.node_id != node_id:
+            raise ChangeRefused(f"{claim.node_id} answers at {address}, not {node_id}: nothing was changed")
+        self._check(claim)
+        adding = asyncio.get_running_loop().create_task(self._add(claim, learner=learner))
+        self._adding.add(adding)
+        adding.add_done_callback(self._adding.discard)
+        await asyncio.shield(adding)  # goes on without its caller, so that no silent member stays behind
+
+    async def _add(self, claim: Claim, *, learner: bool) -> None:
+        consensus, node_id = self._consensus, claim.node_id
+        was_member = consensus.core.configuration.member(node_id) is not None
+        began = asyncio.get_running_loop().time()
+        while True:
+            try:
+                await self._let_in(claim)
+                if not learner and node_id not in consensus.core.configuration.voters:
+                    await consensus.promote(node_id, timeout=_STEP)
+                return
+            except ChangeRefused:  # it has not caught up yet, or another change is under way
+                waited = asyncio.get_running_loop().time() - began
+                if waited > _PATIENCE:
+                    raise
+            is_silent = waited >= _STEP and consensus.core.confirmed_by(node_id) == (0, 0)
+            if is_silent and not was_member and consensus.core.configuration.member(node_id) is not None:
+                await consensus.remove_node(node_id, timeout=_STEP)
+                raise ChangeRefused(
+                    f"{node_id} takes nothing from this cluster, and was not added: start it with --join and the "
+                    "address of a member"
+                )
+            await asyncio.sleep(_PAUSE)
+
+    # ------------------------------------------------------------ the leader
+
+    async def _let_in(self, claim: Claim) -> Verdict:
+        consensus, node_id = self._consensus, claim.node_id
+        member = consensus.core.configuration.member(node_id)
+        self._check_known(claim, member)
+        if member is None or member.address != claim.address:
+            await self._prove(claim, "" if member is None else member.address)
+            if member is None:
+                await consensus.add_node(node_id, claim.address, learner=True, timeout=_STEP)
+            else:
+                await consensus.move_node(node_id, claim.address, timeout=_STEP)
+            await consensus.remember_peer(node_id, claim.store)
+        return self._verdict(is_settled=True)
+
+    def _check_known(self, claim: Claim, member: Member | None) -> None:
+        """Raise ClusterMismatch or WipedNode if the node cannot come back as it is."""
+        if member is None:
+            if claim.was_member:
+                raise ClusterMismatch(
+                    f"{claim.node_id} was removed from this cluster: to take it back, start it with an empty data "
+                    "directory and --join HOST:PORT"
+                )
+        else:
+            check_store(claim.node_id, claim.store, self._consensus.store.peers().get(claim.node_id), None)
+
+    # ------------------------------------------------------------ other members
+
+    async def _redirect(self, claim: Claim) -> Verdict:
+        """Return the leader. If there is none, note the address of a member that has moved: its vote may be needed.
+
+        The leader itself may ask, too: other members check its new address before it tells that to all.
+        """
+        verdict = self._verdict()
+        if verdict.leader == claim.node_id:
+            check_store(claim.node_id, claim.store, self._consensus.store.peers().get(claim.node_id), None)
+            await self._prove(claim, "")
+            return self._verdict(is_settled=True)
+        if verdict.leader_address:
+            return verdict
+        node_id, former = claim.node_id, self._transport.addresses().get(claim.node_id, "")
+        remembered = self._consensus.store.peers().get(node_id)
+        if remembered is not None and former != claim.address:
+            check_store(node_id, claim.store, remembered, None)
+            await self._prove(claim, former)
+            await self._transport.update_node_address(node_id, claim.address)
+        return self._not_yet(f"{self._consensus.node_id} knows of no leader: no majority of the cluster is there")
+
+    # ------------------------------------------------------------ who is asking
+
+    def _check(self, claim: Claim) -> None:
+        consensus = self._consensus
+        if claim.cluster_id != consensus.cluster_id:
+            raise ClusterMismatch(f"this is cluster {consensus.cluster_id!r}, not {quote(claim.cluster_id)!r}")
+        if claim.node_id == consensus.node_id:
+            raise ClusterMismatch(f"another node is called {claim.node_id}: choose another --node-id")
+        check_founding(claim.node_id, claim.founding, consensus.founding)
+
+    async def _prove(self, claim: Claim, former: str) -> None:
+        """Call the node back. Raises ClusterMismatch when another node answers, ChangeRefused when none does.
+
+        former: the node's earlier address. If another process still answers there with the same store, one of the two
+        is a copy: raises ChangeRefused, too.
+        """
+        try:
+            found = await who_is_at(self._transport.pool, claim.address)
+        except OrbitError as error:
+            reason = (
+                f"{self._consensus.node_id} cannot reach {claim.node_id} at {claim.address}, see --advertise: {error}"
+            )
+            raise ChangeRefused(reason) from error
+        if (found.cluster_id, found.node_id, found.store) != (claim.cluster_id, str(claim.node_id), claim.store):
+            raise ClusterMismatch(
+                f"{quote(found.node_id)} answers at {claim.address}, not {claim.node_id}: say with --advertise at "
+                "which address other nodes reach this one"
+            )
+        if missing := self._consensus.machines_in_use - found.kinds:
+            raise ChangeRefused(f"{claim.node_id} has no state machine {min(missing)!r}: run the program that has it")
+        if not former:
+            return
+        try:
+            other = await who_is_at(self._transport.pool, former)
+        except OrbitError:
+            return
+        if other.node_id == found.node_id and is_copy(other.store, found.store):
+            raise ChangeRefused(
+                f"{claim.node_id} still runs at {former}, with a copy of the same store: stop one of them"
+            )
+
+    # ------------------------------------------------------------ answers
+
+    def _verdict(self, *, is_settled: bool = False, waits: str = "") -> Verdict:
+        consensus = self._consensus
+        leader, address = consensus.get_leader(), ""
+        if leader is not None:
+            member = consensus.core.configuration.member(leader)
+            address = self._transport.addresses().get(leader, "") or (member.address if member is not None else "")
+        return Verdict(is_settled, waits, consensus.founding, leader, address)
+
+    def _not_yet(self, reason: str) -> Verdict:
+        return self._verdict(waits=reason)
+
+
+class AdmissionService(lite.RaftMembershipBase):
+    """`Admission` over gRPC."""
+
+    def __init__(self, admission: Admission) -> None:
+        self._admission = admission
+
+    async def join(self, join_request: lite.JoinRequest) -> lite.JoinResponse:
+        asked = join_request
+        node_id, address = NodeId.parse(asked.node_id), Endpoint.parse(asked.address).url
+        check_name(node_id)
+        call = current_call()
+        verdict = await self._admission.join(
+            Claim(asked.cluster_id, node_id, asked.store_id, asked.founding, asked.was_member, address),
+            host=(call.peer.host if call is not None else None) or "",
+        )
+        return lite.JoinResponse(
+            is_settled=verdict.is_settled,
+            waits=verdict.waits,
+            founding=verdict.founding,
+            leader_id="" if verdict.leader is None else str(verdict.leader),
+            leader_address=verdict.leader_address,
+        )
+
+
+async def ask_to_join(pool: ConnectionPool, contact: str, claim: Claim) -> Verdict:
+    """Ask the node at `contact`.
+
+    Raises OrbitError: its code is FAILED_PRECONDITION when the node is refused for good, and the message says why.
+    """
+    request = lite.JoinRequest(
+        cluster_id=claim.cluster_id,
+        node_id=str(claim.node_id),
+        store_id=claim.store,
+        founding=claim.founding,
+        was_member=claim.was_member,
+        address=claim.address,
+    )
+    path = "/orbit.lite.RaftMembership/Join"
+    answer = await ask_once(pool, contact, path, request, lite.JoinResponse, timeout=_REQUEST)
+    leader = NodeId.parse(answer.leader_id) if answer.leader_id else None
+    return Verdict(answer.is_settled, quote(answer.waits, 1000), answer.founding, leader, answer.leader_address)

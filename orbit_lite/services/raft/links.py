@@ -1,0 +1,285 @@
+"""The connections to one peer, and the check who answers on them.
+
+A peer has several lanes, apart from the connections for actor messages: one for votes, heartbeats and entries, one for
+chunks of snapshots, one for requests of clients to the leader, and for a while one for the state of a large machine. So
+no heartbeat or vote has to wait behind a large message or behind many clients.
+
+We ask once per connection who answers, and an answer counts only if it came on the same connection. For a channel
+reconnects by itself, and another node may have the address by then: one that lost its store, or an Orbit-RS node, which
+acknowledges entries without storing them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import logging
+from collections.abc import AsyncGenerator, Awaitable
+from typing import Any, Protocol, TypeVar
+
+from orbit_lite.converters.raft_lite import IntroductionConverter
+from orbit_lite.errors import ConnectError, ConnectionLost, OrbitError, OverloadedError, Status, TimeoutError, quote
+from orbit_lite.model import Identity, NodeId
+from orbit_lite.raft import ClusterMismatch, LogStore, WipedNode
+from orbit_lite.raft.identity import (
+    Introduction,
+    check_founding,
+    check_peer,
+    has_forgotten,
+    introduce,
+    is_news,
+    store_name,
+    without_future,
+)
+from orbit_lite.rpc import Cardinality, Channel, ConnectionPool, Metadata, Peer, TransportConfig, deadline_scope
+from orbit_lite.services.raft.service import IDENTIFY
+from orbit_proto.orbit import lite
+
+__all__ = ["CALL_BACK", "Lane", "Link", "Purpose", "Self", "ask_once", "who_is_at"]
+
+_log = logging.getLogger("orbit_lite.services")
+
+R = TypeVar("R")
+
+#: Most open requests on a lane: fewer than the calls that a server takes on a connection, so that none has to wait.
+MOST_OPEN = 200
+#: Seconds in which a node must say who it is: when a request waits for that, and when we call it back.
+_PATIENCE, CALL_BACK = 2.0, 3.0
+#: Largest answer to one question; it holds only names.
+_ANSWER_BYTES = 64 * 1024
+
+#: The question: who answers here?
+_WHO = IDENTIFY, lite.IdentifyRequest(), lite.IdentifyResponse
+
+
+class Self(Protocol):
+    """The node that makes the requests: RaftConsensus."""
+
+    node_id: NodeId
+    cluster_id: str
+    store: LogStore
+
+    @property
+    def founding(self) -> str:
+        """`founding_id` of the node's cluster; empty before it knows one."""
+        ...
+
+    def confirmed_by(self, node_id: NodeId) -> tuple[int, int]:
+        """Return what a node has confirmed to us as its leader: the term, and the index up to which our logs agree."""
+        ...
+
+    async def remember_peer(self, node_id: NodeId, store: str) -> None:
+        """Remember a member's store durably, unless we know another one."""
+        ...
+
+
+class Purpose(enum.Enum):
+    """The requests that a lane carries."""
+
+    CONSENSUS = "votes, heartbeats, entries"
+    SNAPSHOTS = "chunks of snapshots"
+    STATES = "states of large machines"
+    CLIENTS = "reads and proposals for the leader"
+
+
+class Lane:
+    """A channel to a peer, with one connection at a time."""
+
+    def __init__(self, channel: Channel) -> None:
+        self.channel = channel
+        self.introduction = Metadata()
+        self.identified_on = 0  # number of the connection on which the peer said who it is; 0 = none
+        self.identifying = asyncio.Lock()
+        self.open_requests = 0
+
+    @property
+    def is_identified(self) -> bool:
+        """Whether the peer has said who it is on the latest connection, which may be lost by now."""
+        return self.identified_on == self.channel.connections_made > 0
+
+
+class Link:
+    """One peer at one address."""
+
+    def __init__(self, node_id: NodeId, address: str, pool: ConnectionPool, config: TransportConfig) -> None:
+        """config: of the connections, with the time limits of a request and of a dial."""
+        self.node_id = node_id
+        self._pool = pool
+        self.address = address
+        self._config = config
+        self._lanes: dict[Purpose, Lane] = {}
+        self._is_foreign = False
+        #: What the peer said of itself when it was identified last.
+        self.identified_as: Introduction | None = None
+        self._complaint = ""
+        self._is_closed = False
+
+    async def call(self, us: Self | None, path: str, request: Any, reply_type: type[R], purpose: Purpose) -> R:
+        """Send a request, and return the peer's reply. us: the sender; None: do not check who answers.
+
+        Raises OrbitError: OverloadedError when too many requests are open, ClusterMismatch and WipedNode when the wrong
+        node answers.
+        """
+        lane = self._lane(purpose)
+        if lane.open_requests >= MOST_OPEN:
+            raise OverloadedError(
+                f"{lane.open_requests} requests to {self.node_id} are unanswered", peer=str(self.node_id)
+            )
+        lane.open_requests += 1
+        try:
+            # A request of Raft may start while the node serves a client, but must not inherit that client's deadline.
+            with deadline_scope(None, inherit=False):
+                await self._prepare(lane, us)
+                reply = await lane.channel.unary_unary(path, request, reply_type, metadata=lane.introduction)
+        except OrbitError as error:
+            self._failed(lane, error)
+            raise
+        finally:
+            lane.open_requests -= 1
+        self._check_unchanged(lane, us)
+        return reply
+
+    async def stream(self, us: Self | None, path: str, request: Any, reply_type: type[R]) -> AsyncGenerator[R, None]:
+        """Send a request for a large state, and yield the replies. us, errors: as for `call`."""
+        lane = self._lane(Purpose.STATES)
+        try:
+            with deadline_scope(None, inherit=False):
+                await self._prepare(lane, us)
+                call = lane.channel.request(
+                    path, Cardinality.UNARY_STREAM, type(request), reply_type, metadata=lane.introduction
+                )
+            async with call:
+                await call.send_message(request, end=True)
+                async for reply in call:
+                    self._check_unchanged(lane, us)
+                    yield reply
+        finally:
+            self._drop(lane)  # it is rarely needed
+
+    async def _prepare(self, lane: Lane, us: Self | None) -> None:
+        """Connect the lane, and make sure that the right node is at its end."""
+        if not lane.channel.is_connected:
+            await lane.channel.connect()  # at once: by itself the channel waits longer each time
+        if us is not None and not lane.is_identified:
+            await self._identify(lane, us)
+
+    def _check_unchanged(self, lane: Lane, us: Self | None) -> None:
+        if us is not None and not lane.is_identified:
+            raise ConnectionLost(
+                f"the connection to {self.node_id} changed before its answer came: another node may have sent it",
+                peer=str(self.node_id),
+            )
+
+    def _lane(self, purpose: Purpose) -> Lane:
+        if self._is_closed:
+            raise ConnectError(f"{self.node_id} is not at {self.address} any more", retryable=False)
+        lane = self._lanes.get(purpose)
+        if lane is None:
+            # In the other lanes each answer leads to the next request, so a trace would never end.
+            channel = self._pool.reserve(self.address, self._config, is_traced=purpose is Purpose.CLIENTS)
+            lane = self._lanes[purpose] = Lane(channel)
+        return lane
+
+    def _failed(self, lane: Lane, error: OrbitError) -> None:
+        """Start afresh if the next request would fail on the same lane, too."""
+        if isinstance(error, TimeoutError) and lane.channel.is_connected:
+            self._drop(lane)  # TCP takes minutes to notice that a host is gone or a partition is over
+        elif error.code is Status.FAILED_PRECONDITION:
+            lane.identified_on = 0  # it may be another node than we thought
+
+    # ------------------------------------------------------------ who answers
+
+    async def _identify(self, lane: Lane, us: Self) -> None:
+        async with lane.identifying:
+            if lane.is_identified:
+                return  # another request has asked meanwhile
+            connection = lane.channel.connections_made
+            confirmed = us.confirmed_by(self.node_id)  # now: its answer may not cover later confirmations
+            said = await self._told(lane.channel.unary_unary(*_WHO))
+            try:
+                self._check_certificate(lane.channel.peer)
+                await self._recognise(said, confirmed, us)
+            except (ClusterMismatch, WipedNode) as error:
+                self._complain(error)
+                raise
+            mine = store_name(us.store.store_id, us.store.life)
+            introduction = introduce(us.cluster_id, us.node_id, mine, self.node_id, said.store, founding=us.founding)
+            lane.introduction = Metadata(introduction)
+            lane.identified_on = connection
+            self.identified_as = said
+
+    def _check_certificate(self, peer: Peer | None) -> None:
+        identity = None if peer is None else peer.identity
+        if isinstance(identity, Identity) and identity.node_id != self.node_id:
+            raise ClusterMismatch(f"{self.address} has the certificate of {quote(identity.name)}, not {self.node_id}")
+
+    async def _recognise(self, said: Introduction, confirmed: tuple[int, int], us: Self) -> None:
+        """Check that this is the right node, and that it still has everything that it has confirmed."""
+        check_peer(said, us.cluster_id, self.node_id, us.store.peers().get(self.node_id))
+        check_founding(self.node_id, said.founding, us.founding)
+        is_whole = said.position is None or not has_forgotten(confirmed, said.position)
+        store = said.store if is_whole else without_future(said.store)
+        if is_news(us.store.peers().get(self.node_id), store):
+            await us.remember_peer(self.node_id, store)
+            # Check again: now we may know that it is an older copy, or that another store has come first.
+            check_peer(said, us.cluster_id, self.node_id, us.store.peers().get(self.node_id))
+
+    def _complain(self, error: OrbitError) -> None:
+        """Log why a peer does not count, once for each reason: Raft repeats its requests."""
+        if error.message != self._complaint:
+            self._complaint = error.message
+            _log.error("%s at %s does not count in consensus: %s", self.node_id, self.address, error)
+
+    async def introduction(self) -> Introduction:
+        """Ask who answers at the address, on a separate connection."""
+        return await self._told(ask_once(self._pool, self.address, *_WHO, timeout=_PATIENCE))
+
+    async def _told(self, answer: Awaitable[lite.IdentifyResponse]) -> Introduction:
+        try:
+            return IntroductionConverter.from_proto(await answer)
+        except OrbitError as error:
+            if error.code is not Status.UNIMPLEMENTED:
+                raise
+            if not self._is_foreign:
+                self._is_foreign = True
+                _log.error(
+                    "%s at %s is not an orbit-lite node: it never counts in consensus", self.node_id, self.address
+                )
+            raise ClusterMismatch(
+                f"{self.node_id} at {self.address} cannot say who it is: an Orbit-RS node acknowledges entries "
+                "without storing them, and never counts",
+                peer=str(self.node_id),
+            ) from error
+
+    # ------------------------------------------------------------ the end
+
+    def _drop(self, lane: Lane) -> None:
+        """Close a lane. Only the first of the requests that fail with its connection has an effect."""
+        for purpose, current in list(self._lanes.items()):
+            if current is lane:
+                del self._lanes[purpose]
+                lane.channel.close()
+
+    def close(self) -> None:
+        """End all connections; requests on them fail."""
+        self._is_closed = True
+        for lane in list(self._lanes.values()):
+            self._drop(lane)
+
+
+async def who_is_at(pool: ConnectionPool, address: str, *, timeout: float = CALL_BACK) -> Introduction:
+    """Ask who answers at an address. Raises OrbitError."""
+    return IntroductionConverter.from_proto(await ask_once(pool, address, *_WHO, timeout=timeout))
+
+
+async def ask_once(
+    pool: ConnectionPool, address: str, path: str, request: Any, reply_type: type[R], *, timeout: float
+) -> R:
+    """Send one request on a separate connection. Keep nothing afterwards: anybody may have named the address.
+
+    timeout: seconds for everything, the dial included. Raises OrbitError.
+    """
+    config = TransportConfig(connect_timeout=timeout, request_timeout=timeout, max_message_size=_ANSWER_BYTES)
+    with deadline_scope(None, inherit=False):
+        async with pool.reserve(address, config) as channel:
+            return await channel.unary_unary(path, request, reply_type)

@@ -1,0 +1,254 @@
+"""Raft over gRPC, the client's side.
+
+Requests to different peers are independent, so a slow or dead peer delays no other. The transport repeats nothing: Raft
+does that itself, and limits the requests to a peer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import aclosing
+from typing import Any, TypeVar
+
+from orbit_lite.converters import (
+    AppendEntriesRequestConverter,
+    AppendEntriesResponseConverter,
+    VoteRequestConverter,
+    VoteResponseConverter,
+)
+from orbit_lite.converters import raft_lite as convert
+from orbit_lite.errors import ConfigurationError, NodeNotFound, OrbitError
+from orbit_lite.model import (
+    AppendEntriesRequest,
+    AppendEntriesResponse,
+    NodeId,
+    RaftCommand,
+    VoteRequest,
+    VoteResponse,
+)
+from orbit_lite.raft import (
+    ClusterMismatch,
+    InstallSnapshotRequest,
+    InstallSnapshotResponse,
+    NotLeader,
+    PreVoteRequest,
+    PreVoteResponse,
+    ProposalDropped,
+    ReadIndexRequest,
+    ReadIndexResponse,
+    TimeoutNowRequest,
+    TimeoutNowResponse,
+)
+from orbit_lite.raft.identity import Introduction
+from orbit_lite.raft.pieces import StatePiece
+from orbit_lite.rpc import ConnectionPool, TransportConfig
+from orbit_lite.services.raft.links import Link, Purpose, Self
+from orbit_lite.services.raft.service import MAX_RAFT_MESSAGE
+from orbit_proto.orbit import consensus, lite
+
+__all__ = ["GrpcRaftTransport"]
+
+R = TypeVar("R")
+
+_CONSENSUS = "/orbit.consensus.RaftConsensus/"
+_PEER = "/orbit.lite.RaftPeer/"
+
+
+class GrpcRaftTransport:
+    """Sends Raft's requests to peers. Give it to `RaftConsensus.start`, which binds it; `close` it afterwards.
+
+    node_addresses: URLs or host:port by node. connect_timeout, request_timeout: seconds. require_identity: count only
+    answers of nodes that say who they are; see `raft_services`. pool: provides the connections; None = its own pool.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        node_addresses: Mapping[NodeId, str],
+        connect_timeout: float = 5.0,
+        request_timeout: float = 10.0,
+        *,
+        require_identity: bool = True,
+        pool: ConnectionPool | None = None,
+    ) -> None:
+        self.node_id = node_id
+        self.pool = pool or ConnectionPool()
+        self._owns_pool = pool is None
+        self._config = TransportConfig(
+            connect_timeout=connect_timeout,
+            request_timeout=request_timeout,
+            max_message_size=MAX_RAFT_MESSAGE,
+            retry_attempts=0,
+        )
+        self._require_identity = require_identity
+        self._links = {
+            node: Link(node, address, self.pool, self._config)
+            for node, address in node_addresses.items()
+            if node != node_id
+        }
+        self._node: Self | None = None
+        self._is_closed = False
+
+    def bind(self, node: Self) -> None:
+        """Set the node that makes the requests. RaftConsensus does this at its start."""
+        self._node = node
+
+    async def close(self) -> None:
+        """Close all connections. Open and later requests fail. A second call has no effect."""
+        self._is_closed = True
+        while self._links:
+            self._links.popitem()[1].close()
+        if self._owns_pool:
+            await self.pool.close()
+
+    async def update_node_address(self, node_id: NodeId, address: str) -> None:
+        """Set a node's new address; empty: forget the node. Open requests to the old address fail.
+
+        An invalid address only makes its node unreachable and raises nothing, because it may come from the log.
+        """
+        link = self._links.get(node_id)
+        if node_id == self.node_id or self._is_closed or (link is not None and link.address == address):
+            return
+        if link is not None:
+            self._links.pop(node_id).close()
+        if address:
+            self._links[node_id] = Link(node_id, address, self.pool, self._config)
+
+    def addresses(self) -> dict[NodeId, str]:
+        """Return the addresses of the peers."""
+        return {node_id: link.address for node_id, link in self._links.items()}
+
+    async def ask_who(self, target: NodeId) -> Introduction:
+        """Ask who answers at the node's address. Raises NodeNotFound when the address is not known."""
+        link = self._links.get(target)
+        if link is None:
+            raise NodeNotFound(f"{target}")
+        return await link.introduction()
+
+    def heard_from(self, target: NodeId) -> Introduction | None:
+        """Return what the node said when it was identified last. None: it never was."""
+        link = self._links.get(target)
+        return None if link is None else link.identified_as
+
+    async def ask_around(self) -> Sequence[Introduction]:
+        """Ask all nodes whose address is known who they are, at the same time. Return the answers that came."""
+
+        async def ask(link: Link) -> Introduction | None:
+            try:
+                return await link.introduction()
+            except OrbitError:
+                return None
+
+        answers = await asyncio.gather(*(ask(link) for link in self._links.values()))
+        return [answer for answer in answers if answer is not None]
+
+    # ------------------------------------------------------------ one request
+
+    async def _call(
+        self,
+        target: NodeId,
+        path: str,
+        request: Any,
+        reply_type: type[R],
+        purpose: Purpose = Purpose.CONSENSUS,
+    ) -> R:
+        link, us = self._way_to(target)
+        return await link.call(us, path, request, reply_type, purpose)
+
+    def _way_to(self, target: NodeId) -> tuple[Link, Self | None]:
+        """Return the target's link, and the node as which to speak."""
+        if self._require_identity and self._node is None:
+            raise ConfigurationError("the transport has no node: start a RaftConsensus with it, or `bind` it")
+        link = self._links.get(target)
+        if link is None:
+            raise NodeNotFound(f"{target}")
+        return link, self._node if self._require_identity else None
+
+    def _check_name(self, target: NodeId, name: NodeId) -> None:
+        """Raise ClusterMismatch if an answer names another node than the one that was asked."""
+        if self._require_identity and name != target:
+            raise ClusterMismatch(f"{target} answers in the name of {name}", peer=str(target))
+
+    # ------------------------------------------------------------ orbit.consensus
+
+    async def send_vote_request(self, target: NodeId, request: VoteRequest) -> VoteResponse:
+        proto = VoteRequestConverter.to_proto(request)
+        reply = await self._call(target, _CONSENSUS + "RequestVote", proto, consensus.VoteResponseProto)
+        response = VoteResponseConverter.from_proto(reply)
+        self._check_name(target, response.voter_id)
+        return response
+
+    async def send_append_entries(self, target: NodeId, request: AppendEntriesRequest) -> AppendEntriesResponse:
+        return await self._append(target, AppendEntriesRequestConverter.to_proto(request))
+
+    async def _append(self, target: NodeId, proto: consensus.AppendEntriesRequestProto) -> AppendEntriesResponse:
+        reply = await self._call(target, _CONSENSUS + "AppendEntries", proto, consensus.AppendEntriesResponseProto)
+        response = AppendEntriesResponseConverter.from_proto(reply)
+        self._check_name(target, response.follower_id)
+        return response
+
+    async def broadcast_heartbeat(
+        self, nodes: Sequence[NodeId], request: AppendEntriesRequest
+    ) -> list[AppendEntriesResponse]:
+        """Ask all nodes at the same time. Return the answers that came, in the order of `nodes`."""
+        proto = AppendEntriesRequestConverter.to_proto(request)
+        outcomes = await asyncio.gather(*(self._append(node, proto) for node in nodes), return_exceptions=True)
+        for outcome in outcomes:
+            if isinstance(outcome, BaseException) and not isinstance(outcome, OrbitError):
+                raise outcome
+        return [outcome for outcome in outcomes if not isinstance(outcome, BaseException)]
+
+    # ------------------------------------------------------------ orbit.lite.RaftPeer
+
+    async def send_pre_vote(self, target: NodeId, request: PreVoteRequest) -> PreVoteResponse:
+        proto = convert.PreVoteRequestConverter.to_proto(request)
+        reply = await self._call(target, _PEER + "PreVote", proto, lite.BallotResponse)
+        response = convert.PreVoteResponseConverter.from_proto(reply)
+        self._check_name(target, response.voter_id)
+        return response
+
+    async def send_transfer_vote(self, target: NodeId, request: VoteRequest) -> VoteResponse:
+        proto = convert.TransferVoteRequestConverter.to_proto(request)
+        reply = await self._call(target, _PEER + "TransferVote", proto, lite.BallotResponse)
+        response = convert.TransferVoteResponseConverter.from_proto(reply)
+        self._check_name(target, response.voter_id)
+        return response
+
+    async def send_install_snapshot(self, target: NodeId, request: InstallSnapshotRequest) -> InstallSnapshotResponse:
+        proto = convert.InstallSnapshotRequestConverter.to_proto(request)
+        path = _PEER + "InstallSnapshot"
+        reply = await self._call(target, path, proto, lite.InstallSnapshotResponse, Purpose.SNAPSHOTS)
+        response = convert.InstallSnapshotResponseConverter.from_proto(reply)
+        self._check_name(target, response.follower_id)
+        return response
+
+    async def fetch_state(self, target: NodeId, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
+        link, us = self._way_to(target)
+        request = lite.FetchStateRequest(machine=machine, index=index)
+        async with aclosing(link.stream(us, _PEER + "FetchState", request, lite.StatePiece)) as replies:
+            async for reply in replies:
+                yield StatePiece(reply.index, reply.data, reply.checksum)
+
+    async def send_timeout_now(self, target: NodeId, request: TimeoutNowRequest) -> TimeoutNowResponse:
+        proto = convert.TimeoutNowRequestConverter.to_proto(request)
+        reply = await self._call(target, _PEER + "TimeoutNow", proto, lite.TimeoutNowResponse)
+        response = convert.TimeoutNowResponseConverter.from_proto(reply)
+        self._check_name(target, response.follower_id)
+        return response
+
+    async def send_read_index(self, target: NodeId, request: ReadIndexRequest) -> ReadIndexResponse:
+        proto = convert.ReadIndexRequestConverter.to_proto(request)
+        reply = await self._call(target, _PEER + "ReadIndex", proto, lite.ReadIndexResponse, Purpose.CLIENTS)
+        return convert.ReadIndexResponseConverter.from_proto(reply)
+
+    async def forward_proposal(self, target: NodeId, commands: Sequence[RaftCommand]) -> tuple[int, int]:
+        """Let the leader append; return the term and the first index. Raises NotLeader, ProposalDropped."""
+        proto = convert.CommandsConverter.to_proto(tuple(commands))
+        reply = await self._call(target, _PEER + "Propose", proto, lite.ProposeResponse, Purpose.CLIENTS)
+        if reply.not_leader:
+            leader = None if not reply.leader_id else NodeId.parse(reply.leader_id)
+            raise NotLeader(reply.reason, leader=leader, peer=str(target))
+        if reply.dropped:
+            raise ProposalDropped(reply.reason, peer=str(target))
+        return reply.term, reply.index

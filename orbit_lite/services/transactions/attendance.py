@@ -1,0 +1,273 @@
+"""The client's side of `orbit.lite.Transactions`.
+
+A client tells each node that it wants as a coordinator that it is there, by a call that stays open. So an attempt needs
+no more than its own calls and the commit, and nodes notice when a client is lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import itertools
+import logging
+import secrets
+from collections.abc import Coroutine, Hashable, Sequence
+from time import monotonic
+from typing import Any, Protocol, TypeVar
+
+from orbit_lite.actors.arguments import parse_result, render_arguments
+from orbit_lite.converters.actors import write_call
+from orbit_lite.converters.participation import OutcomeConverter
+from orbit_lite.converters.presence import fields, text, uint64
+from orbit_lite.errors import (
+    ConnectError,
+    Executed,
+    NetworkError,
+    OrbitError,
+    TimeoutError,
+    TransactionAborted,
+    TransactionInDoubt,
+    quote,
+)
+from orbit_lite.model import AddressableReference, Json, Outcome
+from orbit_lite.rpc import Channel, Method, PooledChannel
+from orbit_proto.orbit import lite
+
+__all__ = ["Attendance", "ClientRun", "Coordinator"]
+
+_log = logging.getLogger("orbit_lite.services.attendance")
+
+_Result = TypeVar("_Result")
+
+_ATTEND = Method("/orbit.lite.Transactions/Attend", False, True, lite.AttendRequest, lite.AttendResponse)
+
+
+class ChannelSource(Protocol):
+    """Provides channels to endpoints: a ConnectionPool."""
+
+    def channel(self, endpoint: str, *, retry: bool = True) -> Channel | PooledChannel: ...
+
+
+class Coordinator:
+    """A node that knows that this client is there. client: the client's name there. now: the node's clock."""
+
+    def __init__(self, attendance: Attendance, url: str, stub: lite.TransactionsStub, client: int, now: int) -> None:
+        self.stub = stub
+        self.client = client
+        self.numbers = itertools.count(1)
+        self._ahead = now / 1000 - monotonic()
+        self._attendance = attendance
+        self._url = url
+
+    def now(self) -> int:
+        """Return the time in milliseconds since 1970, by the node's clock."""
+        return int((monotonic() + self._ahead) * 1000)
+
+    def undo(self, number: int) -> None:
+        """Tell the node in the background that an attempt has ended."""
+        self._attendance.spawn(self._undo(number), f"undo transaction at {self._url}")
+
+    async def _undo(self, number: int) -> None:
+        try:
+            await self.stub.roll_back(lite.RollBackRequest(self.client, number))
+        except TransactionAborted:
+            pass  # it had ended
+        except OrbitError as error:
+            _log.info("%s does not undo a transaction: %s", self._url, error, extra={"code": error.orb_code})
+            self._attendance.leave(self._url)  # then it undoes all
+
+
+class Attendance:
+    """The nodes that coordinate transactions of one client."""
+
+    def __init__(self, pool: ChannelSource) -> None:
+        self._pool = pool
+        self._found: dict[str, asyncio.Future[Coordinator]] = {}
+        self._calls: dict[str, asyncio.Task[None]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def __len__(self) -> int:
+        return len(self._found)
+
+    async def find(self, url: str, timeout: float) -> Coordinator:
+        """Return the node at this address as a coordinator. Raises OrbitError: then nothing has begun."""
+        found = self._found.get(url)
+        if found is None:
+            found = self._found[url] = asyncio.get_running_loop().create_future()
+            self._calls[url] = self.spawn(self._attend(url, found), f"attend {url}")
+        if not found.done():
+            await asyncio.wait([found], timeout=timeout)
+            if not found.done():
+                raise TimeoutError(f"{url} did not answer in {timeout:.1f} s", executed=Executed.NO)
+        return found.result()
+
+    async def _attend(self, url: str, found: asyncio.Future[Coordinator]) -> None:
+        problem: OrbitError = ConnectError(f"{url} has left", executed=Executed.NO)
+        channel = self._pool.channel(url, retry=False)
+        try:
+            async with channel.request(_ATTEND.path, _ATTEND, lite.AttendRequest, lite.AttendResponse) as call:
+                await call.send_message(lite.AttendRequest(), end=True)
+                async for reply in call:
+                    if not found.done():
+                        state, stub = fields(reply), lite.TransactionsStub(channel)
+                        found.set_result(Coordinator(self, url, stub, uint64(state, "client"), uint64(state, "now")))
+        except OrbitError as error:
+            problem = error
+            problem.executed = Executed.NO
+        finally:
+            if self._found.get(url) is found:
+                del self._found[url], self._calls[url]
+            if not found.done():
+                found.set_exception(problem)
+                found.exception()  # marks it as retrieved: its callers may have left
+
+    def leave(self, url: str) -> None:
+        """Let the node undo all attempts of this client."""
+        if (call := self._calls.get(url)) is not None:
+            call.cancel()
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        """Run a task until `close`, without the deadline of the present call."""
+        task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def settle(self, transaction: str, url: str, timeout: float) -> Outcome:
+        """Ask a node how a transaction ended. Raises OrbitError: then ask another one."""
+        stub = lite.TransactionsStub(self._pool.channel(url, retry=False))
+        try:
+            reply = await stub.settle(lite.SettleRequest(transaction), timeout=timeout)
+        except OrbitError as error:
+            error.executed = Executed.NO  # asking twice has the same effect as asking once
+            raise
+        return OutcomeConverter.from_proto(reply)
+
+    async def close(self) -> None:
+        """Leave all nodes, which undo the attempts that go on."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+
+class Client(Protocol):
+    """The client whose function runs. Its calls of actors belong to the transaction."""
+
+    async def coordinator(self, key: Hashable, deadline: float) -> Coordinator:
+        """Return a coordinator: the home of the actor `key`, if it is known. Raises OrbitError."""
+        ...
+
+    async def outcome(self, id: str) -> Outcome:
+        """Ask any node how a transaction ended."""
+        ...
+
+
+class ClientRun:
+    """An attempt that a node coordinates for a client. Implements Run.
+
+    transaction: its id; None: the caller needs none. deadline: the monotonic time at which the transaction must end.
+    """
+
+    def __init__(self, client: Client, transaction: str | None, since: int | None, deadline: float) -> None:
+        self.owner: object = client
+        self.since = since
+        self.is_over = False
+        self._client = client
+        self._id = transaction or secrets.token_hex(12)
+        self._is_named = transaction is not None
+        self._deadline = deadline
+        self._flaw = ""
+        self._node: Coordinator | None = None  # from the beginning until the end
+        self._number = 0
+        self._beginning: asyncio.Lock | None = asyncio.Lock()  # None: the attempt has begun
+
+    async def begin(self, node: Coordinator) -> Outcome:
+        """Begin before the first call. Return the transaction's outcome: if it has committed, nothing has begun.
+
+        Raises OrbitError: then ask another node.
+        """
+        self._use(node)
+        request = lite.BeginRequest(node.client, self._number, self._id, self.since or 0)
+        try:
+            reply = await node.stub.begin(request, timeout=self._deadline - monotonic())
+        except OrbitError as error:
+            node.undo(self._number)
+            error.executed = Executed.NO
+            raise
+        self._beginning = None
+        return OutcomeConverter.from_proto(reply)
+
+    def _use(self, node: Coordinator) -> None:
+        self._node, self._number = node, next(node.numbers)
+        self.since = self.since or node.now()
+
+    async def invoke(
+        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+    ) -> Json:
+        """See `Joined.invoke`. The first call begins the attempt at the actor's home, and the others wait for it."""
+        call = lite.TransactedCall(call=write_call(reference, method, render_arguments(args)))
+        if (beginning := self._beginning) is not None:
+            async with beginning:
+                if self._beginning is not None:
+                    self._use(await self._client.coordinator(reference, self._deadline))
+                    call.id, call.since, call.is_named = self._id, self.since or 0, self._is_named
+                    try:
+                        return await self._call(call, method, timeout)
+                    finally:
+                        self._beginning = None
+        return await self._call(call, method, timeout)
+
+    async def _call(self, call: lite.TransactedCall, method: str, timeout: float | None) -> Json:
+        if (node := self._node) is None:
+            raise TransactionAborted("the transaction has ended", retryable=True)
+        call.client, call.number = node.client, self._number
+        return parse_result(text(fields(await node.stub.invoke(call, timeout=timeout)), "value"), method=method)
+
+    def spoil(self, flaw: str) -> None:
+        """See `Joined.spoil`."""
+        self._flaw = flaw
+
+    async def commit(self, result: str) -> Outcome:
+        """See `Run.commit`."""
+        if self._flaw:
+            raise TransactionAborted(self._flaw, retryable=False)
+        if self._node is None and self._is_named:  # its function has called nobody, but the cluster keeps its result
+            known = await self.begin(await self._client.coordinator(None, self._deadline))
+            if known.is_committed:
+                return known
+        node, self._node = self._node, None
+        if node is None:
+            return Outcome(is_committed=True, result=result)
+        try:
+            reply = await node.stub.commit(lite.CommitRequest(node.client, self._number, result))
+        except (NetworkError, TimeoutError, TransactionInDoubt) as error:
+            return await self._learn(error)
+        return OutcomeConverter.from_proto(reply)
+
+    async def _learn(self, error: OrbitError) -> Outcome:
+        """Ask the other nodes for the outcome, because the coordinator was lost while the transaction committed."""
+        try:
+            outcome = await self._client.outcome(self._id)
+        except OrbitError as doubt:
+            problem = f"nobody knows whether transaction {quote(self._id)} has committed; ask for its outcome"
+            raise TransactionInDoubt(f"{problem}: {doubt}") from error
+        if not outcome.is_committed:
+            raise TransactionAborted(f"its coordinator was lost: {error}", retryable=True) from error
+        return outcome
+
+    async def roll_back(self) -> None:
+        """See `Run.roll_back`."""
+        node, self._node = self._node, None
+        if node is None:
+            return
+        try:
+            await node.stub.roll_back(lite.RollBackRequest(node.client, self._number))
+        except NetworkError as error:
+            raise TransactionAborted(f"its coordinator was lost: {error}", retryable=True) from error
+
+    async def abandon(self) -> None:
+        """See `Run.abandon`."""
+        self.is_over = True
+        node, self._node = self._node, None
+        if node is not None:
+            node.undo(self._number)

@@ -1,0 +1,230 @@
+"""`orbit.lite.Transactions`: a node coordinates the transactions of clients, and of actors on other nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import AsyncGenerator
+from typing import Protocol
+
+from orbit_lite.converters.actors import read_call
+from orbit_lite.converters.participation import MAX_ID, OutcomeConverter, TransactedCallConverter
+from orbit_lite.converters.presence import Fields, fields, flag, octets, text, uint64
+from orbit_lite.errors import (
+    ClusterError,
+    ConversionError,
+    DrainingError,
+    InternalError,
+    OrbitError,
+    OverloadedError,
+    TransactionAborted,
+    quote,
+)
+from orbit_lite.model import ANSWERS_KEPT, InvocationRequest, JsonText, Outcome, TransactionContext
+from orbit_lite.rpc import current_call, current_deadline
+from orbit_lite.services.actors.service import for_caller
+from orbit_lite.services.callers import AllowCall, check_invocation, check_node
+from orbit_lite.services.streaming import ClosingService
+from orbit_proto.orbit import lite
+
+__all__ = ["CoordinatedRun", "Coordinators", "TransactionsService"]
+
+
+class CoordinatedRun(Protocol):
+    """One attempt that this node coordinates: a LocalRun."""
+
+    @property
+    def attempt(self) -> TransactionContext: ...
+
+    async def call(self, request: InvocationRequest, *, timeout: float | None) -> JsonText: ...
+
+    async def commit(self, result: str) -> Outcome: ...
+
+    async def roll_back(self) -> None: ...
+
+    async def abandon(self) -> None: ...
+
+
+class Coordinators(Protocol):
+    """The attempts that this node coordinates: its Transactions."""
+
+    async def begin(
+        self, transaction: str | None, since: int | None = None, *, name: str = ""
+    ) -> CoordinatedRun | Outcome: ...
+
+    def find(self, attempt: TransactionContext) -> CoordinatedRun: ...
+
+    async def outcome(self, transaction: str) -> Outcome: ...
+
+
+#: Most attempts of a client that go on at a time.
+_MOST_RUNS = 1_000
+#: Seconds after which an attempt is undone in which the client asks for nothing, and between two looks.
+_SILENCE, _LOOK = 60.0, 5.0
+
+
+class _Client:
+    """A client that is there. runs: its attempts, by number. may_leave: done once the node coordinates no more."""
+
+    def __init__(self) -> None:
+        self.runs: dict[int, CoordinatedRun] = {}
+        self._ends: dict[int, float] = {}  # when each attempt is undone unless the client asks for something
+        self.may_leave: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def check(self, number: int) -> None:
+        """Raise OrbitError if no attempt of this number can begin."""
+        if number in self.runs:
+            raise ConversionError("number", f"attempt {number} goes on already")
+        if len(self.runs) >= _MOST_RUNS:
+            raise OverloadedError(f"{_MOST_RUNS} transactions of the client go on")
+
+    def keep(self, number: int, timeout: float | None) -> None:
+        """Let an attempt go on while a call of this length runs, and a while longer."""
+        end = asyncio.get_running_loop().time() + min(timeout or 0.0, ANSWERS_KEPT) + _SILENCE
+        self._ends[number] = max(end, self._ends.get(number, 0.0))
+
+    def silent(self) -> list[int]:
+        """Return the attempts to undo: their actors are locked, and the client may have forgotten them."""
+        now = asyncio.get_running_loop().time()
+        self._ends = {number: end for number, end in self._ends.items() if number in self.runs}
+        return [number for number, end in self._ends.items() if end < now]
+
+    def find(self, number: int) -> CoordinatedRun:
+        if (run := self.runs.get(number)) is None:
+            raise TransactionAborted("the transaction has ended", retryable=True)
+        return run
+
+
+class TransactionsService(ClosingService, lite.TransactionsBase):
+    """Gives the requests of clients to the node's transactions."""
+
+    def __init__(self, transactions: Coordinators, allow: AllowCall | None = None) -> None:
+        """allow: raises AuthenticationError if the caller may not call a method of an actor type."""
+        self._transactions = transactions
+        self._allow = allow
+        self._clients: dict[int, _Client] = {}
+        self._is_draining = False
+
+    def drain(self) -> None:
+        """Begin no new transactions, because the node shuts down. Clients learn it when their last one has ended."""
+        self._is_draining = True
+        for client in self._clients.values():
+            self._let_go(client)
+
+    def _let_go(self, client: _Client) -> None:
+        if self._is_draining and not client.runs and not client.may_leave.done():
+            client.may_leave.set_result(None)
+
+    def _refuse_if_draining(self) -> None:
+        if self._is_draining:
+            raise DrainingError("the node begins no new transactions")
+
+    # ------------------------------------------------------------ attempts
+
+    async def attend(self, attend_request: lite.AttendRequest) -> AsyncGenerator[lite.AttendResponse, None]:
+        """Coordinate attempts of a client until it leaves, and undo those that go on then."""
+        self._refuse_if_draining()
+        name, client = secrets.randbits(63), _Client()
+        self._clients[name] = client
+        try:
+            yield lite.AttendResponse(name, time.time_ns() // 1_000_000)
+            while not (await asyncio.wait([client.may_leave], timeout=_LOOK))[0]:
+                for number in client.silent():
+                    await self._end(client, number)
+        finally:
+            del self._clients[name]
+            for run in client.runs.values():
+                await run.abandon()
+
+    def _client(self, state: Fields) -> _Client:
+        client = self._clients.get(uint64(state, "client"))
+        if client is None:
+            raise TransactionAborted("the node has lost the client meanwhile", retryable=True)
+        return client
+
+    async def begin(self, begin_request: lite.BeginRequest) -> lite.TransactionOutcome:
+        """Begin an attempt of a transaction that its caller has named, or return the outcome if it has committed."""
+        state = fields(begin_request)
+        if (client := self._clients.get(uint64(state, "client"))) is None:
+            raise ClusterError("the node has lost the client meanwhile", retryable=True)
+        run = await self._begin(client, text(state, "id", MAX_ID), state, is_named=True)
+        return OutcomeConverter.to_proto(run) if isinstance(run, Outcome) else lite.TransactionOutcome()
+
+    async def _begin(self, client: _Client, name: str, state: Fields, *, is_named: bool) -> CoordinatedRun | Outcome:
+        self._refuse_if_draining()
+        number, since = uint64(state, "number"), uint64(state, "since")
+        run = await self._transactions.begin(name if is_named else None, since or None, name=name)
+        if isinstance(run, Outcome):
+            return run
+        try:
+            self._client(state).check(number)  # only now: the client may have left while the records were asked
+        except OrbitError:
+            await run.abandon()
+            raise
+        client.runs[number] = run
+        client.keep(number, None)
+        return run
+
+    async def invoke(self, transacted_call: lite.TransactedCall) -> lite.TransactedResult:
+        """Call an actor within an attempt of a client, or within one that an actor of another node belongs to."""
+        deadline = current_deadline()
+        timeout = None if deadline is None else deadline.remaining()
+        state = fields(transacted_call)
+        try:
+            if uint64(state, "client"):
+                result = await self._call_for_client(state, timeout)
+            else:
+                check_node(current_call())
+                request, _ = TransactedCallConverter.from_proto(transacted_call)
+                if request.transaction is None:
+                    raise InternalError("a call without a transaction")
+                result = await self._transactions.find(request.transaction).call(request, timeout=timeout)
+        except OrbitError as error:
+            raise for_caller(error)  # noqa: B904  # it is the same error
+        return lite.TransactedResult(result if isinstance(result, str) else result.decode())
+
+    async def _call_for_client(self, state: Fields, timeout: float | None) -> JsonText:
+        client, number, name = self._client(state), uint64(state, "number"), text(state, "id", MAX_ID)
+        call, _ = read_call(octets(state, "call"))
+        check_invocation(call, self._allow)
+        run = await self._begin(client, name, state, is_named=flag(state, "is_named")) if name else client.find(number)
+        if isinstance(run, Outcome):
+            raise TransactionAborted(f"transaction {quote(name)} has committed before", retryable=True)
+        client.keep(number, timeout)
+        request = InvocationRequest(call.reference, call.method, call.arguments, transaction=run.attempt)
+        try:
+            return await run.call(request, timeout=timeout)
+        except asyncio.CancelledError:  # nobody knows what the call did, so the attempt cannot commit
+            await self._end(client, number)
+            raise
+
+    async def _end(self, client: _Client, number: int) -> None:
+        """Forget an attempt, and undo it if it goes on."""
+        if (run := client.runs.pop(number, None)) is not None:
+            await run.abandon()
+            self._let_go(client)
+
+    async def commit(self, commit_request: lite.CommitRequest) -> lite.TransactionOutcome:
+        """Commit what an attempt has done."""
+        state = fields(commit_request)
+        client, number = self._client(state), uint64(state, "number")
+        try:
+            return OutcomeConverter.to_proto(await client.find(number).commit(text(state, "result")))
+        finally:
+            await self._end(client, number)
+
+    async def roll_back(self, roll_back_request: lite.RollBackRequest) -> lite.RollBackResponse:
+        """Undo what an attempt has done."""
+        state = fields(roll_back_request)
+        client, number = self._client(state), uint64(state, "number")
+        if (run := client.runs.get(number)) is not None:  # None: its first call did not reach this node
+            try:
+                await run.roll_back()
+            finally:
+                await self._end(client, number)
+        return lite.RollBackResponse()
+
+    async def settle(self, settle_request: lite.SettleRequest) -> lite.TransactionOutcome:
+        """Return how a transaction ended."""
+        return OutcomeConverter.to_proto(await self._transactions.outcome(text(fields(settle_request), "id", MAX_ID)))

@@ -1,0 +1,193 @@
+"""`orbit.lite.TransactionPeer`: what the nodes of a cluster tell each other about transactions."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Protocol
+
+from orbit_lite.actors.transactions.circles import Circles
+from orbit_lite.actors.transactions.coordinator import State
+from orbit_lite.converters.participation import (
+    HeldConverter,
+    TrailConverter,
+    TransactedCallConverter,
+    TransactedResultConverter,
+    TransactionContextConverter,
+)
+from orbit_lite.converters.presence import build, each, fields, flag, optional, required, text
+from orbit_lite.converters.records import actor_to_text, change_from_proto, change_to_proto
+from orbit_lite.errors import InternalError, OrbitError
+from orbit_lite.model import (
+    Change,
+    Held,
+    InvocationHandler,
+    InvocationRequest,
+    JsonText,
+    NodeId,
+    NodeResolver,
+    Trail,
+    TransactionContext,
+)
+from orbit_lite.rpc import Channel, PooledChannel, ServerCall, current_deadline
+from orbit_lite.rpc.wire.details import StatusDetail
+from orbit_lite.services.actors.service import for_caller
+from orbit_lite.services.callers import addressed_to, caller_metadata, check_node
+from orbit_proto.orbit import lite
+
+__all__ = ["TransactionPeerService", "TransactionPeers", "TransactionsHere"]
+
+_HELD = "type.googleapis.com/orbit.lite.Held"
+
+
+class TransactionsHere(Protocol):
+    """The transactions of this node: a `Transactions`."""
+
+    def answer(self, attempt: TransactionContext, *, wound: bool) -> State | None: ...
+
+    def release(self, attempt: TransactionContext) -> bool: ...
+
+    def finish(self, attempt: TransactionContext, changes: Sequence[Change]) -> None: ...
+
+
+class TransactionPeerService(lite.TransactionPeerBase):
+    """Gives the requests of other nodes to the actors and the transactions of this one."""
+
+    def __init__(self, handler: InvocationHandler, transactions: TransactionsHere, circles: Circles) -> None:
+        self._handler = handler
+        self._circles = circles
+        self._transactions = transactions
+
+    def __guard__(self, call: ServerCall[Any, Any]) -> None:
+        check_node(call.context)  # the answers have states of actors
+
+    async def take_part(self, transacted_call: lite.TransactedCall) -> lite.TransactedResult:
+        """Call an actor of this node for a transaction."""
+        deadline = current_deadline()
+        timeout = None if deadline is None else deadline.remaining()
+        request, forwards = TransactedCallConverter.from_proto(transacted_call)
+        try:
+            result = await self._handler.handle(request, source=None, attempts=forwards, timeout=timeout)
+        except OrbitError as error:
+            error.details = tuple(_to_detail(detail) for detail in error.details)
+            raise for_caller(error)  # noqa: B904  # it is the same error
+        return TransactedResultConverter.to_proto(result if isinstance(result, str) else result.decode())
+
+    async def ask(self, ask_request: lite.AskRequest) -> lite.AskResponse:
+        """Say how far an attempt is that this node coordinates."""
+        state = fields(ask_request)
+        attempt = required(state, "transaction", TransactionContextConverter.from_proto)
+        answer = self._transactions.answer(attempt, wound=flag(state, "wound"))
+        return lite.AskResponse("" if answer is None else answer.value)
+
+    async def release(self, transaction_context: lite.TransactionContext) -> lite.ReleaseResponse:
+        """End the locks of an attempt on the actors of this node."""
+        attempt = TransactionContextConverter.from_proto(transaction_context)
+        return lite.ReleaseResponse(self._transactions.release(attempt))
+
+    async def finish(self, finish_request: lite.FinishRequest) -> lite.FinishResponse:
+        """Give the actors of this node what an attempt has committed."""
+        state = fields(finish_request)
+        attempt = required(state, "transaction", TransactionContextConverter.from_proto)
+        self._transactions.finish(attempt, each(state, "changes", change_from_proto))
+        return lite.FinishResponse()
+
+    async def follow(self, follow_request: lite.FollowRequest) -> lite.FollowResponse:
+        """Go on with a search for a circle of waiting calls."""
+        state = fields(follow_request)
+        trail = required(state, "trail", TrailConverter.from_proto)
+        transaction = optional(state, "transaction", TransactionContextConverter.from_proto)
+        if transaction is None:
+            circle = await self._circles.follow(text(state, "call_id"), trail)
+        else:
+            circle = await self._circles.follow_transaction(transaction, trail)
+        return build(lite.FollowResponse, circle=None if circle is None else TrailConverter.to_proto(circle))
+
+
+def _to_detail(detail: object) -> object:
+    return StatusDetail(_HELD, bytes(HeldConverter.to_proto(detail))) if isinstance(detail, Held) else detail
+
+
+def _from_detail(detail: object) -> object:
+    if isinstance(detail, StatusDetail) and detail.type_url == _HELD:
+        return HeldConverter.from_proto(lite.Held.FromString(detail.value))
+    return detail
+
+
+class ChannelSource(Protocol):
+    """Provides channels to endpoints: a ConnectionPool."""
+
+    def channel(self, endpoint: str, *, retry: bool = True) -> Channel | PooledChannel: ...
+
+
+class TransactionPeers:
+    """The way to the coordinators and participants of other nodes. Implements OtherCoordinators."""
+
+    def __init__(self, resolver: NodeResolver, pool: ChannelSource) -> None:
+        self._resolver = resolver
+        self._pool = pool
+
+    async def _channel(self, node_id: NodeId) -> Channel | PooledChannel:
+        return self._pool.channel(await self._resolver.resolve_node(node_id), retry=False)
+
+    async def _peer(self, node_id: NodeId) -> lite.TransactionPeerStub:
+        return lite.TransactionPeerStub(await self._channel(node_id), metadata=addressed_to(node_id))
+
+    async def take_part(
+        self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float
+    ) -> JsonText:
+        """See OtherCoordinators."""
+        stub = lite.TransactionPeerStub(await self._channel(node_id))
+        try:
+            call = TransactedCallConverter.to_proto(request, attempts)
+            reply = await stub.take_part(call, timeout=timeout, metadata=caller_metadata())
+        except OrbitError as error:
+            error.details = tuple(_from_detail(detail) for detail in error.details)
+            raise
+        return TransactedResultConverter.from_proto(reply)
+
+    async def join(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
+        """See OtherCoordinators."""
+        if request.transaction is None:
+            raise InternalError("a call without a transaction")
+        coordinator = request.transaction.coordinator
+        stub = lite.TransactionsStub(await self._channel(coordinator), metadata=addressed_to(coordinator))
+        reply = await stub.invoke(TransactedCallConverter.to_proto(request), timeout=timeout)
+        return TransactedResultConverter.from_proto(reply)
+
+    async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
+        """See OtherCoordinators."""
+        stub = await self._peer(attempt.coordinator)
+        context = TransactionContextConverter.to_proto(attempt)
+        reply = await stub.ask(build(lite.AskRequest, transaction=context, wound=wound), timeout=_PATIENCE)
+        state = text(fields(reply), "state")
+        return State(state) if state else None
+
+    async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
+        """See OtherTrails."""
+        return await self._follow(node_id, build(lite.FollowRequest, call_id=call_id), trail)
+
+    async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
+        """See OtherTrails."""
+        context = TransactionContextConverter.to_proto(transaction)
+        return await self._follow(transaction.coordinator, build(lite.FollowRequest, transaction=context), trail)
+
+    async def _follow(self, node_id: NodeId, request: lite.FollowRequest, trail: Trail) -> Trail | None:
+        request.trail = TrailConverter.to_proto(trail)
+        reply = await (await self._peer(node_id)).follow(request, timeout=_PATIENCE)
+        return optional(fields(reply), "circle", TrailConverter.from_proto)
+
+    async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
+        """See OtherCoordinators."""
+        stub = await self._peer(home)
+        reply = await stub.release(TransactionContextConverter.to_proto(attempt), timeout=_PATIENCE)
+        return flag(fields(reply), "was_held")
+
+    async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        """See OtherCoordinators."""
+        protos = [change_to_proto(change, actor_to_text(change.actor)) for change in changes]
+        request = build(lite.FinishRequest, transaction=TransactionContextConverter.to_proto(attempt), changes=protos)
+        await (await self._peer(home)).finish(request, timeout=_PATIENCE)
+
+
+#: Seconds that a node may take to answer a question about a transaction.
+_PATIENCE = 2.0

@@ -1,0 +1,255 @@
+"""`orbit.transactions.TransactionService`: transaction messages for the participants and coordinators of this process.
+
+A message goes to the handler that is registered for its target's actor type. Senders repeat a message when they do not
+know whether it arrived. So we handle a message once per (transaction, kind, target, sender), and a vote or an
+acknowledgement once per content. A repeated message gets the first one's answer, and waits for it if necessary.
+Questions and answers about a transaction's status change nothing, so we handle them every time. A handler that
+remembers in the log what it has done gets every message, because a memory of this process would be shorter than its
+own.
+
+A refusal by the handler is an answer (`success` false and the reason), as in Orbit-RS. So is a target that has no
+handler here. A malformed message ends the call with INVALID_ARGUMENT instead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import hashlib
+import logging
+import sys
+import time
+from collections.abc import Callable, Sequence
+
+from orbit_lite.converters import (
+    NodeIdConverter,
+    TransactionIdConverter,
+    TransactionMessageConverter,
+    TransactionStateConverter,
+    TransactionTargetConverter,
+)
+from orbit_lite.converters.keys import KeyKinds, ReferenceTextConverter, always_string
+from orbit_lite.converters.presence import each, fields, required
+from orbit_lite.errors import AddressableNotFound, InternalError, OrbitError, TimeoutError
+from orbit_lite.model import (
+    Acknowledge,
+    AddressableReference,
+    NodeId,
+    QueryStatus,
+    StatusResponse,
+    TransactionHandler,
+    TransactionMessage,
+    Vote,
+)
+from orbit_lite.rpc import Deadline, InvalidArgument, current_deadline, deadline_scope, status_of
+from orbit_lite.services.transactions.deduplication import DeduplicationWindow
+from orbit_proto.orbit.transactions import (
+    BroadcastMessageRequest,
+    BroadcastMessageResponse,
+    HealthCheckRequest,
+    HealthCheckResponse,
+    HealthCheckResponseStatus,
+    TransactionMessageRequest,
+    TransactionMessageResponse,
+    TransactionServiceBase,
+    TransactionStatusRequest,
+    TransactionStatusResponse,
+)
+
+__all__ = ["OrbitTransactionService"]
+
+log = logging.getLogger("orbit_lite.services")
+
+#: The number of answers to remember, and for how many seconds: longer than any sender repeats a message.
+WINDOW_SIZE = 100_000
+WINDOW_AGE = 600.0
+#: Targets of one broadcast that are handled at the same time, and the most that one broadcast may have.
+BROADCAST_AT_ONCE = 64
+MAX_TARGETS = 10_000
+
+
+class OrbitTransactionService(TransactionServiceBase):
+    """Serves all four methods for the handlers registered with it.
+
+    node_id: who we are. key_kinds: actor type → kind of its keys, which the messages lack. Times are seconds.
+    admit: raises AuthenticationError if the caller may not send a message as that sender.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        *,
+        key_kinds: KeyKinds = always_string,
+        admit: Callable[[NodeId, TransactionMessage], None] = lambda *_: None,
+        window_size: int = WINDOW_SIZE,
+        window_age: float = WINDOW_AGE,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self.node_id = node_id
+        self.is_serving = True
+        self._key_kinds = key_kinds
+        self._admit = admit
+        self._clock = clock
+        self._started = clock()
+        self._handlers: dict[str, TransactionHandler] = {}
+        self._default: TransactionHandler | None = None
+        self._default_remembers = False
+        self._window = DeduplicationWindow(size=window_size, age=window_age, clock=clock)
+
+    def register(self, addressable_type: str, handler: TransactionHandler) -> None:
+        """Dispatch messages for actors of this type to `handler`, instead of the one registered before."""
+        self._handlers[addressable_type] = handler
+
+    def set_default_handler(self, handler: TransactionHandler | None, *, remembers: bool = False) -> None:
+        """Dispatch messages for all other types to `handler`; None: refuse them.
+
+        remembers: the handler recognises repeated messages itself, and gets them all.
+        """
+        self._default = handler
+        self._default_remembers = remembers
+
+    @property
+    def duplicates(self) -> int:
+        """Repeated messages that got the first one's answer."""
+        return self._window.duplicates
+
+    # ------------------------------------------------------------ the four methods
+
+    async def send_transaction_message(
+        self, transaction_message_request: TransactionMessageRequest
+    ) -> TransactionMessageResponse:
+        """Handle one message for one actor."""
+        request = transaction_message_request
+        state = fields(request)
+        sender = NodeIdConverter.from_text(request.sender_node_id, "sender_node_id")
+        target = ReferenceTextConverter.from_text(
+            request.target_actor_type,
+            request.target_actor_key,
+            self._key_kinds,
+            type_field="target_actor_type",
+            key_field="target_actor_key",
+        )
+        message = required(state, "message", self._message)
+        self._admit(sender, message)
+        started = self._clock()
+        with deadline_scope(_limit(request.timeout_ms)):
+            failure = await self._handle(target, message, sender)
+        elapsed = _ms(self._clock() - started)
+        return TransactionMessageResponse(failure is None, "" if failure is None else failure.description, elapsed)
+
+    async def broadcast_transaction_message(
+        self, broadcast_message_request: BroadcastMessageRequest
+    ) -> BroadcastMessageResponse:
+        """Handle one message for many actors. `errors` has one line per failed target: `Type:key: reason`."""
+        request = broadcast_message_request
+        state = fields(request)
+        sender = NodeIdConverter.from_text(request.sender_node_id, "sender_node_id")
+        targets = each(state, "targets", lambda proto: TransactionTargetConverter.from_proto(proto, self._key_kinds))
+        if len(targets) > MAX_TARGETS:
+            raise InvalidArgument(f"targets: {len(targets)} of them, at most {MAX_TARGETS} are taken at once")
+        message = required(state, "message", self._message)
+        self._admit(sender, message)
+        with deadline_scope(_limit(request.timeout_ms)):
+            failures = await self._handle_all(targets, message, sender)
+        errors = [
+            f"{target}: {failure.description}" for target, failure in zip(targets, failures, strict=True) if failure
+        ]
+        return BroadcastMessageResponse(len(targets) - len(errors), len(errors), errors)
+
+    async def transaction_health_check(self, health_check_request: HealthCheckRequest) -> HealthCheckResponse:
+        """Return whether this process takes transaction messages, its version, and its uptime."""
+        # betterproto's Enum makes members of plain ints, which type checkers do not see.
+        status = HealthCheckResponseStatus(1 if self.is_serving else 2)
+        return HealthCheckResponse(status, _version(), _ms(self._clock() - self._started))
+
+    async def get_transaction_status(
+        self, transaction_status_request: TransactionStatusRequest
+    ) -> TransactionStatusResponse:
+        """Return what a handler here knows about a transaction; `found` is false when none knows it."""
+        bare = required(fields(transaction_status_request), "transaction_id", TransactionIdConverter.from_proto).id
+        handlers = [*self._handlers.values(), *([] if self._default is None else [self._default])]
+        for handler in {id(handler): handler for handler in handlers}.values():  # once each; not all can be hashed
+            known = await handler.status(bare)
+            if known is not None:
+                reached, participants = known
+                return TransactionStatusResponse(
+                    True, TransactionStateConverter.to_proto(reached), [str(member) for member in participants]
+                )
+        return TransactionStatusResponse(False)
+
+    # ------------------------------------------------------------ dispatch
+
+    def _message(self, proto: object) -> TransactionMessage:
+        return TransactionMessageConverter.from_proto(proto, self._key_kinds)  # type: ignore[arg-type]  # checked there
+
+    async def _handle_all(
+        self, targets: Sequence[AddressableReference], message: TransactionMessage, sender: NodeId
+    ) -> list[OrbitError | None]:
+        """Return one outcome per target; a failure does not affect the others."""
+        places = asyncio.Semaphore(BROADCAST_AT_ONCE)
+
+        async def one(target: AddressableReference) -> OrbitError | None:
+            async with places:
+                return await self._handle(target, message, sender)
+
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(one(target)) for target in targets]
+        return [task.result() for task in tasks]
+
+    async def _handle(
+        self, target: AddressableReference, message: TransactionMessage, sender: NodeId
+    ) -> OrbitError | None:
+        """Handle a message once. Return None if it was accepted, else the reason."""
+        handler = self._handlers.get(target.addressable_type, self._default)
+        if handler is None:
+            return AddressableNotFound(str(target))
+        deadline = current_deadline()
+        gets_all = handler is self._default and self._default_remembers
+
+        async def handle() -> None:
+            try:
+                await handler.handle(target, message, sender=sender)
+            except OrbitError:
+                raise
+            except Exception as error:
+                raise InternalError(status_of(error).message) from error
+
+        try:
+            async with asyncio.timeout(None if deadline is None else deadline.remaining()):
+                if gets_all or isinstance(message, QueryStatus | StatusResponse):
+                    await handle()  # a repeated question needs the present answer
+                else:
+                    await self._window.once(_identity(message, target, sender), handle)
+        except OrbitError as error:
+            log.debug("%s for %s refused: %s", message.kind, target, error, extra={"tx": str(message.transaction_id)})
+            return error
+        except builtins.TimeoutError:
+            return TimeoutError(f"{message.kind} for {target} was not handled in time")
+        return None
+
+
+def _identity(message: TransactionMessage, target: AddressableReference, sender: NodeId) -> bytes:
+    """Return a digest that two messages share only if one repeats the other.
+
+    Answers to the coordinator count by their content, because each participant on a node answers for itself, and a
+    participant that could not commit at first acknowledges again later. We keep a digest, because peers choose the
+    length of the content, and we remember it for minutes.
+    """
+    what = message if isinstance(message, Vote | Acknowledge) else (message.transaction_id, message.kind)
+    return hashlib.blake2b(repr((what, target, sender)).encode(), digest_size=20).digest()
+
+
+def _version() -> str:
+    # Not imported, because the package's top imports the node, which is a layer above us.
+    return str(sys.modules["orbit_lite"].__version__)
+
+
+def _limit(timeout_ms: int) -> Deadline | None:
+    """Return the message's own time limit; the call's limit applies already."""
+    if timeout_ms < 0:
+        raise InvalidArgument(f"timeout_ms: {timeout_ms} is negative")
+    return Deadline.after(timeout_ms / 1000) if timeout_ms else None
+
+
+def _ms(seconds: float) -> int:
+    return max(0, round(seconds * 1000))

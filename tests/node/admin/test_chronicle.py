@@ -1,0 +1,68 @@
+"""How a node tells what changed in its cluster."""
+
+from __future__ import annotations
+
+import pytest
+
+from orbit_lite.node.admin.chronicle import Chronicle, Standing
+
+
+def told(*standings: Standing) -> list[str]:
+    """Return the events of a node that sees its cluster in these states, one after the other."""
+    chronicle = Chronicle()
+    for at, standing in enumerate(standings):
+        chronicle.note(at, standing)
+    return [f"{event.text} ({event.mood})" for event in reversed(chronicle.events)]
+
+
+def led(leader: str = "one", term: int = 1, *problems: str, **members: str) -> Standing:
+    members = members or {"one": "up", "two": "up"}
+    return Standing(leader=leader, term=term, needs_leader=True, members=members, problems=problems)
+
+
+def test_a_new_leader_and_the_loss_of_the_old_one_are_told() -> None:
+    assert told(led(), led(), led(""), led("two", 2)) == [
+        "one leads, in term 1 (good)",
+        "nobody leads: one is gone (bad)",
+        "two leads, in term 2 (good)",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "event"),
+    [
+        ("up", "down", "two is down (bad)"),
+        ("down", "up", "two is back (good)"),
+        ("up", "draining", "two drains (plain)"),
+        ("draining", "down", "two has stopped (plain)"),
+    ],
+)
+def test_each_change_of_a_member_has_its_words(before: str, after: str, event: str) -> None:
+    assert told(led(one="up", two=before), led(one="up", two=after))[1:] == [event]
+
+
+def test_members_come_and_go() -> None:
+    assert told(led(one="up"), led(one="up", two="up"), led(one="up"))[1:] == [
+        "two joined (good)",
+        "two left the cluster (plain)",
+    ]
+
+
+def test_a_node_that_starts_tells_nothing_of_its_own_confusion() -> None:
+    """Until it is ready, it takes the others to be down."""
+    starting = led("", 0, "the node has not joined its cluster yet", one="down", two="up")
+    assert told(starting, led()) == ["one leads, in term 1 (good)"]
+
+
+def test_a_node_that_was_ready_tells_why_it_is_not_any_more() -> None:
+    late = led("one", 1, "the event loop is late")
+    assert told(led(), late, late, led())[1:] == ["the event loop is late (bad)"]
+
+
+def test_the_loss_of_the_leader_is_told_once() -> None:
+    lost = led("", 1, "no node leads the cluster", one="down", two="up")
+    assert told(led(), lost, lost, led())[1:] == ["nobody leads: one is gone (bad)", "one leads, in term 1 (good)"]
+
+
+def test_only_the_last_events_are_kept() -> None:
+    assert len(told(*(led("one", term) for term in range(1000)))) == 50

@@ -1,0 +1,82 @@
+"""How the answers of all nodes become one picture of the cluster."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from orbit_lite.model import AddressableReference, Key, LaterCall, NodeId, NodeInfo, NodeStatus, NodeView, RecordedCall
+from orbit_lite.node.admin.chronicle import Event
+from orbit_lite.node.admin.overview import ClusterState, Member, overview
+from orbit_lite.services import NodeActivity
+from orbit_lite.telemetry.activity import KEPT_SECONDS, ActiveMethod, ActiveSecond
+
+NOW = 1_000_000.2
+LAST = 999_999
+ONE, TWO = NodeId("one"), NodeId("two", "shop")
+
+
+def member(node_id: NodeId, *, silent: bool = False, status: NodeStatus = NodeStatus.ACTIVE, **told: Any) -> Member:
+    view = NodeView(node=NodeInfo(node_id, "http://a:1", 1, status=status), reachable=True, is_self=node_id == ONE)
+    seconds = {LAST: ActiveSecond(LAST, 1, {1_000: 3, 50_000: 1})}
+    return Member(view, seconds, activity=NodeActivity(now=NOW, **told), is_silent=silent)
+
+
+def shown(*members: Member, **more: Any) -> dict[str, Any]:
+    """Return the overview after a journey as JSON."""
+    state = ClusterState(cluster_id="default", now=NOW, members=members, **more)
+    document: dict[str, Any] = json.loads(json.dumps(overview(state)))
+    return document
+
+
+def test_the_charts_add_up_the_calls_of_all_nodes() -> None:
+    load = shown(member(ONE), member(TWO))["load"]
+    assert {len(series) for series in load.values()} == {KEPT_SECONDS}
+    assert [series[-1] for series in load.values()] == [8, 2, 1.0, 50.0]
+    assert [series[0] for series in load.values()] == [None, 0, None, None], "nobody knows: that is no zero"
+
+
+def test_nodes_have_the_names_that_people_use_and_always_the_same_order() -> None:
+    nodes = shown(member(TWO), member(ONE), leader=TWO, voters=frozenset({ONE, TWO}))["nodes"]
+    assert [(node["name"], node["role"], node["is_self"]) for node in nodes] == [
+        ("one", "voter", True),
+        ("shop:two", "leader", False),
+    ]
+
+
+def test_a_node_that_does_not_answer_is_down_and_has_no_actors() -> None:
+    state = shown(member(ONE, actors={"Cart": 2}), member(TWO, silent=True, actors={"Cart": 3}, problems=("old",)))
+    assert [(node["state"], node["actors"], node["problems"]) for node in state["nodes"]] == [
+        ("up", 2, []),
+        ("down", 0, []),
+    ]
+    assert state["types"] == [{"type": "Cart", "actors": 2, "nodes": {"one": 2}}]
+
+
+def test_a_node_that_is_not_ready_says_why() -> None:
+    one, two = shown(member(ONE, problems=("it is late",)), member(TWO, status=NodeStatus.DRAINING))["nodes"]
+    assert (one["state"], one["problems"]) == ("not ready", ["it is late"])
+    assert two["state"] == "draining"
+
+
+def test_methods_that_fail_come_first_then_the_slowest() -> None:
+    slow, failing = ActiveMethod("A.slow", 0, {900_000: 1}), ActiveMethod("A.failing", 1, {10: 1})
+    state = shown(
+        member(ONE, methods=(slow, failing)), member(TWO, methods=(failing, ActiveMethod("A.fast", 0, {5: 1})))
+    )
+    assert [(row["method"], row["calls"], row["errors"]) for row in state["methods"]] == [
+        ("A.failing", 2, 2),
+        ("A.slow", 1, 0),
+        ("A.fast", 1, 0),
+    ]
+
+
+def test_names_that_a_stranger_chose_stay_short_and_in_one_line() -> None:
+    actor = AddressableReference("Cart", Key.of("\u202eevil\n" * 1000))
+    recorded = RecordedCall(LaterCall("reminder", actor, "remind", "[]", 5, "1 day"), None, 9, "x" * 10_000)
+    state = shown(member(ONE), recorded=[(str(actor), recorded)], recorded_count=1, events=[Event(NOW, "one leads")])
+    row = state["recorded"][0]
+    assert len(json.dumps(row)) < 1_000
+    assert "\u202e" not in json.dumps(row, ensure_ascii=False)
+    assert "\\u202eevil" in row["target"]
+    assert state["events"] == [{"at": NOW, "text": "one leads", "mood": "plain"}]

@@ -1,0 +1,66 @@
+"""How a node looks at the others while somebody watches."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Sequence
+from itertools import chain, count
+
+from orbit_lite.directory import AnnouncedDirectory
+from orbit_lite.model import Directory, NodeId, NodeInfo
+from orbit_lite.node.admin.overview import ClusterState, Member
+from orbit_lite.node.admin.watch import ClusterWatch
+from orbit_lite.rpc import ConnectionPool, Server
+from orbit_lite.services import GrpcHealthService, HealthState, NodeActivity
+from orbit_lite.telemetry.activity import ActiveSecond
+
+
+class Watching:
+    """A node that knows others by name and address."""
+
+    def __init__(self, pool: ConnectionPool, **addresses: str) -> None:
+        self.pool = pool
+        directory = AnnouncedDirectory(NodeId("one"))
+        for name, url in addresses.items():
+            directory.table.observe(NodeInfo(NodeId(name), url, 0), incarnation=1, now=time.monotonic())
+        self.directory: Directory = directory
+        #: Of this node, at each look, and the time after which it was asked.
+        self.clock, self.asked = chain([9_000.0], count(500.0)), list[int]()
+        directory.table.set_self(NodeInfo(NodeId("one"), "http://one:1", 1), incarnation=1)
+
+    def activity(self, after: int) -> NodeActivity:
+        self.asked.append(after)
+        now = next(self.clock)
+        return NodeActivity(now=now, seconds=(ActiveSecond(int(now)),) if now > after else ())
+
+
+async def state(now: float, members: Sequence[Member]) -> ClusterState:
+    return ClusterState(cluster_id="default", now=now, members=members)
+
+
+async def test_only_a_node_that_does_not_answer_is_down(free_port: int) -> None:
+    """A node of another version answers, but cannot tell what it did."""
+    async with Server([GrpcHealthService(HealthState())]) as server, ConnectionPool() as pool:
+        await server.start("127.0.0.1", 0)
+        nobody = f"http://127.0.0.1:{free_port}"
+        node = Watching(pool, old=f"http://127.0.0.1:{server.port}", gone=nobody)
+        watch = ClusterWatch(node, state)
+        number, text = 0, ""
+        for _ in range(2):
+            number, text = await watch.look(number)
+        await watch.close()
+    states = {node["name"]: node["state"] for node in json.loads(text)["nodes"]}
+    assert states == {"one": "up", "old": "up", "gone": "down"}
+    assert watch.silent == {NodeId("gone")}, "a node that is down does not come back because nobody looks"
+
+
+async def test_a_node_whose_clock_was_set_back_goes_on_to_tell_what_it_does() -> None:
+    async with ConnectionPool() as pool:
+        node = Watching(pool)
+        watch = ClusterWatch(node, state)
+        number = 0
+        for _ in range(3):
+            number, _ = await watch.look(number)
+        await watch.close()
+    assert node.asked[:3] == [0, 9_000, 500]

@@ -1,0 +1,228 @@
+"""OrbitClient against nodes that refuse, pass on, or are not what they should be."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack
+from typing import Any
+
+import pytest
+
+from orbit_lite.actors.routing import refuse_repeat
+from orbit_lite.converters.actors import with_home, write_result
+from orbit_lite.errors import (
+    ConfigurationError,
+    ConnectError,
+    DrainingError,
+    Executed,
+    LeaseExpired,
+    LoadShed,
+    OrbitError,
+)
+from orbit_lite.model import Attempt, InvocationRequest, JsonText, NodeId
+from orbit_lite.node import OrbitClient
+from orbit_lite.rpc import Address, BreakerConfig, Metadata, Server, Unavailable
+from orbit_lite.services import ActorsService, OrbitConnectionService
+
+
+class Node:
+    """Answers every call with its name, raises `error`, or passes calls on to `home`.
+
+    is_durable: whether its actors remember the calls that they answered. ids: those of its calls.
+    """
+
+    def __init__(self, name: str, *, has_actors: bool = True) -> None:
+        self.node_id = NodeId(name)
+        self.calls = 0
+        self.ids: list[str] = []
+        self.is_durable = False
+        self.error: OrbitError | None = None
+        self.home: Node | None = None
+        self.url = ""
+        self.services: list[Any] = [OrbitConnectionService(self.node_id, self)]
+        if has_actors:
+            self.services.append(ActorsService(self.node_id, self, self))
+
+    def handle_at_once(self, *_: object, **__: object) -> None:
+        """Leave all calls to `handle`."""
+
+    async def handle(
+        self,
+        request: InvocationRequest,
+        *,
+        source: NodeId | None,
+        attempts: int = 0,
+        timeout: float | None = None,
+        pass_on: Any = None,
+        sink: Callable[[JsonText], Awaitable[None]] | None = None,
+    ) -> JsonText:
+        self.calls += 1
+        self.ids.append(request.call_id)
+        if self.error is not None:
+            raise self.error
+        if request.attempt is Attempt.IF_DURABLE and not self.is_durable:
+            raise refuse_repeat(request.reference, request.method)
+        if self.home is not None:
+            answer: JsonText = await pass_on(self.home.node_id, attempts + 1, timeout)
+            return answer
+        if sink is not None:
+            await sink(f'"{self.node_id.key}"')
+        return f'"{self.node_id.key}"'
+
+    async def pass_on(
+        self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float | None, metadata: Metadata | None = None
+    ) -> bytes:
+        assert self.home is not None
+        return with_home(write_result('"passed on"'), node_id, self.home.url)
+
+    def pass_on_stream(self, *args: Any, **options: Any) -> Any:
+        raise NotImplementedError
+
+
+@pytest.fixture
+async def start() -> AsyncIterator[Callable[..., Awaitable[Node]]]:
+    async with AsyncExitStack() as stack:
+
+        async def begin(name: str, **options: Any) -> Node:
+            node = Node(name, **options)
+            server = await stack.enter_async_context(Server(node.services))
+            await server.start("127.0.0.1", 0)
+            node.url = f"http://127.0.0.1:{server.port}"
+            return node
+
+        yield begin
+
+
+async def call(client: OrbitClient, **options: Any) -> object:
+    return await client.actor("Account", "a").invoke("get", **options)
+
+
+@pytest.mark.parametrize("error", [LeaseExpired("it is cut off", retryable=True), DrainingError("it stops")])
+async def test_a_node_that_is_cut_off_or_stops_spoils_no_call(start: Any, error: OrbitError) -> None:
+    good, bad = await start("good"), await start("bad")
+    bad.error = error
+    async with OrbitClient([bad.url, good.url]) as client:
+        assert {await call(client) for _ in range(50)} == {"good"}
+        assert [value async for value in client.actor("Account", "a").stream("all")] == ["good"]
+    assert bad.calls < 10
+
+
+async def test_a_call_that_may_have_run_does_not_run_again(start: Any) -> None:
+    good, bad = await start("good"), await start("bad")
+    bad.error = DrainingError("it was cut off while it ran", executed=Executed.MAYBE)
+    async with OrbitClient([bad.url, good.url]) as client:
+        with pytest.raises(DrainingError) as failed:
+            await call(client)
+    assert failed.value.executed is Executed.MAYBE
+
+
+async def test_a_durable_actor_gets_a_call_again_that_may_have_run(start: Any) -> None:
+    good, bad = await start("good"), await start("bad")
+    good.is_durable = True
+    bad.error = DrainingError("it was cut off while it ran", executed=Executed.MAYBE)
+    async with OrbitClient([bad.url, good.url]) as client:
+        assert await call(client) == "good"
+        assert bad.ids == good.ids
+        await call(client)
+    assert len(set(good.ids)) == 2
+
+
+async def test_a_client_goes_on_trying_until_the_calls_time_is_over(start: Any) -> None:
+    node = await start("n1")
+    node.error = DrainingError("it stops")
+    async with OrbitClient(node.url) as client:
+        with pytest.raises(DrainingError):
+            await call(client, timeout=0.5)
+        assert node.calls > 1
+        calling = asyncio.create_task(call(client))
+        node.error = None
+        assert await calling == "n1"
+
+
+async def test_a_node_that_cannot_be_reached_fails_the_call_at_once() -> None:
+    async with OrbitClient("http://127.0.0.1:1") as client:
+        with pytest.raises(ConnectError):
+            await call(client)
+
+
+async def test_later_calls_go_to_the_actors_home(start: Any) -> None:
+    entrance, home = await start("entrance"), await start("home")
+    entrance.home = home
+    async with OrbitClient(entrance.url) as client:
+        async with asyncio.timeout(20):
+            while await call(client) != "home":
+                pass  # until the two have met
+        entrance.error = Unavailable("it is asked no more")
+        assert await call(client) == "home"
+
+
+async def test_another_node_at_the_address_of_a_home_gets_no_call(start: Any, caplog: pytest.LogCaptureFixture) -> None:
+    entrance, home = await start("entrance"), await start("home")
+    entrance.home = home
+    home.node_id = NodeId("expected")
+    async with OrbitClient(entrance.url) as client:
+        while "(default:expected) was expected" not in caplog.text:
+            assert await call(client) == "passed on"
+        assert await call(client) == "passed on"
+    assert not home.calls
+
+
+async def test_a_home_that_could_not_be_met_is_forgotten_until_it_is_named_again(
+    start: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("orbit_lite.node.client.nodes._MEETINGS", 0)
+    entrance, home = await start("entrance"), await start("home")
+    entrance.home = home
+    async with OrbitClient(entrance.url) as client:
+        assert await call(client) == "passed on"
+        await asyncio.gather(*client._nodes._tasks)
+        assert not client._nodes.homes.learned
+        assert await call(client) == "passed on"
+
+
+async def test_a_node_of_orbit_rs_is_called_by_its_stream(start: Any) -> None:
+    node = await start("n1", has_actors=False)
+    async with OrbitClient(node.url) as client:
+        assert [await call(client), await call(client)] == ["n1", "n1"]
+
+
+def test_a_client_needs_a_node() -> None:
+    with pytest.raises(ConfigurationError, match="server_urls"):
+        OrbitClient([])
+
+
+async def test_a_client_finds_nodes_by_dns_and_prefers_its_zone(start: Any) -> None:
+    far, near = await start("far"), await start("near")
+    named = near.url.replace("http://127.0.0.1", "dns:///localhost")
+    async with OrbitClient([Address(far.url, "b"), Address(named, "a")], zone="a") as client:
+        while await call(client) != "near":
+            pass
+        assert {await call(client) for _ in range(10)} == {"near"}
+
+
+async def test_a_shed_call_goes_to_another_node_but_not_for_ever(start: Any) -> None:
+    busy, idle = await start("busy"), await start("idle")
+    busy.error = LoadShed("too much")
+    async with OrbitClient([busy.url, idle.url]) as client:
+        assert await call(client) == "idle"
+        idle.error, busy.calls, idle.calls = busy.error, 0, 0
+        with pytest.raises(LoadShed):
+            await call(client)
+    assert busy.calls + idle.calls == 4
+
+
+async def test_errors_of_actors_open_no_breaker(start: Any) -> None:
+    node = await start("n1")
+    node.error = Unavailable("the actor's database is down", retryable=False, executed=Executed.YES)
+    async with OrbitClient(node.url, breaker=BreakerConfig(failures=1)) as client:
+        with pytest.raises(OrbitError):
+            await call(client, timeout=0.1)
+        node.error = None
+        assert await call(client) == "n1"
+
+
+async def test_a_client_says_why_none_of_its_nodes_can_be_reached() -> None:
+    async with OrbitClient("127.0.0.1:1,127.0.0.1:2", connection_timeout=0.2) as client:
+        with pytest.raises(ConnectError, match=r"no endpoint is ready: .*:1: .*:2: "):
+            await call(client)

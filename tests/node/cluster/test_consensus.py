@@ -1,0 +1,248 @@
+"""Nodes with `raft=True`: they elect a leader, replicate their directory, and operators see and change them."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from orbit_lite.actors import actor
+from orbit_lite.directory import ReplicatedDirectory
+from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.model import NodeId
+from orbit_lite.node import NodeConfig, OrbitNode
+from orbit_lite.node.admin.health import LIVENESS
+from orbit_lite.raft import NotLeader, RaftConfig
+from orbit_lite.rpc import Channel
+from orbit_lite.services import AdminClient, RaftAdminClient, RaftReport, ServingStatus
+
+
+def free_ports(count: int) -> list[int]:
+    taken = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
+    ports = [listener.getsockname()[1] for listener in taken]
+    for listener in taken:
+        listener.close()
+    return ports
+
+
+class Ledger:
+    def __init__(self) -> None:
+        self.lines: list[bytes] = []
+
+    def apply(self, index: int, data: bytes) -> bytes:
+        self.lines.append(data)
+        return b"%d" % len(self.lines)
+
+    def snapshot(self) -> bytes:
+        return b"\n".join(self.lines)
+
+    def restore(self, data: bytes) -> None:
+        self.lines = data.split(b"\n") if data else []
+
+
+class Cluster:
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.ports = dict(zip((NodeId(f"n{number}") for number in range(1, 5)), free_ports(4), strict=True))
+        self.nodes: dict[NodeId, OrbitNode] = {}
+        self.ledgers: dict[NodeId, Ledger] = {}
+
+    def address(self, name: NodeId) -> str:
+        return f"http://127.0.0.1:{self.ports[name]}"
+
+    async def start(self, name: NodeId, *, join: bool = False) -> OrbitNode:
+        founders = list(self.ports)[:3]
+        self.ledgers[name] = Ledger()
+        node = self.nodes[name] = OrbitNode(
+            NodeConfig(
+                node_id=name,
+                bind="127.0.0.1",
+                port=self.ports[name],
+                seed_nodes={other: self.address(other) for other in founders if other != name},
+                data_dir=self.folder / name.key,
+                raft=True,
+                join=[self.address(founders[0])] if join else (),
+            ),
+            machines={"data": self.ledgers[name]},
+        )
+        await node.start()
+        return node
+
+    async def report(self, name: NodeId) -> RaftReport:
+        async with Channel("127.0.0.1", self.ports[name]) as channel:
+            return await RaftAdminClient(channel).status()
+
+
+async def until_member(node: OrbitNode) -> None:
+    """Return when the cluster has taken the node in."""
+    while node.node_id not in node.consensus.get_cluster_nodes():  # noqa: ASYNC110  (a change is no event)
+        await asyncio.sleep(0.01)
+
+
+@pytest.fixture
+async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+    found = Cluster(tmp_path)
+    await asyncio.gather(*(found.start(name) for name in list(found.ports)[:3]))
+    yield found
+    await asyncio.gather(*(node.stop() for node in found.nodes.values()))
+
+
+async def test_three_nodes_replicate_and_know_each_other(cluster: Cluster) -> None:
+    nodes = list(cluster.nodes.values())
+    for number, node in enumerate(nodes, 1):
+        assert await node.consensus.propose("data", b"x") == b"%d" % number
+    for node in nodes:
+        for other in nodes:
+            assert await node.directory.resolve_node(other.node_id) == other.url
+    report = await cluster.report(nodes[0].node_id)
+    assert report.leader == nodes[0].consensus.get_leader()
+    assert {member.node_id for member in report.members} == set(cluster.nodes)
+    assert all(member.voter for member in report.members)
+    assert not report.failure
+    assert report.applied >= 3
+
+
+async def test_a_node_lists_the_members_that_the_cluster_has_agreed_on_and_no_others(cluster: Cluster) -> None:
+    first, second, third = cluster.nodes.values()
+    await first.wait_for_members(3)
+    async with OrbitNode(port=0, seed_nodes={first.node_id: first.url}) as caller:
+        assert caller.readiness().is_ready, "a node without actors may call those of the cluster"
+        await second.stop()
+        await third.directory.refresh()
+        async with Channel("127.0.0.1", third.port) as channel:
+            views = await AdminClient(channel).nodes()
+    assert [(view.node.id, view.reachable) for view in views] == [
+        (third.node_id, True),
+        (first.node_id, True),
+        (second.node_id, False),
+    ]
+
+
+async def test_a_node_that_hosts_actors_is_no_member_without_consensus(cluster: Cluster) -> None:
+    first = next(iter(cluster.nodes.values()))
+    stranger = OrbitNode(port=0, seed_nodes={first.node_id: first.url})
+    stranger.register(actor("Lodger")(type("Lodger", (), {})))
+    async with stranger:
+        [problem] = stranger.readiness().problems
+        assert f"start that node with --join 127.0.0.1:{first.port}" in problem
+
+
+async def test_operators_transfer_snapshot_and_remove(cluster: Cluster) -> None:
+    first = next(iter(cluster.nodes.values()))
+    await first.consensus.propose("data", b"x")
+    leader = first.consensus.get_leader()
+    assert leader is not None
+    other = next(name for name in cluster.nodes if name != leader)
+    async with Channel("127.0.0.1", cluster.ports[other]) as channel:
+        with pytest.raises(NotLeader) as refused:
+            await RaftAdminClient(channel).transfer()
+        assert refused.value.leader == leader
+    newcomer = NodeId("n4")
+    await cluster.start(newcomer, join=True)
+    async with Channel("127.0.0.1", cluster.ports[leader]) as channel:
+        client = RaftAdminClient(channel)
+        index, size = await client.snapshot()
+        assert index > 1
+        assert size > 0
+        await until_member(cluster.nodes[newcomer])
+        await cluster.nodes[newcomer].consensus.read()
+        assert cluster.ledgers[newcomer].lines == [b"x"]
+        await client.promote(newcomer)
+        report = await client.status()
+        assert newcomer in {member.node_id for member in report.members if member.voter}
+        await client.remove(newcomer)
+        assert await client.transfer(other) == other
+    assert (await cluster.report(other)).role == "leader"
+
+
+async def ready(node: OrbitNode, *, problem: str = "") -> None:
+    """Wait until the node is ready, or has this problem."""
+    while (  # noqa: ASYNC110  (what a node can do is no event of it)
+        not any(problem in text for text in node.readiness().problems) if problem else not node.readiness().is_ready
+    ):
+        await asyncio.sleep(0.02)
+
+
+async def test_health_follows_what_a_node_can_really_do(cluster: Cluster) -> None:
+    first, second, third = cluster.nodes.values()
+    for node in (first, second, third):
+        await ready(node)
+        assert node.health.get("") is ServingStatus.SERVING
+    newcomer = await cluster.start(NodeId("n4"), join=True)
+    await ready(newcomer)
+    await until_member(newcomer)
+    leader = first.consensus.get_leader()
+    assert leader is not None
+    await cluster.nodes[leader].consensus.remove_node(newcomer.node_id)
+    await ready(newcomer, problem="removed")
+    await asyncio.gather(second.stop(), third.stop())
+    await ready(first, problem="no node leads")
+    assert first.health.get("") is ServingStatus.NOT_SERVING
+    assert first.health.get(LIVENESS) is ServingStatus.SERVING
+    first.consensus.fail(OSError("no space left on device"))
+    await ready(first, problem="no space left on device")
+    assert first.health.get(LIVENESS) is ServingStatus.NOT_SERVING
+
+
+async def test_a_leader_that_stops_hands_the_leadership_over(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit_lite.node.cluster.consensus._HAND_OVER", 30.0)
+    first = next(iter(cluster.nodes.values()))
+    await first.consensus.propose("data", b"x")
+    before = first.consensus.get_leader()
+    assert before is not None
+    await cluster.nodes[before].stop()
+    leaders = [node for name, node in cluster.nodes.items() if name != before and node.consensus.is_leader()]
+    assert len(leaders) == 1
+
+
+async def test_a_node_goes_on_from_its_store(cluster: Cluster) -> None:
+    nodes = list(cluster.nodes.values())
+    await nodes[0].consensus.propose("data", b"before")
+    await nodes[0].stop()
+    assert await nodes[1].consensus.propose("data", b"meanwhile", timeout=30) == b"2"
+    back = await cluster.start(nodes[0].node_id)
+    await back.consensus.read()
+    assert cluster.ledgers[back.node_id].lines == [b"before", b"meanwhile"]
+
+
+async def test_a_node_without_what_consensus_needs_says_so(tmp_path: Path) -> None:
+    with pytest.raises(ConfigurationError, match="cannot join another one"):
+        NodeConfig(new_cluster=True, join=["localhost:50051"])
+    with pytest.raises(ConfigurationError, match=r"join=\['localhost'\]: .* write HOST:PORT"):
+        NodeConfig(join=["localhost"])
+    async with OrbitNode(port=0) as node:
+        with pytest.raises(ConfigurationError, match="raft=True"):
+            node.consensus  # noqa: B018
+
+
+async def test_the_store_is_closed_whatever_goes_wrong_before(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(_: ReplicatedDirectory) -> None:
+        raise RuntimeError("no farewell")
+
+    config = NodeConfig(node_id=NodeId("n"), bind="127.0.0.1", port=0, data_dir=tmp_path, new_cluster=True)
+    node = OrbitNode(config)
+    await node.start()
+    monkeypatch.setattr(ReplicatedDirectory, "stop", fail)
+    with pytest.raises(RuntimeError, match="no farewell"):
+        await node.stop()
+    monkeypatch.undo()
+    await OrbitNode(config).stop()  # a locked store would be refused
+
+
+async def test_consensus_has_the_settings_of_the_configuration(tmp_path: Path) -> None:
+    raft = RaftConfig(heartbeat_interval=0.02, snapshot_entries=5)
+    config = NodeConfig(node_id=NodeId("n"), port=0, data_dir=tmp_path, new_cluster=True, consensus=raft)
+    async with OrbitNode(config) as node:
+        assert node.consensus.config == raft
+
+
+async def test_a_second_process_is_kept_out_of_the_store(tmp_path: Path) -> None:
+    config = NodeConfig(node_id=NodeId("n"), bind="127.0.0.1", port=0, data_dir=tmp_path, new_cluster=True)
+    first = OrbitNode(config)
+    with pytest.raises(OrbitError, match="open in another process"):
+        OrbitNode(config)
+    await first.stop()
+    await OrbitNode(config).stop()

@@ -1,0 +1,153 @@
+"""Whole nodes whose `state` is a real PostgreSQL."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
+from orbit_lite.actors import ActorAccess
+from orbit_lite.errors import ConfigurationError, NetworkError, OrbitError
+from orbit_lite.model import AddressableReference, TransactionOperation
+from orbit_lite.node.admin.administration import Administration
+from orbit_lite.services import TransactionPeers
+from orbit_lite.testing.postgres import LocalPostgres
+
+ALICE = AddressableReference.of("Purse", "alice")
+
+
+@dataclass
+class Balance:
+    cents: int = 0
+
+
+@actor("Purse")
+class Purse:
+    state: Balance
+    context: ActorContext
+
+    async def add(self, cents: int) -> int:
+        self.state.cents += cents
+        return self.state.cents
+
+    async def promise(self, cents: int) -> None:
+        self.context.later("add", cents, after=86_400, name="gift")
+
+    async def promised(self) -> int:
+        return len(await self.context.recorded())
+
+
+def node_with(state: str | None, **settings: Any) -> OrbitNode:
+    return OrbitNode(port=0, state=state, actors=[Purse], **settings)
+
+
+async def transfer(way: ActorAccess, cents: int) -> int:
+    await way.actor(Purse, "alice").add(-cents)
+    return await way.actor(Purse, "bob").add(cents)
+
+
+async def test_a_url_alone_makes_state_and_outcomes_survive(database_url: str) -> None:
+    for expected in (95, 195):
+        async with node_with(database_url) as node, OrbitClient(node.url) as client:
+            assert node.readiness().is_ready
+            assert await client.transact(transfer, client, 5, id="once") == 5
+            assert await node.actor(Purse, "alice").add(100) == expected
+
+
+async def test_actors_of_other_nodes_learn_of_a_commit_even_if_the_message_is_lost(
+    database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def lose(*_: object) -> None:
+        raise NetworkError("lost")
+
+    placement = {"Purse:alice": "b", "Purse:bob": "a"}
+    async with (
+        node_with(database_url, node_id="a", data_dir=tmp_path / "a", placement=placement) as one,
+        node_with(database_url, node_id="b", data_dir=tmp_path / "b", placement=placement, join=[one.url]) as other,
+    ):
+        await one.wait_for_members(2)
+        with monkeypatch.context() as patch:
+            patch.setattr("orbit_lite.actors.transactions.locks._SHORT", 3600)  # only the message ends the lock
+            await one.transact(transfer, one, 5)
+            assert await other.actor(Purse, "alice").add(0) == -5
+        monkeypatch.setattr(TransactionPeers, "finish", lose)
+        await one.transact(transfer, one, 5)
+        assert await other.actor(Purse, "alice").add(0) == -10
+
+
+async def test_shards_reach_the_database_through_their_node(database_url: str) -> None:
+    async with node_with(database_url, shards=2, shard_carrier="thread") as node:
+
+        async def pay_all() -> list[int]:
+            return [await node.actor(Purse, str(key)).add(1) for key in range(8)]
+
+        assert [await node.transact(pay_all, id=id) for id in "aab"] == [[1] * 8, [1] * 8, [2] * 8]
+
+
+async def test_two_phase_commit_holds_and_releases_an_actor(database_url: str, tmp_path: Path) -> None:
+    async with node_with(database_url, data_dir=tmp_path) as node:
+        await node.actor(Purse, "alice").add(1)
+        await node.two_phase.commit([TransactionOperation("1", ALICE, "add", [5])])
+        assert await node.actor(Purse, "alice").add(0) == 6
+
+
+async def test_an_operator_frees_the_actors_of_a_transaction_that_hangs(database_url: str) -> None:
+    async with node_with(database_url) as node:
+        is_holding = asyncio.Event()
+
+        async def hang() -> None:
+            await transfer(node, 5)
+            is_holding.set()
+            await asyncio.Event().wait()
+
+        hanging = asyncio.create_task(node.transact(hang, id="stuck", timeout=300))
+        await is_holding.wait()
+        await Administration(node, node._cluster.kept).resolve("stuck", is_commit=False, operator="me", reason="hangs")
+        assert await node.actor(Purse, "alice").add(0) == 0
+        hanging.cancel()
+        await asyncio.wait([hanging])
+
+
+async def test_the_records_of_a_log_move_to_the_database_for_good(database_url: str, tmp_path: Path) -> None:
+    async with node_with(None, data_dir=tmp_path) as node:
+        await node.transact(transfer, node, 5, id="once")
+        await node.actor(Purse, "alice").promise(100)
+    async with node_with(database_url, data_dir=tmp_path) as node:
+        alice = node.actor(Purse, "alice")
+        assert await node.transact(transfer, node, 5, id="once") == 5
+        await Administration(node, node._cluster.kept).change_call(ALICE, "gift", cancel=False)
+        while await alice.promised():
+            pass
+        assert await alice.add(0) == 95
+    async with node_with(None, data_dir=tmp_path) as node:
+        assert "has moved its records" in node.readiness().problems[-1]
+    with pytest.raises(ConfigurationError, match="does not hold this cluster's records"):
+        await node_with(f"{database_url}_other", data_dir=tmp_path).start()
+
+
+async def test_records_do_not_move_into_a_database_that_is_in_use(database_url: str, tmp_path: Path) -> None:
+    async with node_with(database_url), node_with(None, data_dir=tmp_path) as node:
+        await node.actor(Purse, "alice").add(1)
+    with pytest.raises(ConfigurationError, match="nothing was moved"):
+        await node_with(database_url, data_dir=tmp_path).serve_forever()
+    async with node_with(None, data_dir=tmp_path) as node:
+        assert await node.actor(Purse, "alice").add(1) == 2
+
+
+async def test_a_node_waits_for_a_database_that_is_down_but_not_for_a_wrong_one(postgres: LocalPostgres) -> None:
+    async with node_with("postgresql://127.0.0.1:1/shop") as node:
+        assert node.readiness().is_live
+        assert "the database at 127.0.0.1:1/shop" in node.readiness().problems[0]
+    with pytest.raises(ConfigurationError, match="does not exist"):
+        await node_with(f"{postgres.url}_misspelt").start()
+
+
+async def test_nodes_that_only_announce_themselves_refuse_durable_actors(database_url: str) -> None:
+    async with node_with(database_url) as one, node_with(database_url, seed_nodes={one.node_id: one.url}) as other:
+        await asyncio.gather(one.wait_for_members(2), other.wait_for_members(2))
+        with pytest.raises(OrbitError, match="must agree on where"):
+            await other.actor(Purse, "alice").add(1)

@@ -1,0 +1,146 @@
+"""Nodes that form a cluster by founding and joining, and find each other again."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from orbit_lite.actors import actor
+from orbit_lite.errors import ConfigurationError, IoError
+from orbit_lite.node import NodeConfig, OrbitNode
+from orbit_lite.node.cluster import consensus
+from orbit_lite.node.settings.identity import Identity, keep_identity, kept_identity
+from orbit_lite.raft import ClusterMismatch, JoinRefused, RaftConfig
+from orbit_lite.rpc import Endpoint
+
+
+@actor("Greeter")
+class Greeter:
+    async def greet(self) -> str:
+        return "hello"
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def config(name: str, **said: object) -> NodeConfig:
+    return NodeConfig(node_id=name, port=0, consensus=RaftConfig.orbit_rs(), **said)  # type: ignore[arg-type]
+
+
+async def addresses(node: OrbitNode, *members: OrbitNode) -> None:
+    """Return when the node's configuration has the addresses of these members."""
+    expected = {(member.node_id, member.url) for member in members}
+    while {(it.node_id, it.address) for it in node.consensus.core.configuration.members} != expected:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+
+
+async def test_nodes_join_by_an_address_and_are_found_where_they_come_back() -> None:
+    """This includes the founder: it finds the leader again, whichever node that is."""
+    async with OrbitNode(config("one", new_cluster=True)) as one:
+        one.register(Greeter)
+        host, port = "localhost", Endpoint.parse(one.url).port
+        joining = config("two", join=[f"{host}:{port}"])
+        async with OrbitNode(joining) as two:
+            await addresses(two, one, two)
+            assert await two.actor("Greeter", "x").invoke("greet") == "hello"
+        await one.consensus.read()  # a node that comes and leaves stops nobody
+        async with OrbitNode(joining) as back:
+            assert back.url != two.url
+            await addresses(one, one, back)
+            assert await back.actor("Greeter", "y").invoke("greet") == "hello"
+
+
+async def test_a_node_that_is_told_nothing_founds_nothing() -> None:
+    with pytest.raises(ConfigurationError, match=r"--new-cluster .* --join HOST:PORT .* seed_nodes, each as ID@URL"):
+        await OrbitNode(config("one", raft=True)).start()
+    async with OrbitNode(config("one", new_cluster=True)) as one:
+        await one.consensus.read()
+    async with OrbitNode(config("one", raft=True)) as one:  # its state says of which cluster it is
+        await one.consensus.read()
+    with pytest.raises(ClusterMismatch, match="the store is of cluster 'default'"):
+        await OrbitNode(config("one", new_cluster=True, cluster_id="other")).start()
+
+
+async def test_founders_that_name_different_nodes_never_lead_apart() -> None:
+    """The first names nobody, the second the first, the third both: one cluster and one leader, or a refusal."""
+    with pytest.raises(ConfigurationError, match="belongs to no cluster yet"):
+        await OrbitNode(config("n1", raft=True)).start()
+    async with OrbitNode(config("n1", new_cluster=True)) as first:
+        second = OrbitNode(config("n2", raft=True, seed_nodes=f"n1@{first.url}"))
+        with pytest.raises(JoinRefused, match=r"founded apart.*empty data directory and --join HOST:PORT"):
+            await second.serve_forever()
+        assert first.consensus.get_cluster_nodes() == [first.node_id]
+
+
+async def test_a_node_that_can_never_join_ends_and_says_why() -> None:
+    async with OrbitNode(config("one", new_cluster=True)) as one:
+        stranger = OrbitNode(config("two", join=[one.url], cluster_id="other"))
+        with pytest.raises(JoinRefused, match="this is cluster 'default', not 'other'"):
+            await stranger.serve_forever()
+
+
+async def test_a_node_of_another_cluster_among_the_contacts_does_no_harm() -> None:
+    async with (
+        OrbitNode(config("one", new_cluster=True)) as one,
+        OrbitNode(config("other", new_cluster=True, cluster_id="other")) as other,
+        OrbitNode(config("two", join=[other.url, one.url])) as two,
+    ):
+        await addresses(two, one, two)
+
+
+async def test_a_start_that_fails_does_not_stand_in_the_way_of_the_next_one() -> None:
+    async with OrbitNode(port=0) as other:
+        taken = NodeConfig(port=other.port, new_cluster=True)
+        with pytest.raises(IoError, match="Address already in use"):
+            await OrbitNode(taken).start()
+    async with OrbitNode(taken) as node:
+        await node.consensus.read()
+
+
+async def test_a_node_that_waits_says_for_what() -> None:
+    async with OrbitNode(config("one", join=["127.0.0.1:1"])) as one:
+        while "127.0.0.1:1: cannot connect" not in one.consensus.waits:  # noqa: ASYNC110  (a reason is no event)
+            await asyncio.sleep(0.01)
+        assert any("has not joined its cluster yet" in problem for problem in one.readiness().problems)
+
+
+async def test_a_member_whose_disk_is_full_for_a_moment_notes_later_that_it_is_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Without this note, a node that was removed meanwhile would join again at its next start."""
+    attempts = 0
+
+    def keep(folder: Path, identity: Identity) -> None:
+        nonlocal attempts
+        attempts += identity.is_member
+        if identity.is_member and attempts == 1:
+            raise IoError("No space left on device")
+        keep_identity(folder, identity)
+
+    monkeypatch.setattr(consensus, "keep_identity", keep)
+    async with OrbitNode(config("one", new_cluster=True, data_dir="data")):
+        while (kept := kept_identity(Path("data"))) is None or not kept.is_member:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    assert attempts == 2
+
+
+async def test_a_newcomer_finds_a_founder_that_moves_right_after_its_first_message(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Only the second message would make the newcomer ask for the founder's store."""
+    monkeypatch.setattr("orbit_lite.raft.peers.Peers.meet", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr("orbit_lite.raft.RaftConsensus.remember_peer", lambda *_: asyncio.sleep(0))
+    async with OrbitNode(config("one", new_cluster=True)) as one, OrbitNode(config("two", join=[one.url])) as two:
+        while len(two.consensus.get_cluster_nodes()) < 2:  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        await one.consensus.stop()
+        await one.stop()
+        while two.consensus.get_leader() is not None:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        assert one.node_id in two.consensus.store.peers()
+        async with OrbitNode(config("one", new_cluster=True)) as moved:
+            await addresses(two, moved, two)

@@ -1,0 +1,211 @@
+"""Actors spread over a node that joins, and no caller notices."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from orbit_lite import OrbitClient, OrbitNode
+from orbit_lite.actors import ActorContext, actor
+from orbit_lite.cli.main import main
+from orbit_lite.directory import Placement, cold_start
+from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.node.cluster import rebalancing
+
+NODES = [NodeId("old"), NodeId("new")]
+KEYS = [f"k{number}" for number in range(12)]
+
+
+def preferred(kind: str) -> dict[str, str]:
+    return {key: getattr(Placement().place(AddressableReference.of(kind, key), NODES), "key", "") for key in KEYS}
+
+
+LEAVING = [key for key, node in preferred("Tally").items() if node == "new"]
+
+
+class Located:
+    context: ActorContext
+
+    async def where(self) -> str:
+        return self.context.node_id.key
+
+
+@actor("Session")
+class Session(Located):
+    pass
+
+
+@actor("Cache", movable=True)
+class Cache(Located):
+    pass
+
+
+@dataclass
+class Total:
+    value: int = 0
+
+
+@actor("Poller", idle_timeout=None)
+class Poller(Located):
+    state: Total
+
+
+@actor("Tally")
+class Tally(Located):
+    state: Total
+
+    def __init__(self, active: set[object]) -> None:
+        self._active = active
+
+    async def on_activate(self) -> None:
+        assert self.context.key not in self._active
+        self._active.add(self.context.key)
+
+    async def on_deactivate(self) -> None:
+        await asyncio.sleep(0)
+        self._active.remove(self.context.key)
+
+    async def add(self, amount: int) -> int:
+        await asyncio.sleep(0)
+        self.state.value += amount
+        return self.state.value
+
+    async def places(self) -> AsyncIterator[str]:
+        yield self.context.node_id.key
+
+
+class Cluster:
+    def __init__(self, folder: Path, stack: AsyncExitStack, **settings: Any) -> None:
+        self._folder, self._stack, self._settings = folder, stack, settings
+        self._active: set[object] = set()
+        self.nodes: list[OrbitNode] = []
+
+    async def add(self, **settings: Any) -> OrbitNode:
+        name = NODES[len(self.nodes)]
+        settings |= {"join": [self.nodes[0].url]} if self.nodes else {"new_cluster": True}
+        settings = {"rebalance_rate": None, "lease_duration": 60, **self._settings, **settings}
+        node = OrbitNode(
+            node_id=name, port=0, data_dir=self._folder / name.key, actors=[Session, Cache, Poller], **settings
+        )
+        node.register(Tally, active=self._active)
+        self.nodes.append(await self._stack.enter_async_context(node))
+        for each in self.nodes:
+            while len(each.directory.hosts_of("Tally")) < len(self.nodes):
+                await each.directory.next_change()
+        return node
+
+    async def homes(self, kind: str) -> dict[str, Any]:
+        found = await asyncio.gather(*(self.nodes[0].actor(kind, key).invoke("where") for key in KEYS))
+        return dict(zip(KEYS, found, strict=True))
+
+    async def rebalance(self, *options: str) -> int:
+        return await asyncio.to_thread(main, ["rebalance", "--endpoint", self.nodes[0].url, *options])
+
+
+@pytest.fixture
+async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+    async with AsyncExitStack() as stack:
+        yield Cluster(tmp_path, stack)
+
+
+async def test_the_command_moves_only_actors_that_lose_nothing_unless_told(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    kinds, unmoved = ("Tally", "Cache", "Session", "Poller"), dict.fromkeys(KEYS, "old")
+    strays = {kind: Counter(preferred(kind).values())["new"] for kind in kinds}
+    planned = strays["Tally"] + strays["Cache"]
+    await cluster.add()
+    assert [await cluster.homes(kind) for kind in kinds] == [unmoved] * 4
+    new = await cluster.add()
+
+    assert await cluster.rebalance("--dry-run", "--json") == 0
+    plan = json.loads(capsys.readouterr().out)
+    assert plan["kept"] == {"Session": strays["Session"], "Poller": strays["Poller"]}
+    assert [(row["actors"], row["after"]) for row in plan["nodes"]] == [(0, planned), (48, 48 - planned)]
+    assert await cluster.homes("Tally") == unmoved
+
+    assert await cluster.rebalance() == 0
+    assert f"Moved {planned} actors" in capsys.readouterr().out
+    assert [await cluster.homes(kind) for kind in kinds] == [preferred("Tally"), preferred("Cache"), unmoved, unmoved]
+
+    assert await cluster.rebalance("--include", "Sesion") == 2
+    assert await cluster.rebalance("--include", "Session") == 0
+    assert await cluster.homes("Session") == preferred("Session")
+
+    assert new.server is not None
+    new.server.close()
+    assert await cluster.rebalance("--include", "Poller") == 1
+    assert await cluster.homes("Poller") == unmoved
+
+
+async def test_a_move_waits_for_a_transaction_and_waiting_calls_follow_the_actor(cluster: Cluster) -> None:
+    old, key = await cluster.add(), LEAVING[0]
+    tally, reference = old.actor(Tally, key), AddressableReference.of("Tally", key)
+    await tally.add(1)
+    new = await cluster.add()
+    is_locked, may_end = asyncio.Event(), asyncio.Event()
+
+    async def holder() -> str:
+        assert not is_locked.is_set()  # it runs once
+        await tally.add(10)
+        is_locked.set()
+        await may_end.wait()
+        return await tally.where()
+
+    async def streamed(way: OrbitNode | OrbitClient) -> str:
+        return "".join([place async for place in way.actor(Tally, key).places()])
+
+    async with OrbitClient(old.url) as client:
+        transaction = asyncio.create_task(old.transact(holder))
+        await is_locked.wait()
+        calls = [way.actor(Tally, key).where() for way in (old, new, client)]
+        waiting = asyncio.gather(*calls, streamed(old), streamed(client), old.transact(tally.where))
+        while getattr(old.actors.view(reference), "mailbox_depth", 0) < 6:  # noqa: ASYNC110  # no event tells it
+            await asyncio.sleep(0)
+        move = asyncio.create_task(old.actors.move([reference]))
+        may_end.set()
+        assert (await transaction, await waiting) == ("old", ["new"] * 6)
+        await move
+    assert await tally.add(0) == 11
+    assert not [sample for sample in old.actors.samples() if "error_type" in sample.labels]
+
+
+async def test_busy_actors_move_by_themselves_and_every_call_counts_once(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rebalancing, "SETTLING", 0.01)
+    old, added, is_over = await cluster.add(rebalance_rate=100), Counter[str](), False
+
+    async def transfer(source: str, target: str) -> None:
+        await old.actor(Tally, source).add(-1)
+        await old.actor(Tally, target).add(1)
+
+    async def work(key: str) -> None:
+        while not is_over:
+            await old.actor(Tally, key).add(1)
+            await old.transact(transfer, key, LEAVING[0])
+            added[LEAVING[0]] += 1
+
+    await cluster.homes("Tally")
+    async with asyncio.TaskGroup() as group:
+        for key in KEYS:
+            group.create_task(work(key))
+        await cluster.add()
+        while not is_over:
+            is_over = await cluster.homes("Tally") == preferred("Tally")
+    assert Counter({key: await old.actor(Tally, key).add(0) for key in KEYS}) == added
+
+
+async def test_the_first_calls_wait_for_the_expected_nodes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cold_start, "EXPECTED_PATIENCE", 600.0)
+    await cluster.add(expected_nodes=2)
+    homes, _ = await asyncio.gather(cluster.homes("Session"), cluster.add())
+    assert homes == preferred("Session")

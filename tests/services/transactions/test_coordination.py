@@ -1,0 +1,342 @@
+"""Transactions over real connections: two nodes that share a log, and a client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from itertools import count
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from orbit_lite.actors import ActorContext, ActorRegistry, ActorSystem, actor
+from orbit_lite.errors import (
+    ClusterError,
+    InvocationFailed,
+    OrbitError,
+    OverloadedError,
+    ParseError,
+    Status,
+    TransactionAborted,
+)
+from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.node import OrbitClient
+from orbit_lite.records import Journal, LoneLog, RecordsMachine
+from orbit_lite.rpc import Channel, ConnectionPool, InvalidArgument, Server
+from orbit_lite.services import (
+    ActorsService,
+    PeerStreams,
+    TransactionPeers,
+    TransactionPeerService,
+    TransactionsService,
+)
+from orbit_lite.services.callers import CLUSTER_METADATA
+from orbit_lite.services.transactions import coordination
+from orbit_proto.orbit import lite
+
+if TYPE_CHECKING:
+    from tests.services.conftest import Serve
+
+
+@dataclass
+class Balance:
+    cents: int = 0
+
+
+@actor("Account")
+class Account:
+    state: Balance
+    context: ActorContext
+
+    async def add(self, cents: int) -> int:
+        if self.state.cents + cents < 0:
+            raise InvocationFailed.because("insufficient funds")
+        self.state.cents += cents
+        return self.state.cents
+
+    async def pay(self, target: str, cents: int) -> int:
+        self.state.cents -= cents
+        return await self.context.actor(Account, target).add(cents)
+
+
+class Homes:
+    """The directory of a node: actors whose names begin with its number live there."""
+
+    urls: dict[NodeId, str]
+
+    def __init__(self, me: NodeId) -> None:
+        self._me = me
+
+    def permit(self) -> int:
+        return 1
+
+    def epoch_of(self, reference: AddressableReference) -> int | None:
+        return 1 if self._home(reference) == self._me else None
+
+    def _home(self, reference: AddressableReference) -> NodeId:
+        return NodeId(f"node-{str(reference.key)[0]}")
+
+    async def resolve_node(self, node_id: NodeId) -> str:
+        return self.urls[node_id]
+
+    def known_home(self, reference: AddressableReference) -> NodeId | None:
+        return self._home(reference)
+
+    async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
+        return self._home(addressable)
+
+    async def refresh(self, reference: AddressableReference | None = None) -> None:
+        """Do nothing: both nodes agree."""
+
+    async def release(self, reference: AddressableReference, epoch: int) -> None:
+        """Do nothing: homes are fixed."""
+
+    def awaited(self, addressable_type: str) -> str | None:
+        return None
+
+
+class Bank:
+    """nodes: two actor systems. client: knows the first one, whose server and service are `server` and `front`."""
+
+    server: Server
+    front: TransactionsService
+
+    def __init__(self, nodes: list[ActorSystem], client: OrbitClient) -> None:
+        self.nodes = nodes
+        self.client = client
+
+    async def balances(self) -> list[int]:
+        return [await self.client.actor(Account, key).add(0) for key in ("1 alice", "2 bob")]
+
+    async def transfer(self, cents: int) -> str:
+        await self.client.actor(Account, "2 bob").add(cents)
+        await self.client.actor(Account, "1 alice").add(-cents)
+        return "done"
+
+
+@pytest.fixture
+async def bank(serve: Serve, stack: AsyncExitStack) -> AsyncIterator[Bank]:
+    machine = RecordsMachine()
+    log, clock = LoneLog(machine), count(1)
+    Homes.urls = {}
+    nodes = []
+    for name in ("node-1", "node-2"):
+        node_id = NodeId(name)
+        homes: Any = Homes(node_id)
+        pool = await stack.enter_async_context(ConnectionPool(metadata={CLUSTER_METADATA: "bank"}))
+        registry = ActorRegistry()
+        registry.register(Account)
+        peers = PeerStreams(node_id, homes, pool)
+        stack.push_async_callback(peers.close)
+        journal = Journal(log, machine, name=name, clock=lambda: next(clock))
+        stack.push_async_callback(journal.close)
+        system = ActorSystem(
+            node_id,
+            registry=registry,
+            invoker=peers,
+            directory=homes,
+            records=journal,
+            coordinators=TransactionPeers(homes, pool),
+        )
+        nodes.append(await stack.enter_async_context(system))
+        service = TransactionsService(system.transactions)
+        server = await serve(
+            ActorsService(node_id, system, peers),
+            service,
+            TransactionPeerService(system, system.transactions, system.circles),
+        )
+        Homes.urls[node_id] = f"http://127.0.0.1:{server.port}"
+        if name == "node-1":
+            Bank.server, Bank.front = server, service
+    client = await stack.enter_async_context(OrbitClient(Homes.urls[NodeId("node-1")]))
+    await client.actor(Account, "1 alice").add(10)
+    yield Bank(nodes, client)
+    assert not any(len(node.transactions.locks) for node in nodes)
+
+
+async def test_a_client_commits_over_two_nodes_once_for_each_id(bank: Bank) -> None:
+    assert [await bank.client.transact(bank.transfer, 4, id="order-77") for _ in range(2)] == ["done", "done"]
+    assert await bank.balances() == [6, 4]
+    outcome = await bank.client.outcome("order-77")
+    assert (outcome.is_committed, outcome.result) == (True, '"done"')
+
+
+async def test_the_first_result_of_a_named_function_is_kept_even_if_it_calls_nobody(bank: Bank) -> None:
+    results = iter(["first", "second"])
+
+    async def draw() -> str:
+        return next(results)
+
+    assert [await bank.client.transact(draw, id="lottery") for _ in range(2)] == ["first", "first"]
+
+
+async def test_what_the_clients_function_raises_undoes_everything(bank: Bank) -> None:
+    with pytest.raises(InvocationFailed, match="insufficient funds"):
+        await bank.client.transact(bank.transfer, 11)
+    assert await bank.balances() == [10, 0]
+
+
+async def test_an_actor_on_another_node_says_why_it_refuses(bank: Bank) -> None:
+    with pytest.raises(InvocationFailed) as refusal:
+        await bank.client.transact(bank.transfer, -1)
+    assert refusal.value.reason == "insufficient funds"
+
+
+async def test_an_id_that_was_aborted_may_run_again(bank: Bank) -> None:
+    assert not (await bank.client.outcome("order-78")).is_committed
+    assert await bank.client.transact(bank.transfer, 1, id="order-78") == "done"
+
+
+async def test_calls_of_an_actor_join_through_the_coordinator(bank: Bank) -> None:
+    async def pay(cents: int) -> None:
+        await bank.client.actor(Account, "2 bob").add(7)
+        await bank.client.actor(Account, "2 bob").pay("1 alice", cents)
+        if cents > 5:
+            raise KeyError(cents)
+
+    await bank.client.transact(pay, 5)
+    with pytest.raises(KeyError):
+        await bank.client.transact(pay, 6)
+    assert await bank.balances() == [15, 2]
+
+
+async def test_a_lost_client_leaves_no_lock(bank: Bank) -> None:
+    async def leave() -> None:
+        await bank.client.actor(Account, "2 bob").add(1)
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        await bank.client.transact(leave)
+    assert await bank.balances() == [10, 0]
+
+
+async def test_a_part_that_raised_spoils_the_whole_transaction(bank: Bank) -> None:
+    async def part(cents: int) -> None:
+        with pytest.raises(InvocationFailed):
+            await bank.client.transact(bank.transfer, cents)
+
+    with pytest.raises(TransactionAborted, match="a part of it raised InvocationFailed"):
+        await bank.client.transact(part, 11)
+    assert await bank.balances() == [10, 0]
+
+
+async def test_a_kept_result_has_its_type_even_if_that_of_an_argument_is_unknown(bank: Bank) -> None:
+    class Local: ...
+
+    async def deposit(_: Local) -> Balance:
+        return Balance(await bank.client.actor(Account, "2 bob").add(1))
+
+    assert [await bank.client.transact(deposit, Local(), id="once") for _ in range(2)] == [Balance(1)] * 2
+
+
+async def test_clients_cannot_speak_as_nodes(bank: Bank) -> None:
+    url = Homes.urls[NodeId("node-1")]
+    async with Channel("127.0.0.1", int(url.rpartition(":")[2])) as channel:
+        peer, actors = lite.TransactionPeerStub(channel), lite.ActorsStub(channel)
+        call = lite.InvokeRequest(type="Account", key="1 alice", method="add", arguments="[1]")
+        transacted = lite.TransactedCall(lite.TransactionContext(1, "x", 0, "node-9", 1), bytes(call))
+        for attempt in (
+            peer.take_part(transacted),
+            lite.TransactionsStub(channel).invoke(transacted),
+            actors.invoke(lite.InvokeRequest(type="Account", key="1 alice", method="$prepare", arguments='["x", []]')),
+            actors.invoke(lite.InvokeRequest(type="Account", key="1 alice", method="add", call_id="@1/5/0")),
+            bank.client.transact(bank.client.actor("Account", "1 alice").invoke, "$prepare", "x", []),
+        ):
+            with pytest.raises(ClusterError) as refused:
+                await attempt
+            assert refused.value.code is Status.PERMISSION_DENIED
+
+
+async def test_names_that_the_cluster_remembers_are_short(bank: Bank) -> None:
+    url = Homes.urls[NodeId("node-1")]
+    async with Channel("127.0.0.1", int(url.rpartition(":")[2])) as channel:
+        name = "x" * 2_000
+        call = lite.InvokeRequest(type="Account", key="1 alice", method="add", arguments="[1]", call_id=name)
+        for attempt in (
+            lite.TransactionsStub(channel).settle(lite.SettleRequest(name)),
+            lite.ActorsStub(channel).invoke(call),
+        ):
+            with pytest.raises((ParseError, InvalidArgument)):
+                await attempt
+
+
+async def test_calls_that_begin_together_belong_to_one_transaction(bank: Bank) -> None:
+    async def split() -> None:
+        accounts = [bank.client.actor(Account, key) for key in ("1 alice", "2 bob", "2 carol")]
+        await asyncio.gather(*(account.add(1) for account in accounts))
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        await bank.client.transact(split)
+    assert await bank.balances() == [10, 0]
+
+
+async def test_a_transaction_without_calls_needs_no_node(bank: Bank) -> None:
+    async def think() -> str:
+        return "done"
+
+    assert await bank.client.transact(think) == "done"
+
+
+async def test_the_transactions_of_a_client_that_closes_are_undone(bank: Bank) -> None:
+    has_called = asyncio.Event()
+
+    async def stay(client: OrbitClient) -> None:
+        await client.actor(Account, "2 bob").add(1)
+        has_called.set()
+        await asyncio.Event().wait()
+
+    async with OrbitClient(Homes.urls[NodeId("node-1")]) as other:
+        lost = asyncio.create_task(other.transact(stay, other))
+        await has_called.wait()
+    assert await bank.balances() == [10, 0]
+    lost.cancel()
+    await asyncio.wait([lost])
+
+
+async def test_a_node_that_shuts_down_lets_its_clients_go_after_their_last_transaction(bank: Bank) -> None:
+    async def drain_meanwhile() -> None:
+        await bank.client.actor(Account, "1 alice").add(1)
+        bank.front.drain()
+        await bank.client.actor(Account, "1 alice").add(1)
+
+    await bank.client.transact(drain_meanwhile)
+    assert await bank.balances() == [12, 0]
+    assert (await bank.server.drain(30.0)).cancelled == 0
+
+
+async def attending(url: str, stack: AsyncExitStack) -> tuple[lite.TransactionsStub, int]:
+    """Return the service, and the name of a client that stays until the stack is closed."""
+    channel = await stack.enter_async_context(Channel("127.0.0.1", int(url.rpartition(":")[2])))
+    stub = lite.TransactionsStub(channel)
+    replies: Any = stub.attend(lite.AttendRequest())
+    stack.push_async_callback(replies.aclose)
+    return stub, (await anext(replies)).client
+
+
+async def test_no_client_locks_an_actor_for_good(bank: Bank, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(coordination, "_SILENCE", 0.0)
+    monkeypatch.setattr(coordination, "_LOOK", 0.01)
+    async with AsyncExitStack() as stack:
+        stub, client = await attending(Homes.urls[NodeId("node-1")], stack)
+
+        def first_call(key: str, name: str) -> lite.TransactedCall:
+            call = lite.InvokeRequest(type="Account", key=key, method="add", arguments="[1]")
+            return lite.TransactedCall(call=bytes(call), client=client, number=7, id=name)
+
+        await stub.invoke(first_call("1 alice", "one"), timeout=0.5)
+        with pytest.raises(OrbitError, match="attempt 7 goes on"):  # it would take the first one's place
+            await stub.invoke(first_call("2 bob", "two"))
+        assert await bank.balances() == [10, 0]  # the client is still there, and silent
+
+
+async def test_a_client_has_so_many_transactions_at_a_time(bank: Bank, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(coordination, "_MOST_RUNS", 2)
+    async with AsyncExitStack() as stack:
+        stub, client = await attending(Homes.urls[NodeId("node-1")], stack)
+        for number in range(2):
+            await stub.begin(lite.BeginRequest(client, number, f"order-{number}"))
+        with pytest.raises(OverloadedError):
+            await stub.begin(lite.BeginRequest(client, 2, "order-2"))
