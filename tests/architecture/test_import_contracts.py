@@ -136,9 +136,11 @@ def test_the_contracts_hold() -> None:
 
 
 def test_every_file_of_a_core_package_is_pure_or_named_as_a_shell() -> None:
-    pure = covered(CONTRACTS["pure"]["source_modules"])
-    assert modules(*(f"orbit_lite.{name}" for name in CORES)) - pure <= SHELLS
-    assert not pure & SHELLS
+    grimp = pytest.importorskip("grimp", reason="import-linter's graph is a compiled extension, not to be had on PyPy")
+    graph = grimp.build_graph("orbit_lite", include_external_packages=True, cache_dir=None)
+    effects = set(CONTRACTS["pure"]["forbidden_modules"])
+    files = modules(*(f"orbit_lite.{name}" for name in CORES))
+    assert {name for name in files if graph.find_upstream_modules(name) & effects} == SHELLS
 
 
 @pytest.mark.parametrize(
