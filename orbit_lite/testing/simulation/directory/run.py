@@ -148,6 +148,8 @@ class _Schedule:
         who, how, when = action.draws
         nodes, world = list(self._cluster.nodes.values())[: self._size], self._world
         node, seconds = nodes[int(who * len(nodes))], 1 + 2 * LEASE * when**2
+        if is_abandoned := action.kind == "etcd wiped" and how < 0.5:  # only a new node finds the new etcd
+            seconds += 1.5 * LEASE
         self.done.append(action)
         self._backups.append(self._etcd.backup())
         self._healed_at = max(self._healed_at, world.now + seconds)
@@ -179,9 +181,9 @@ class _Schedule:
                 node.watch_lag = how * LEASE / 2
                 world.after(seconds, setattr, node, "watch_lag", 0.0)
             case _:
-                if how < 0.2:  # only a new node reaches etcd
+                if is_abandoned:
                     self._visit(seconds)
-                for unaware in nodes if how < 0.2 else [node] if how < 0.6 else []:
+                for unaware in nodes if is_abandoned else [node] if how < 0.5 else []:
                     self._cut(unaware, [ETCD], seconds)
                 self._hit_etcd(action.kind, node, how, seconds)
 
