@@ -48,7 +48,8 @@ class Cluster:
 
     async def start(self, name: str, **settings: Any) -> OrbitNode:
         usual = {"directory": self.etcd.url, "actors": [Witness], "lease_duration": 4, "announce_interval": 1}
-        return await self._stack.enter_async_context(OrbitNode(node_id=name, **{"port": 0} | usual | settings))
+        settings = {"port": 0, **usual, **settings}
+        return await self._stack.enter_async_context(OrbitNode(node_id=name, **settings))
 
 
 async def ready(*nodes: OrbitNode) -> None:
