@@ -204,7 +204,8 @@ def postgres() -> Iterator[LocalPostgres]:
     pytest.importorskip("pg8000")
     if find_postgres() is None:
         pytest.skip("PostgreSQL is not installed")
-    with LocalPostgres(fsync="off") as server:
+    # A session that sets synchronous_commit waits for a standby that never comes.
+    with LocalPostgres(fsync="off", synchronous_standby_names="absent", synchronous_commit="local") as server:
         yield server
 
 

@@ -5,11 +5,13 @@ With Raft, the answers are those of this node's copy, so they come even while th
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
+from dataclasses import astuple
 
 from orbit_lite.converters.records import actor_from_text, actor_to_text, call_from_proto
 from orbit_lite.errors import ClusterError, quote
-from orbit_lite.model import AddressableReference, RecordedCall
+from orbit_lite.model import AddressableReference, Change, ChangeSet, RecordedCall, Resolution, StringKey
 from orbit_lite.records.journal import Journal
 from orbit_lite.records.ports import Store
 from orbit_lite.records.state import Record
@@ -20,6 +22,9 @@ __all__ = ["RecordsAdministration"]
 
 #: The kinds of keys, as `actor_to_text` writes them.
 _KINDS = "ilns"
+#: Nodes without Raft keep the last decisions of operators in this record, up to so many bytes of them.
+_RESOLUTIONS = AddressableReference("TransactionResolutions", StringKey("all"))
+_RESOLUTION_BYTES = 200_000
 
 
 class RecordsAdministration:
@@ -90,6 +95,20 @@ class RecordsAdministration:
             names = ", ".join(quote(call.name) for call in calls[:10]) or "none"
             raise ClusterError(f"{quote(str(actor))} has no recorded call {quote(name)!r}; it has {names}")
         return chosen
+
+    async def write_down(self, resolution: Resolution) -> None:
+        """Keep an operator's decision about a transaction. Raises OrbitError."""
+        life = await self._journal.claim(_RESOLUTIONS)
+        older = life.state or b""
+        if len(older) > _RESOLUTION_BYTES:
+            older = older[-_RESOLUTION_BYTES:].partition(b"\n")[2]
+        lines = older + json.dumps(astuple(resolution)).encode() + b"\n"
+        await self._journal.commit(ChangeSet([Change(_RESOLUTIONS, life.epoch, life.version, life.version + 1, lines)]))
+
+    async def resolutions(self) -> list[Resolution]:
+        """Return what `write_down` has kept, the oldest first."""
+        _, _, lines = await self.record(_RESOLUTIONS) or (0, 0, None)
+        return [Resolution(*json.loads(line)) for line in (lines or b"").splitlines()]
 
     def samples(self) -> Iterator[Sample]:
         """Yield what there is, and what this node has asked of the log."""

@@ -6,6 +6,7 @@ import os
 import sqlite3
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Container, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
@@ -35,6 +36,8 @@ _WRITE_BYTES: Final = 4 << 20
 _MOST_BYTES: Final = 32 << 20
 #: Bytes of a piece of a snapshot.
 _PIECE: Final = 1 << 20
+#: The clock stops so long after the last entry.
+_IDLE_MS: Final = 5_000
 
 
 class RecordsMachine:
@@ -55,6 +58,7 @@ class RecordsMachine:
         self._lock = threading.Lock()  # protects `state`, from which other threads take what must be written
         self._writing: Future[None] = Future()
         self._writing.set_result(None)
+        self._clock_ms = self._advanced_ms = 0
         self._is_whole = True  # no entry was applied in part
         self._listeners: list[tuple[Callable[[TransactionEnd], None], Container[str]]] = []
         #: Called after an entry that has recorded or changed calls.
@@ -69,10 +73,22 @@ class RecordsMachine:
         """See LargeStateMachine."""
         return self.state.head.index
 
+    def advance_clock(self) -> int:
+        """Return the time for the next entry, by which results expire.
+
+        It stays close to that of the last entry. So members agree on it whenever they started, and an outage expires no
+        result that a caller still has to ask for.
+        """
+        last, now = self.state.head.now_ms, time.monotonic_ns() // 1_000_000
+        self._clock_ms = min(max(last, self._clock_ms + now - self._advanced_ms), last + _IDLE_MS)
+        self._advanced_ms = now
+        return self._clock_ms
+
     def apply(self, index: int, data: bytes) -> bytes:
         """Apply an entry. Raises StoreFailed, StoreCorrupt, ParseError: this node cannot go on then."""
         entry = lite.RecordsEntry.FromString(data)
         last_number = self.state.head.last_number
+        self.advance_clock()  # else each member would add the same pause to the clock
         try:
             with self._lock:
                 self._is_whole = False

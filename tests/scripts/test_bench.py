@@ -197,7 +197,7 @@ def test_figures_of_several_programs_become_one() -> None:
 
 
 def test_without_postgres_transactions_are_measured_alone_with_a_note(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(postgres, "find", lambda: None)
+    monkeypatch.setattr(postgres, "find_postgres", lambda: None)
     run = Run((Contender(OURS, OURS),), repeats=1)
     assert [label for label, _ in durable.transactions(run)][1:-1] == [
         f"transactions: {case}, {OURS}" for case in (durable.UNIFORM, durable.HOT, durable.BY_CLIENT)

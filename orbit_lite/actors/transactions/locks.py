@@ -17,7 +17,7 @@ from typing import Any
 from orbit_lite.actors.transactions.coordinator import State
 from orbit_lite.actors.transactions.ports import Lockable
 from orbit_lite.errors import OrbitError, quote
-from orbit_lite.model import Change, Records, TransactionContext, TransactionEnd, TransactionView
+from orbit_lite.model import ANSWERS_KEPT, Change, Records, TransactionContext, TransactionEnd, TransactionView
 
 __all__ = ["Locks"]
 
@@ -30,6 +30,8 @@ _LOOK = 0.05
 _PATIENCE, _LEAST, _MOST = 4.0, 0.05, 1.0
 #: Seconds after which we ask whether an attempt still runs: when anybody waits for its locks, and when nobody does.
 _SHORT, _LONG = 0.25, 5.0
+#: Seconds for which the records surely remember a commit.
+_REMEMBERED = ANSWERS_KEPT / 2
 
 
 class _Holding:
@@ -128,7 +130,20 @@ class Locks:
             if end.changes is not None:
                 self.commit(attempt, end.changes)  # only the attempt that held an actor's lock can have changed it
             elif attempt.begun < end.index:
-                self.roll_back(attempt)
+                self._settled(attempt, is_committed=False)
+
+    def _settled(self, attempt: TransactionContext, *, is_committed: bool) -> None:
+        """Unlock the attempt's actors. If they may have missed its commit, they read their records again.
+
+        They miss it if the coordinator's message is lost, or the entry comes in a snapshot. And a commit that is
+        forgotten looks like an abort.
+        """
+        if (holding := self._held.get(attempt.id, {}).get(attempt)) is None:
+            return
+        if is_committed or asyncio.get_running_loop().time() - holding.began >= _REMEMBERED:
+            for cell in holding.cells:
+                cell.end_life()
+        self.roll_back(attempt)
 
     # ------------------------------------------------------------ locks without an end
 
@@ -157,13 +172,10 @@ class Locks:
         """Ask the coordinator about an attempt. If it does not know the attempt, the log decides."""
         try:
             state = await self._state_of(attempt, wound)
-            if state not in (None, State.ABORTED):
-                return
-            if state is None and (await self._records.settle(attempt.id)).is_committed:
-                # This node has missed the commit: the coordinator's message was lost, or the entry came in a snapshot.
-                for cell in holding.cells if self._held.get(attempt.id, {}).get(attempt) is holding else ():
-                    cell.end_life()
-            self.roll_back(attempt)  # no effect if the log has just ended it
+            if state is State.ABORTED:
+                self.roll_back(attempt)
+            elif state is None:
+                self._settled(attempt, is_committed=(await self._records.settle(attempt.id)).is_committed)
         except OrbitError as error:
             _log.warning("transaction %s holds actors here, and is in doubt: %s", quote(attempt.id), error)
         finally:

@@ -7,7 +7,6 @@ transactions hold, it asks the other nodes.
 from __future__ import annotations
 
 import asyncio
-import logging
 import platform
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -20,7 +19,7 @@ from orbit_lite.actors import ActorSystem, ActorView
 from orbit_lite.actors.held import held_state
 from orbit_lite.actors.state import show_state
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, quote
-from orbit_lite.model import AddressableReference, Directory, NodeInfo, NodeStatus, TransactionView
+from orbit_lite.model import AddressableReference, Directory, NodeInfo, NodeStatus, Resolution, TransactionView
 from orbit_lite.node.parts import DrainReport
 from orbit_lite.node.protection import Protection
 from orbit_lite.node.readiness import Verdict
@@ -44,8 +43,6 @@ if TYPE_CHECKING:
     from orbit_lite.node.shards.supervisor import Supervisor
 
 __all__ = ["Administration"]
-
-_log = logging.getLogger("orbit_lite.node")
 
 #: Actors that are listed if the caller does not say how many, and the most that one answer holds.
 DEFAULT_LIMIT = 100
@@ -170,7 +167,7 @@ class Administration:
                 views[view.id] = views[view.id].joined(view) if view.id in views else view
         chosen = [view for view in views.values() if id in ("", view.id) and (view.is_in_doubt or not in_doubt)]
         if id and not chosen and not here:
-            chosen = await self._ended(id)
+            chosen = await self._ended(id, (await self._resolutions()).get(id))
         chosen.sort(key=lambda view: view.since)
         return TransactionListing(tuple(chosen[: _limited(limit)]), silent)
 
@@ -193,13 +190,13 @@ class Administration:
             raise ClusterError(f"only its function can commit transaction {name}; --abort frees its actors")
         else:
             if two_phase is None:
-                _log.warning("%s aborts transaction %s: %s", quote(operator), name, quote(reason))
+                await self._records.write_down(Resolution(id, is_commit, operator, reason, time.time_ns() // 1_000_000))
             else:
                 await two_phase.write_down(id, is_commit=False, operator=operator, reason=reason)
             if (await self._node.actors.outcome(id)).is_committed:
                 raise ClusterError(f"transaction {name} has committed in the meantime")
         state = "committed" if is_commit else "aborted"
-        resolution = None if two_phase is None else two_phase.machine.resolved.get(id)
+        resolution = (await self._resolutions() if two_phase is None else two_phase.machine.resolved).get(id)
         return replace(view, state=state, waiting=0, is_in_doubt=False, resolution=resolution)
 
     def _outside(self) -> Iterator[TransactionView]:
@@ -209,19 +206,20 @@ class Administration:
 
     async def _resolved(self, limit: int) -> tuple[TransactionView, ...]:
         """Return what operators have decided, the last decision first."""
-        ids = list(self._node.two_phase.machine.resolved) if self._node.config.raft else []
-        return tuple([view for id in reversed(ids[-limit:]) for view in await self._ended(id)])
+        last = list((await self._resolutions()).values())[-limit:]
+        return tuple([view for one in reversed(last) for view in await self._ended(one.id, one)])
 
-    async def _ended(self, id: str) -> list[TransactionView]:
+    async def _resolutions(self) -> dict[str, Resolution]:
+        in_records = {one.id: one for one in await self._records.resolutions()}
+        return {**in_records, **self._node.two_phase.machine.resolved} if self._node.config.raft else in_records
+
+    async def _ended(self, id: str, resolution: Resolution | None) -> list[TransactionView]:
         """Return what is still known of a transaction that has ended, if anything."""
         outcome = await self._node.actors.transactions.records.recall(id)
         state = "" if outcome is None else "committed" if outcome.is_committed else "aborted"
-        actors, resolution = tuple[AddressableReference, ...](), None
-        if self._node.config.raft:
-            machine = self._node.two_phase.machine
-            resolution = machine.resolved.get(id)
-            if not state and (known := machine.state(id)) is not None:
-                state, actors = known[0].name.lower(), known[1]
+        actors = tuple[AddressableReference, ...]()
+        if not state and self._node.config.raft and (known := self._node.two_phase.machine.state(id)) is not None:
+            state, actors = known[0].name.lower(), known[1]
         return [TransactionView(id, state, actors=actors, resolution=resolution)] if state or resolution else []
 
     async def _ask_shards(self, name: str, *arguments: object) -> list[Any]:

@@ -72,12 +72,12 @@ class RaftStorage:
     def __init__(self, node: LocalNode, raft: NodeConsensus) -> None:
         machine = self._machine = raft.records
         self._consensus = raft.consensus
-        self._offset_ms: int | None = None
         records = self.records = HoldingJournal(
             raft.consensus,
             machine,
             name=f"{node.node_id}/{node.incarnation}",
-            clock=self._clock,
+            # The directory's clock also runs while no records change, but only if the directory is in the log.
+            clock=lambda: max(raft.directory.now_ms, machine.advance_clock()),
             max_bytes=node.config.consensus.max_entry_bytes,
             is_in_doubt=raft.decisions.is_in_doubt,
         )
@@ -96,14 +96,6 @@ class RaftStorage:
     def identity(self) -> str:
         """See `Storage`."""
         return f"raft {self._consensus.founding}" if self._consensus.applied_index else ""
-
-    def _clock(self) -> int:
-        """Return the time by which results expire. It goes on from that of the last entry, and nobody can set it."""
-        now = _monotonic_ms()
-        offset = self._machine.state.head.now_ms - now
-        if self._offset_ms is None or self._offset_ms < offset:
-            self._offset_ms = offset
-        return now + self._offset_ms
 
 
 def delivering(deliveries: Deliveries, node: LocalNode) -> Part:

@@ -35,6 +35,8 @@ _CONFLICTS: Final = ("40001", "40P01", "23505", "42P06", "42P07", "42710")
 _ROLLED_BACK: Final = ("25", "42", "57014", "55P03")
 #: Waiting does not help: wrong login, unknown database, missing privilege.
 _MISCONFIGURED: Final = ("28", "3D", "42501")
+#: A prepared statement is unknown, or exists already: the session is not this connection's own.
+_POOLED: Final = ("26000", "42P05")
 #: Each server gets the settings that it knows. A plan is made once, perhaps for empty tables, and must suit full ones.
 #: The last but one lets CockroachDB change different rows of a table in several parts of a statement.
 _SETTINGS: Final = """
@@ -52,6 +54,12 @@ class Conflict(StateUnavailable):
 
 
 class _Driver(native.Connection):  # type: ignore[misc]  # it has no types
+    def check_replicated(self) -> None:
+        """Raise if the server has stopped waiting for its standby. It reports success then, with a warning."""
+        while self.notices:
+            if self.notices.pop().get(b"R") == b"SyncRepWaitForLSN":
+                raise native.InterfaceError("the wait for its synchronous standby was cancelled")
+
     def close(self) -> None:
         """Close the socket's file, too. Else PyPy keeps a descriptor of each failed login until it collects garbage."""
         file = self._sock
@@ -115,6 +123,7 @@ class Connection:
             self._connect()
         try:
             rows = self._prepare(statement).run(**texts)
+            self._driver.check_replicated()
         except Exception as error:  # the driver lets any error pass that a broken stream causes
             problem = self._translate(error)
             if not isinstance(problem, Conflict):
@@ -136,7 +145,8 @@ class Connection:
         """Connect to the first host that accepts writes."""
         if self.failure is not None and (self._is_closed or time.monotonic() < self._next_dial):
             raise type(self.failure)(self.failure.message)
-        for left in reversed(range(len(self._hosts))):
+        problems: list[OrbitError] = []
+        for _ in range(len(self._hosts)):
             try:
                 self._dial(*self._hosts[0])
                 self._run_text(_SETTINGS.format(limit=int(self._timeout * 800)))  # the server gives up first
@@ -144,12 +154,13 @@ class Connection:
                     raise StateUnavailable(f"the database at {self._address} is read-only")
                 self._check(self._run_text)
                 return
-            except Exception as error:  # noqa: BLE001  # as in `_run`; that of the last host is raised
+            except Exception as error:  # noqa: BLE001  # as in `_run`; one of them is raised
                 problem = error if isinstance(error, OrbitError) else self._translate(error)
                 problem.executed = Executed.NO
                 self._fail(problem)
-                if not left:
-                    raise problem from None
+                problems.append(problem)
+        self.failure = next((one for one in problems if isinstance(one, ConfigurationError)), problems[0])
+        raise self.failure
 
     def _dial(self, host: str, port: int) -> None:
         address, is_local = self._address, host.startswith("/")
@@ -198,6 +209,9 @@ class Connection:
         message = f"the database at {self._address}: {text}"
         if code in _CONFLICTS:
             return Conflict(message)
+        if code in _POOLED:
+            advice = "connect directly, or put the pooler in session mode (PgBouncer: pool_mode = session)"
+            return ConfigurationError(f"{message}: {advice}", executed=Executed.NO)
         if code.startswith(_MISCONFIGURED) or isinstance(error, ssl.SSLCertVerificationError):
             return ConfigurationError(message, executed=Executed.NO)
         return StateUnavailable(message, executed=Executed.NO if code.startswith(_ROLLED_BACK) else Executed.MAYBE)

@@ -15,7 +15,7 @@ from orbit_lite.errors import ConfigurationError, OrbitError, StateUnavailable
 from orbit_lite.records.postgres.address import Address
 from orbit_lite.records.postgres.connection import Conflict, Connection, Run
 from orbit_lite.records.postgres.excerpt import Lookup
-from orbit_lite.records.postgres.schema import NOW_MS, Row, create, identify, schema_of
+from orbit_lite.records.postgres.schema import IS_TICK_DUE, NOW_MS, TICK, Row, create, identify, schema_of
 
 __all__ = ["Database"]
 
@@ -25,6 +25,8 @@ _Found: TypeAlias = dict[Lookup, list[Row]]
 
 #: Attempts to create the tables. Each one that fails has lost a step to another node.
 _ATTEMPTS: Final = 30
+#: Seconds for which a node extrapolates the database's clock, which stops during an outage.
+_EXTRAPOLATED: Final = 10.0
 
 
 class Database:
@@ -36,7 +38,7 @@ class Database:
         self._address = address
         self._schema = address.schema or schema_of(cluster_id)
         self.writer, self.reader = self.connect(timeout), self.connect(timeout)
-        self._offset_ms: int | None = None
+        self._read_ms, self._read_at = 0, 0.0
         self._batch: tuple[set[Lookup], asyncio.Task[_Found]] | None = None  # it has not begun
         self._loading: set[asyncio.Task[_Found]] = set()
         self._turn = asyncio.Lock()
@@ -66,13 +68,17 @@ class Database:
 
     @property
     def now_ms(self) -> int:
-        """The database's clock, or a little less; 0 before `read_clock`."""
-        return 0 if self._offset_ms is None else time.monotonic_ns() // 1_000_000 + self._offset_ms
+        """An estimate of the database's clock, once `read_clock` has run."""
+        return self._read_ms + int(1000 * min(time.monotonic() - self._read_at, _EXTRAPOLATED))
 
     async def read_clock(self, columns: str = "1") -> list[Any]:
-        """Set `now_ms`, and return these columns of the table `store`. Raises OrbitError."""
-        [(now_ms, *values)] = await self.reader.run(f"SELECT {NOW_MS}, {columns} FROM $schema.store")
-        self._offset_ms = now_ms - time.monotonic_ns() // 1_000_000
+        """Set `now_ms`, keep the clock running, and return these columns of the table `store`. Raises OrbitError."""
+        query = f"SELECT {NOW_MS}, {IS_TICK_DUE}, {columns} FROM $schema.store"
+        [(self._read_ms, is_due, *values)] = await self.reader.run(query)
+        self._read_at = time.monotonic()
+        if is_due:
+            with suppress(Conflict):  # another node was faster
+                await self.reader.run(TICK)
         return list(values)
 
     async def load(self, lookups: Collection[Lookup]) -> _Found:

@@ -18,11 +18,13 @@ from orbit_lite.errors import ConfigurationError
 __all__ = [
     "ANSWERS",
     "CALLS",
+    "IS_TICK_DUE",
     "JOURNALS",
     "MAX_SKEW_MS",
     "NOW_MS",
     "RECORDS",
     "REPEATED",
+    "TICK",
     "TRANSACTIONS",
     "Row",
     "Table",
@@ -35,8 +37,13 @@ __all__ = [
 ]
 
 _VERSION: Final = 1
-#: The database's clock.
-NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::BIGINT"
+_WALL_MS: Final = "(extract(epoch FROM now()) * 1000)::BIGINT"
+_CLOCK_MS: Final = f"clock_ms + least(greatest({_WALL_MS} - ticked_ms, 0), 30000)"
+#: The database's clock. It follows the server's for at most 30 s after each `TICK`. So neither an outage nor a step of
+#: the server's clock moves it further than that.
+NOW_MS: Final = f"(SELECT {_CLOCK_MS} FROM $schema.store WHERE id = 1)"
+IS_TICK_DUE: Final = f"{_WALL_MS} - ticked_ms NOT BETWEEN -1000 AND 10000"
+TICK: Final = f"UPDATE $schema.store SET clock_ms = {_CLOCK_MS}, ticked_ms = {_WALL_MS} WHERE {IS_TICK_DUE}"
 #: An entry counts only if it was decided at most so far from the database's clock.
 MAX_SKEW_MS: Final = 30_000
 _NUMBER, _BYTES = "BIGINT", "BYTEA"
@@ -111,9 +118,10 @@ def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
         # A step has numbers for all calls that fit into an entry. Those below the start are for imported calls.
         f"CREATE SEQUENCE IF NOT EXISTS $schema.call_numbers INCREMENT BY {1 << 17} START WITH {1 << 48}",
         "CREATE TABLE IF NOT EXISTS $schema.store (id BIGINT PRIMARY KEY, version BIGINT, uuid TEXT, is_open BOOLEAN,"
-        " importer TEXT, records BIGINT, calls BIGINT, parked BIGINT, count_ms BIGINT, expire_ms BIGINT)",
-        f"INSERT INTO $schema.store VALUES (1, {_VERSION}, '{identity}', false, '', 0, 0, 0, 0, 0)"
-        " ON CONFLICT DO NOTHING",
+        " importer TEXT, records BIGINT, calls BIGINT, parked BIGINT, count_ms BIGINT, expire_ms BIGINT,"
+        " clock_ms BIGINT, ticked_ms BIGINT)",
+        f"INSERT INTO $schema.store VALUES (1, {_VERSION}, '{identity}', false, '', 0, 0, 0, 0, 0,"
+        f" {_WALL_MS}, {_WALL_MS}) ON CONFLICT DO NOTHING",
     ):
         run(statement)
 

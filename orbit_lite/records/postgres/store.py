@@ -7,7 +7,7 @@ keeps the first statement from taking effect later. Nodes wait for each other on
 
 **Indexes.** There is no log. An entry's index is the database's clock in microseconds, or more: it exceeds the indexes
 in all rows that the entry has read. An attempt of a transaction counts as begun `_MARGIN_MS` ago, or at the last abort
-of its id. So every later abort refuses it, even if the database's clock is set back by a minute.
+of its id. So every later abort refuses it: the margin exceeds all errors of the clock and of its estimates.
 
 **Recorded calls.** Each node leases calls that are due, and renews the leases while it makes them.
 """
@@ -46,6 +46,8 @@ _READ_PATIENCE: Final = 2.0
 #: Lives that wait to be checked, and those that are remembered as ended.
 _MOST_LIVES: Final = 1_000
 _EPOCHS: Final = "SELECT id, epoch FROM $schema.records WHERE id = ANY(:keys::BYTEA[])"
+#: A commit whose wait for the standby was interrupted is visible, and a failover would lose it. A write waits again.
+_CONFIRM: Final = "UPDATE $schema.journals SET span = span WHERE id = :id RETURNING 1"
 
 #: A lease is for one time of a call, `leased_for`. So it ends when the call is put off or repeats.
 _LEASE_MS: Final = 10_000
@@ -120,7 +122,7 @@ class PostgresStore:
                 error.executed = Executed.NO
                 raise
             with suppress(Conflict):
-                if not statement or await self.database.writer.run(statement, **values):
+                if await self.database.writer.run(statement, **values):
                     self._writes += 1
                     if self.on_recorded is not None and (has_calls or entry.updates):
                         self.on_recorded()
@@ -133,7 +135,7 @@ class PostgresStore:
     async def _decide(
         self, entry: lite.RecordsEntry, *, has_calls: bool, presumes: bool
     ) -> tuple[bytes, str, dict[str, object]]:
-        """Return the reply, and the statement that makes it true, if it needs one, with its values."""
+        """Return the reply, and the statement that makes it true, with its values."""
         last_number = 0
         if has_calls or not presumes:
             [last_number] = await self.database.read_clock("nextval('$schema.call_numbers')" if has_calls else "0")
@@ -142,7 +144,7 @@ class PostgresStore:
             excerpt.presume(entry)
         reply, writes = await self._complete(excerpt, lambda: excerpt.apply(entry, last_number))
         if writes is None:
-            return reply, "", {}
+            return reply, _CONFIRM, {"id": key_of(entry.journal)}
         statement, values = entry_statement(writes)
         values.update(id=key_of(entry.journal), number=entry.number, reply=reply)
         values.update(now_ms=excerpt.now_ms, span=excerpt.now_ms // SPAN_MS)

@@ -18,6 +18,7 @@ from orbit_lite.services import TransactionPeers
 from orbit_lite.testing.postgres import LocalPostgres
 
 ALICE = AddressableReference.of("Purse", "alice")
+BOB = AddressableReference.of("Purse", "bob")
 
 
 @dataclass
@@ -88,14 +89,17 @@ async def test_shards_reach_the_database_through_their_node(database_url: str) -
         assert [await node.transact(pay_all, id=id) for id in "aab"] == [[1] * 8, [1] * 8, [2] * 8]
 
 
-async def test_two_phase_commit_holds_and_releases_an_actor(database_url: str, tmp_path: Path) -> None:
+async def test_two_phase_commit_holds_and_releases_actors(database_url: str, tmp_path: Path) -> None:
     async with node_with(database_url, data_dir=tmp_path) as node:
         await node.actor(Purse, "alice").add(1)
-        await node.two_phase.commit([TransactionOperation("1", ALICE, "add", [5])])
-        assert await node.actor(Purse, "alice").add(0) == 6
+        await node.two_phase.commit([TransactionOperation(str(one), one, "add", [5]) for one in (ALICE, BOB)])
+        assert [await node.actor(Purse, key).add(0) for key in ("alice", "bob")] == [6, 5]
 
 
-async def test_an_operator_frees_the_actors_of_a_transaction_that_hangs(database_url: str) -> None:
+async def test_an_operator_frees_the_actors_of_a_transaction_that_hangs(
+    database_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("orbit_lite.records.postgres.upkeep._PROBE", 0.02)
     async with node_with(database_url) as node:
         is_holding = asyncio.Event()
 
@@ -110,9 +114,30 @@ async def test_an_operator_frees_the_actors_of_a_transaction_that_hangs(database
         assert await node.actor(Purse, "alice").add(0) == 0
         hanging.cancel()
         await asyncio.wait([hanging])
+    async with node_with(database_url) as node:
+        operator = Administration(node, node._cluster.kept)
+        [view] = (await operator.transactions("", None, in_doubt=False, resolved=True, here=False)).transactions
+        assert view.resolution is not None
+        assert (view.id, view.resolution.operator, view.resolution.reason) == ("stuck", "me", "hangs")
 
 
-async def test_the_records_of_a_log_move_to_the_database_for_good(database_url: str, tmp_path: Path) -> None:
+async def test_an_actor_that_has_missed_a_commit_until_it_was_forgotten_reads_its_record_again(
+    database_url: str, postgres: LocalPostgres, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def forget(*_: object) -> None:
+        postgres.sql(f"DELETE FROM {database_url.rpartition('=')[2]}.transactions")
+
+    monkeypatch.setattr("orbit_lite.actors.transactions.locks._REMEMBERED", 0)
+    async with node_with(database_url) as node:
+        monkeypatch.setattr(node.actors.transactions, "finish", forget)
+        await node.transact(transfer, node, 5)
+        assert await node.actor(Purse, "alice").add(0) == -5
+
+
+async def test_the_records_of_a_log_move_to_the_database_for_good(
+    database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("orbit_lite.records.deliveries._TURN", 0.02)
     async with node_with(None, data_dir=tmp_path) as node:
         await node.transact(transfer, node, 5, id="once")
         await node.actor(Purse, "alice").promise(100)

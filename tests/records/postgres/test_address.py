@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -58,35 +59,49 @@ async def test_a_node_tries_each_host_and_takes_none_that_is_read_only_or_lacks_
         await is_encrypted(postgres.url, PGSSLMODE="require")
 
 
-def protect(server: LocalPostgres) -> Path:
-    """Give the server a certificate for localhost, and a user with a password. Return the certificate."""
-    data = server.folder / "data"
+async def test_a_host_that_is_down_does_not_hide_that_another_one_refuses_the_node(postgres: LocalPostgres) -> None:
+    with pytest.raises(ConfigurationError, match="does not exist"):
+        await is_encrypted(f"postgresql://127.0.0.1:{postgres.port},127.0.0.1:1/misspelt")
+
+
+@pytest.fixture
+def certificate(postgres: LocalPostgres) -> Iterator[Path]:
+    """The server's, for localhost. The user `localhost` logs in with it, and `app` with a password."""
+    data = postgres.folder / "data"
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost"
     command += " -addext subjectAltName=DNS:localhost -keyout server.key -out server.crt"
     subprocess.run(command.split(), cwd=data, check=True, capture_output=True)
     shutil.chown(data / "server.key", data.owner())
-    (data / "pg_hba.conf").write_text("local all all trust\nhost all all all scram-sha-256\n")
-    server.sql("CREATE USER app PASSWORD 'hunter2'")
-    server.sql("ALTER SYSTEM SET ssl = on")
-    server.kill()
-    server.start()
-    return data / "server.crt"
+    postgres.sql("CREATE USER app PASSWORD 'hunter2'; CREATE USER localhost")
+
+    def restart(settings: str, logins: str) -> None:
+        (data / "postgresql.auto.conf").write_text(settings)
+        (data / "pg_hba.conf").write_text(f"local all all trust\n{logins}\n")
+        postgres.kill()
+        postgres.start()
+
+    restart("ssl = on\nssl_ca_file = 'server.crt'", "hostssl all localhost all cert\nhost all app all scram-sha-256")
+    yield data / "server.crt"
+    restart("", "host all all all trust")
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
-@pytest.mark.usefixtures("postgres")
-async def test_certificates_and_passwords_are_checked(tmp_path: Path) -> None:
-    with LocalPostgres(fsync="off") as server:
-        root, url = str(protect(server)), f"postgresql://app@localhost:{server.port}/postgres"
-        (tmp_path / "password").write_text("hunter2\n")
-        assert await is_encrypted(f"{url}?password_file={tmp_path}/password&sslrootcert={root}")
-        assert await is_encrypted(url, PGPASSWORD="hunter2")
-        assert not await is_encrypted(url, PGPASSWORD="hunter2", PGSSLMODE="disable")
-        with pytest.raises(ConfigurationError, match="password authentication failed"):
-            await is_encrypted(url)
-        with pytest.raises(ConfigurationError, match="certificate verify failed"):
-            await is_encrypted(url, PGSSLMODE="verify-full")
-        by_number = url.replace("localhost", "127.0.0.1")
-        with pytest.raises(ConfigurationError, match="mismatch"):
-            await is_encrypted(by_number, PGSSLROOTCERT=root)
-        assert await is_encrypted(by_number, PGSSLROOTCERT=root, PGSSLMODE="verify-ca", PGPASSWORD="hunter2")
+async def test_certificates_and_passwords_are_checked(
+    postgres: LocalPostgres, certificate: Path, tmp_path: Path
+) -> None:
+    root, url = str(certificate), f"postgresql://app@localhost:{postgres.port}/postgres"
+    (tmp_path / "password").write_text("hunter2\n")
+    assert await is_encrypted(f"{url}?password_file={tmp_path}/password&sslrootcert={root}")
+    assert await is_encrypted(url, PGPASSWORD="hunter2")
+    assert not await is_encrypted(url, PGPASSWORD="hunter2", PGSSLMODE="disable")
+    with pytest.raises(ConfigurationError, match="password authentication failed"):
+        await is_encrypted(url)
+    with pytest.raises(ConfigurationError, match="certificate verify failed"):
+        await is_encrypted(url, PGSSLMODE="verify-full")
+    by_number = url.replace("localhost", "127.0.0.1")
+    with pytest.raises(ConfigurationError, match="mismatch"):
+        await is_encrypted(by_number, PGSSLROOTCERT=root)
+    assert await is_encrypted(by_number, PGSSLROOTCERT=root, PGSSLMODE="verify-ca", PGPASSWORD="hunter2")
+    assert await is_encrypted(f"{url}?user=localhost&sslcert={root}&sslkey={certificate.with_suffix('.key')}")
+    with pytest.raises(ConfigurationError, match="requires a valid client certificate"):
+        await is_encrypted(f"{url}?user=localhost")

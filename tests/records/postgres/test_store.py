@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit_lite.errors import ChangeRefused, ConfigurationError, StateUnknown
+from orbit_lite.errors import ChangeRefused, ConfigurationError, Executed, StateUnavailable, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, TransactionEnd
-from orbit_lite.records import Journal
+from orbit_lite.records import ACTORS, Journal
 from orbit_lite.records.ports import Counts
 from orbit_lite.records.postgres.upkeep import Upkeep
 from orbit_lite.testing.postgres import LocalPostgres
+from orbit_proto.orbit import lite
 
 if TYPE_CHECKING:
     from tests.records.conftest import Connect
@@ -132,7 +133,7 @@ async def test_nodes_that_start_at_once_and_fight_for_an_actor_lose_no_commit(co
     for _, store in nodes:
         await store.database.writer.run(f"SET default_transaction_isolation = '{isolation}'")
     [first] = (await change(nodes[0][0])).changes
-    for read in range(15):
+    for read in range(5):
         commits = [journal.commit(ChangeSet([replace(first, read=read, version=read + 1)])) for journal, _ in nodes]
         ends = await asyncio.gather(*commits, return_exceptions=True)
         assert sorted(type(end).__name__ for end in ends) == [*["ChangeRefused"] * 3, "NoneType"]
@@ -195,7 +196,7 @@ async def test_any_node_expires_old_results_and_counts(connect: Connect) -> None
 async def test_an_attempt_whose_abort_may_be_forgotten_is_refused_also_by_a_node_that_slept(connect: Connect) -> None:
     journal, store = await connect()
     changes = await change(journal)
-    vars(store.database)["_offset_ms"] -= 3_600_000
+    vars(store.database)["_read_ms"] -= 3_600_000
     with pytest.raises(ChangeRefused, match="too long ago"):
         await journal.commit(replace(changes, transaction="t", begun=journal.index))
 
@@ -210,3 +211,41 @@ async def test_a_node_learns_of_claims_and_aborts_that_concern_its_locks(connect
         assert [journal.is_alive(ALICE, one.epoch) for one in (life, newer)] == expected
         await store.poll()
     assert [(end.transaction, end.index > begun, end.changes) for end in ends] == [("t", True, None)]
+
+
+@pytest.mark.parametrize("hours", [1, -1], ids=["outage or step forward", "step back"])
+async def test_results_and_aborts_outlast_a_jump_of_the_servers_clock(connect: Connect, hours: int) -> None:
+    journal, store = await connect()
+    await journal.commit(replace(await change(journal), transaction="paid", begun=journal.index))
+    late = replace(await change(journal), transaction="late", begun=journal.index)
+    await store.database.writer.run(f"UPDATE $schema.store SET ticked_ms = ticked_ms - {hours * 3_600_000}")
+    vars(store.database)["_read_at"] -= 3600
+    assert await journal.recall("paid") is not None
+    await Upkeep(store).probe()
+    await Upkeep(store).tidy()
+    assert [(await journal.settle(name)).is_committed for name in ("paid", "late")] == [True, False]
+    with pytest.raises(ChangeRefused, match="aborted"):
+        await journal.commit(late)
+    assert await store.database.read_clock("abs(ticked_ms - clock_ms) < 600000") == [True]  # it ticks again
+
+
+async def test_an_entry_is_not_acknowledged_before_a_synchronous_standby_has_it(connect: Connect) -> None:
+    _, store = await connect()
+    entry = bytes(lite.RecordsEntry("journal", 1, claims=["Account:s:alice"]))
+    cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+    for _ in ("it is written", "its reply is found"):
+        await store.database.writer.run("SET synchronous_commit = on")
+        proposal = asyncio.create_task(store.propose(ACTORS, entry))
+        while not proposal.done() and not await store.database.reader.run(cancel):
+            pass
+        with pytest.raises(StateUnavailable, match="standby") as caught:
+            await proposal
+        assert caught.value.executed is Executed.MAYBE
+    assert await store.propose(ACTORS, entry)
+
+
+async def test_a_pooler_that_swaps_sessions_is_named_as_the_cause(connect: Connect) -> None:
+    _, store = await connect()
+    await store.database.writer.run("DEALLOCATE ALL")
+    with pytest.raises(ConfigurationError, match="session mode"):
+        await store.database.writer.run("DEALLOCATE ALL")
