@@ -46,6 +46,7 @@ from orbit_lite.errors import (
     DeadlockError,
     DrainingError,
     Executed,
+    LoadShed,
     NetworkError,
     OrbitError,
     OverloadedError,
@@ -431,12 +432,11 @@ class ActorSystem:
             doubt, call.attempt = error, Attempt.IF_DURABLE
             call.deadline = min(call.deadline, now + ANSWERS_KEPT / 2)
         pause = _PAUSE.after(failures + 1, random.random())
-        is_useless = (
-            not error.retryable or isinstance(error, OverloadedError | DeadlockError) or now + pause >= call.deadline
-        )
         keeps_state = self._keeps_state(call)
         is_over = failures >= _RETRIES and not keeps_state if doubt is None else keeps_state is False
-        if is_useless or is_over:
+        is_useless = is_over or isinstance(error, OverloadedError | DeadlockError)
+        is_shed = isinstance(error, LoadShed) and error.executed is Executed.NO  # the concurrency limit paces retries
+        if not error.retryable or (is_useless and not is_shed) or now + pause >= call.deadline:
             raise error
         _log.debug("= %s is tried again in %.2f s: %s", call, pause, error)
         await asyncio.sleep(pause)

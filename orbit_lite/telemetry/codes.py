@@ -183,7 +183,7 @@ CODES: dict[str, Explanation] = {
         "Calls keep waiting longer than `max_queue_time` for the server's event loop. The server shed this one, or its "
         "client held it back. It did not run.",
         "`orbit-lite top` shows the busy actor types; `orbit_server_shed_total` counts the calls.",
-        "Retry after a pause. Add nodes or shards, or move blocking work to threads.",
+        "Add nodes or shards, or move blocking work to threads. Calls of actors are retried until their timeout.",
     ),
     "ORB-1330": Explanation(
         "StateUnavailable",

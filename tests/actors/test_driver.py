@@ -22,6 +22,7 @@ from orbit_lite.errors import (
     DrainingError,
     Executed,
     InvocationFailed,
+    LoadShed,
     OrbitError,
     OverloadedError,
     SerializationError,
@@ -337,6 +338,7 @@ async def test_two_nodes_that_each_think_the_other_hosts_an_actor_give_up(
     [
         (DrainingError("it stops"), 3),
         (DrainingError("it stops", executed=Executed.MAYBE), 3),
+        (LoadShed("its node is overloaded"), 3),
         (OverloadedError("its mailbox is full"), 1),
         (InvocationFailed("no funds"), 1),
     ],

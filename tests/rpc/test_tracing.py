@@ -9,8 +9,9 @@ import pytest
 from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality
 
-from orbit_lite.rpc import Channel, ConnectionPool, NotFound, RetryConfig, TransportConfig, Unavailable
+from orbit_lite.rpc import BalancedChannel, Channel, ConnectionPool, NotFound, RetryConfig, TransportConfig, Unavailable
 from orbit_lite.rpc.tracing import CallTracing
+from orbit_lite.telemetry import tracing
 
 PATH, NAME = "/test.Echo/Call", "test.Echo/Call"
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
@@ -115,3 +116,14 @@ async def test_without_tracing_a_trace_ends_here(serve: Any, spans: Any) -> None
     served = await serve(echo)
     await served.unary("a", metadata={"traceparent": PARENT})
     assert spans.get_finished_spans() == ()
+
+
+async def test_the_attempts_of_a_balanced_call_have_a_common_parent(traced: Any, spans: Any) -> None:
+    hedging = {"maxAttempts": 2, "hedgingDelay": "20s", "nonFatalStatusCodes": ["NOT_FOUND"]}
+    config = {"methodConfig": [{"name": [{}], "hedgingPolicy": hedging}]}
+    async with ConnectionPool(tracing=CallTracing(0.0)) as pool:
+        channel = BalancedChannel(await traced(), service_config=config, pool=pool)
+        with tracing.span("request"), pytest.raises(NotFound):
+            await channel.unary_unary(PATH, StringValue("unknown"), StringValue)
+    first, second, call, _ = (one for one in spans.get_finished_spans() if one.kind.name != "SERVER")
+    assert first.parent.span_id == second.parent.span_id == call.context.span_id

@@ -7,6 +7,7 @@ import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
+from math import inf
 from pathlib import Path
 from time import monotonic
 from types import TracebackType
@@ -27,6 +28,7 @@ from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security.bookmarks import local_node
 from orbit_lite.security.clusters import credentials_of, nearby
 from orbit_lite.security.renewal import FileRenewal
+from orbit_lite.services.actors.peer import INVOKE
 from orbit_lite.services.actors.sharded_peer import ShardedPeer
 from orbit_lite.services.actors.shards import Probes
 from orbit_lite.services.transactions.attendance import Attendance, ClientRun, Coordinator
@@ -66,10 +68,11 @@ def _entrances(
     from orbit_lite.rpc.client.balance.group import EndpointGroup  # noqa: PLC0415  # a single node needs none of it
 
     group = EndpointGroup(target, pool, service_config=service_config)
-    if group.config.methods:
-        _log.warning(
-            "OrbitClient ignores methodConfig: it retries by itself whenever an actor's call is safe to repeat"
-        )
+    rules = group.config.of_method(INVOKE)
+    if rules.hedging is not None:
+        _log.warning("OrbitClient ignores hedgingPolicy: an actor has one home, so no other node could answer sooner")
+    if rules.max_request_bytes is not None or rules.max_reply_bytes is not None:
+        _log.warning("OrbitClient ignores the message sizes in methodConfig: set TransportConfig.max_message_size")
     return group
 
 
@@ -150,6 +153,8 @@ class OrbitClient(ActorAccess):
             self._renewal = FileRenewal(Path(cluster_file), credentials, self._pool)
         entrances = _entrances(server_urls, self._pool, service_config)
         self._nodes = Nodes(entrances, self._pool, self._peer, connection_timeout)
+        longest = None if self._nodes.rules is None else self._nodes.rules.timeout
+        self._call_timeout, self._longest = longest or request_timeout, longest or inf
         self._ids = call_ids()
         self._attendance = Attendance(self._pool)
 
@@ -175,7 +180,7 @@ class OrbitClient(ActorAccess):
         call = write_call(reference, method, render_arguments(args), next(self._ids))
         doubt: OrbitError | None = None  # the first error after which the call may have run
         began, failover = monotonic(), None
-        left = self._request_timeout if timeout is None else timeout
+        left = self._call_timeout if timeout is None else min(timeout, self._longest)
         deadline = began + left
         if (way := self._nodes.known(reference, began)) is None:
             way = await self._nodes.pick(deadline)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from orbit_lite.backoff import Backoff
 from orbit_lite.converters import ConnectionInfoResponseConverter
 from orbit_lite.errors import (
+    BreakerOpen,
     ChangeRefused,
     ClusterError,
     ConnectError,
@@ -27,13 +28,15 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.node.client.homes import KnownHomes, Way
-from orbit_lite.rpc import ConnectionPool, Endpoint, PooledChannel
+from orbit_lite.rpc import ConnectionPool, Endpoint, PooledChannel, current_deadline
+from orbit_lite.services.actors.peer import INVOKE
 from orbit_lite.services.actors.sharded_peer import ShardedPeer
 from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
 
 if TYPE_CHECKING:
     from orbit_lite.rpc.client.balance.group import EndpointGroup
     from orbit_lite.rpc.client.balance.member import Member
+    from orbit_lite.rpc.client.balance.rules import MethodRules
 
 __all__ = ["Failover", "Nodes"]
 
@@ -69,11 +72,14 @@ class Nodes:
         self._ways: dict[Member, Way[ShardedPeer]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self.only: Way[ShardedPeer] | None = None
+        #: The service config's rules for calls of actors; None = there are none.
+        self.rules: MethodRules | None = None
         if isinstance(entrances, str):
             channel = pool.channel(entrances, retry=False)
             self.only, self.name = Way(channel.endpoint, peer(channel)), channel.endpoint.url
         else:
             self._group, self.name = entrances, entrances.name
+            self.rules = entrances.config.of_method(INVOKE)
             entrances.on_removed = self._removed
 
     def known(self, key: Hashable, now: float) -> Way[ShardedPeer] | None:
@@ -87,15 +93,13 @@ class Nodes:
         group, now = self._group, monotonic()
         avoided = [group.members.get(way.endpoint) for way in tried] if tried else ()
         member = group.pick_now(now, avoided)
-        deadline = min(deadline, now + self._patience)
-        while member is None or not member.is_ready:
+        if member is None or not member.is_ready:
+            if self.rules is None or not self.rules.wait_for_ready:
+                deadline = min(deadline, now + self._patience)
             try:
-                member = await group.wait(member, deadline, avoided)
-            except OrbitError as error:
-                if not error.retryable or monotonic() + _AGAIN.first >= deadline:
-                    raise ConnectError(error.message, retryable=error.retryable) from error
-                await asyncio.sleep(_AGAIN.first)
-                member = group.pick_now(monotonic(), avoided)
+                member = await group.wait(member, _within_scope(deadline), avoided, for_ready=True)
+            except TimeoutError as error:
+                raise ConnectError(group.problems()) from error
         return self._ways.get(member) or self._add(member)
 
     def avoid(self, way: Way[ShardedPeer], seconds: float) -> None:
@@ -183,7 +187,7 @@ class Failover:
         self._key = key
         self._sent = sent
         self._tried: set[Way[ShardedPeer]] = set()
-        self._pauses = self._sheds = 0
+        self._pauses = 0
 
     async def after(
         self, way: Way[ShardedPeer], error: OrbitError, deadline: float, doubt: OrbitError | None = None
@@ -193,24 +197,38 @@ class Failover:
         doubt: an error after which the call may have run, and may be repeated all the same. It is raised instead of one
         that only says that the last attempt did not run.
         """
-        nodes, has_run = self._nodes, error.executed is not Executed.NO
+        has_run = error.executed is not Executed.NO
+        deadline = _within_scope(deadline)
         final = error if has_run or doubt is None else doubt
         if not self._note(way, error) or (has_run and doubt is None) or monotonic() >= deadline:
             raise final
         self._tried.add(way)
         try:
-            following = nodes.known(self._key, monotonic()) or await nodes.pick(deadline, self._tried)
+            following: Way[ShardedPeer] | None = await self._next(deadline)
+            if following in self._tried:  # choose again after the pause: a resolver may remove the node meanwhile
+                following = await self._next(deadline) if await self._pause(error, deadline) else None
         except ConnectError:
-            raise final from final.__cause__
-        if following in self._tried:
-            self._pauses += 1
-            pause = _AGAIN.after(self._pauses, random.random())
-            if monotonic() + pause >= deadline:
-                raise final
-            await asyncio.sleep(pause)
+            following = None
+        if following is None:
+            raise final
         _log.info("the call is retried after an error: %s", error, extra={"code": error.orb_code})
         self._sent = monotonic()
         return following
+
+    async def _next(self, deadline: float) -> Way[ShardedPeer]:
+        return self._nodes.known(self._key, monotonic()) or await self._nodes.pick(deadline, self._tried)
+
+    async def _pause(self, error: OrbitError, deadline: float) -> bool:
+        """Wait before the call goes to a node again. Return False at once if the deadline or retryPolicy forbids it."""
+        self._pauses += 1
+        rule = None if self._nodes.rules is None else self._nodes.rules.retry
+        if rule is not None and (self._pauses >= rule.attempts or error.code not in rule.codes):
+            return False
+        pause = (_AGAIN if rule is None else rule.backoff).after(self._pauses, random.random())
+        if monotonic() + pause >= deadline:
+            return False
+        await asyncio.sleep(pause)
+        return True
 
     def _note(self, way: Way[ShardedPeer], error: OrbitError) -> bool:
         """Learn from an error, and return whether another attempt may succeed."""
@@ -218,12 +236,16 @@ class Failover:
         if not error.retryable or not isinstance(error, NetworkError | TimeoutError | ClusterError):
             return False
         if isinstance(error, LoadShed):  # the home stays known: other nodes would only pass the call on to it
-            self._sheds += 1
-            return self._sheds <= nodes.pool.config.retry_attempts
+            return True
         if nodes.homes.of_actor.get(self._key) is way:
             del nodes.homes.of_actor[self._key]
         if isinstance(error, OverloadedError):
             return False  # the actor is overloaded, whichever node takes the call
         if not isinstance(error, DeadlockError | ChangeRefused):  # those are about the actor
             nodes.avoid(way, monotonic() - self._sent if error.executed is Executed.NO else 0.0)
-        return not (way is nodes.only and isinstance(error, ConnectError))
+        return way is not nodes.only or not isinstance(error, ConnectError) or isinstance(error, BreakerOpen)
+
+
+def _within_scope(deadline: float) -> float:
+    """Return the earlier of a call's deadline and that of the handler or `deadline_scope` that makes it."""
+    return deadline if (outer := current_deadline()) is None else min(deadline, outer.at)

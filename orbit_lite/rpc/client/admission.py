@@ -1,14 +1,22 @@
-"""Admit the calls to one endpoint or refuse them, as `breaker` and `limit` decide, and report what these two do."""
+"""Admit the calls to one endpoint, as `breaker` and `limit` decide, and report what these two do.
+
+An open breaker refuses calls. Unary calls above the limit wait in line, so a burst takes longer but loses nothing. They
+wait for half of their time at most: under lasting overload, the server would else get only calls that expire there.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import random
+from collections import OrderedDict
 from collections.abc import Iterator
+from contextvars import Context
 from math import inf
 from time import monotonic
 
-from orbit_lite.errors import BreakerOpen, LoadShed, OrbitError
+from orbit_lite.errors import BreakerOpen, LoadShed, OrbitError, OverloadedError
+from orbit_lite.rpc.client.assignment import MAX_WAITING
 from orbit_lite.rpc.client.breaker import Breaker, is_fault
 from orbit_lite.rpc.client.limit import ConcurrencyLimit
 from orbit_lite.rpc.config import BreakerConfig
@@ -18,6 +26,11 @@ from orbit_lite.telemetry.metrics import Sample
 __all__ = ["Admission"]
 
 log = logging.getLogger("orbit_lite.rpc")
+
+#: Most calls in line. It can take all that were running or waiting for a connection when the overload began.
+LONGEST_LINE = 2 * MAX_WAITING
+#: The share of an endpoint at its limit: balancers use it only if no other has room.
+_LAST_RESORT = 1e-9
 
 
 class Admission:
@@ -29,29 +42,81 @@ class Admission:
         self.limit = ConcurrencyLimit(config.latency_tolerance)
         #: While this is false, calls need neither `admit` nor `succeeded`.
         self.is_active = self.limit.is_active
+        #: The calls that wait for a place, the oldest first.
+        self.line: OrderedDict[asyncio.Future[None], None] = OrderedDict()
+        self._timer: asyncio.TimerHandle | None = None
         self._url = url
         self._last_fault = ""
         self._refused = {"open": 0, "limit": 0}
 
     def share(self, now: float) -> float:
         """Return the part of its usual calls that the endpoint should get; 0 = it refuses them."""
-        return 0.0 if self.is_active and not self.limit.has_room(now) else self.breaker.share(now)
+        share = self.breaker.share(now)
+        return share * _LAST_RESORT if self.is_active and not self._has_room(now) else share
 
-    def admit(self, *, is_unary: bool) -> None:
-        """Let a call begin; `release` a unary one at its end. Raises LoadShed and BreakerOpen."""
+    def _has_room(self, now: float) -> bool:
+        return not self.line and self.limit.has_room(now)
+
+    def admit_at_once(self, *, is_unary: bool) -> bool:
+        """Let a call begin as `admit` does, or return False if that would wait or raise."""
         now = monotonic()
-        if is_unary and not self.limit.has_room(now):
-            self._refused["limit"] += 1
-            raise LoadShed(f"the server is overloaded: it gets {int(self.limit.value)} calls at a time", peer=self._url)
+        if (is_unary and not self._has_room(now)) or not self.breaker.admit(now):
+            return False
+        self.limit.in_flight += is_unary
+        return True
+
+    async def admit(self, deadline: float, *, is_unary: bool) -> None:
+        """Let a call begin; `release` a unary one at its end. Raises BreakerOpen, LoadShed and OverloadedError."""
+        now = monotonic()
         if not self.breaker.admit(now):
             self._refused["open"] += 1
             problem = f"the breaker is open for {self.breaker.probe_at - now:.1f} s more, after: {self._last_fault}"
             raise BreakerOpen(problem, peer=self._url)
-        self.limit.in_flight += is_unary
+        if not is_unary or self._has_room(now):
+            self.limit.in_flight += is_unary
+            return
+        if len(self.line) >= LONGEST_LINE:
+            self._refused["limit"] += 1
+            raise OverloadedError(f"the server is overloaded, and {len(self.line)} calls wait for it", peer=self._url)
+        try:
+            async with asyncio.timeout(None if deadline == inf else (deadline - now) / 2):
+                await self._wait()
+        except TimeoutError:
+            self._refused["limit"] += 1
+            problem = f"the server is overloaded: it gets {self.limit.value:.0f} calls at a time, and this one waited"
+            raise LoadShed(f"{problem} {monotonic() - now:.1f} s for its turn", peer=self._url) from None
+
+    async def _wait(self) -> None:
+        place = asyncio.get_running_loop().create_future()
+        self.line[place] = None
+        self._advance()
+        try:
+            await place
+        except asyncio.CancelledError:
+            self.line.pop(place, None)
+            self.limit.in_flight -= not place.cancelled()  # it had just got its place
+            self._advance()
+            raise
 
     def release(self) -> None:
         """End a unary call that was admitted."""
         self.limit.in_flight -= 1
+        if self.line:
+            self._advance()
+
+    def _advance(self, is_timer: bool = False) -> None:
+        """Give free places to the calls in line, and look again when the limit doubles."""
+        now = monotonic()
+        while self.line and self.limit.has_room(now):
+            if not (place := self.line.popitem(last=False)[0]).done():
+                self.limit.in_flight += 1
+                place.set_result(None)
+        if self._timer is not None and (is_timer or not self.line):
+            self._timer.cancel()
+            self._timer = None
+        if self.line and self._timer is None:
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(self.limit.doubles_at - now, self._advance, True, context=Context())
 
     def succeeded(self, started: float, *, is_limited: bool = False) -> None:
         """Note a call that the endpoint has served. is_limited: it counts against the limit."""
@@ -69,6 +134,7 @@ class Admission:
         breaker = self.breaker
         if was_shed(error):
             self.limit.overloaded(started, monotonic(), calls)
+            self.is_active = True
         if is_fault(error, self.config):
             was_open, self._last_fault = breaker.is_open, str(error)
             breaker.failed(started, monotonic(), random.random())

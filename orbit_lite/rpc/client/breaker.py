@@ -21,6 +21,8 @@ __all__ = ["Breaker", "BreakerState", "is_fault"]
 
 #: The share of its calls with which an endpoint returns.
 FIRST_SHARE = 0.1
+#: Seconds after which failures are forgotten. A stream that a proxy cuts every hour never ends with a success.
+MEMORY = 60.0
 
 
 class BreakerState(enum.IntEnum):
@@ -98,6 +100,8 @@ class Breaker:
     def failed(self, started: float, now: float, draw: float) -> None:
         """Note a call that failed by the endpoint's fault."""
         if started >= self._failed_at and self._config.failures is not None:
+            if now - max(self._failed_at, self.probe_at) > MEMORY:
+                self._close(-inf)
             self._failed_at = now
             self.failures += 1
             if self.is_open or self.failures >= self._config.failures:

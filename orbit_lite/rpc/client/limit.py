@@ -1,8 +1,11 @@
 """The adaptive limit of concurrent unary calls to one endpoint. Without I/O; times are monotonic seconds.
 
-It works like TCP's congestion window: each round of calls lowers it by a quarter if the endpoint shows overload, and
-else raises it by its square root. There is no limit before the first overload. The signs of overload are a shed call
-and, if a tolerance is set, a latency far above the endpoint's best.
+It works like TCP's congestion window: each round of calls halves it if the endpoint shows overload, and else raises it
+by its square root. There is no limit before the first overload. The signs of overload are a shed call and, if a
+tolerance is set, a latency far above the endpoint's best.
+
+Calls may hold their places without loading the endpoint: long polls, or calls that wait for nested ones. So a full
+limit also doubles each second in which no call succeeds, and each second once the overload is over.
 """
 
 from __future__ import annotations
@@ -12,9 +15,11 @@ from math import inf
 __all__ = ["ConcurrencyLimit"]
 
 LOWEST = 8
-DECREASE = 0.75
-#: Seconds without overload after which a limit that is hardly used is lifted.
+DECREASE = 0.5
+#: Seconds without a sign of overload after which it is over. A limit that is hardly used is then lifted.
 CALM = 10.0
+#: Seconds between two doublings.
+STALL = 1.0
 #: Calls whose mean latency makes one sample.
 WINDOW = 20
 
@@ -22,12 +27,14 @@ WINDOW = 20
 class ConcurrencyLimit:
     """tolerance: the multiple of the best latency that means overload; None = latency means nothing."""
 
-    __slots__ = ("_best", "_cut_at", "_latencies", "_tolerance", "in_flight", "value")
+    __slots__ = ("_best", "_cut_at", "_latencies", "_tolerance", "doubles_at", "in_flight", "value")
 
     def __init__(self, tolerance: float | None) -> None:
         self.value = inf
         #: Calls that count against the limit. The caller keeps this number.
         self.in_flight = 0
+        #: When `has_room` doubles a limit that is full.
+        self.doubles_at = inf
         self._tolerance = tolerance
         self._cut_at = -inf
         self._best = inf
@@ -42,16 +49,23 @@ class ConcurrencyLimit:
         """Return whether another call may begin."""
         if now - self._cut_at >= CALM and 2 * self.in_flight < self.value:
             self.value = inf
+        elif now >= self.doubles_at:
+            self.doubles_at = now + STALL
+            if self.in_flight + 1 > self.value:
+                self.value *= 2
         return self.in_flight + 1 <= self.value
 
     def overloaded(self, started: float, now: float, calls: int) -> None:
         """Lower the limit, once for all calls that were in flight together. calls: those in flight now."""
+        self.doubles_at = now + STALL
         if started >= self._cut_at:
             self._cut_at = now
             self.value = max(LOWEST, DECREASE * (calls if self.value == inf else self.value))
 
     def succeeded(self, started: float, now: float) -> None:
         """Note a call that the endpoint has served."""
+        if now - self._cut_at < CALM:
+            self.doubles_at = now + STALL
         if started < self._cut_at:
             return
         is_slow = self._tolerance is not None and now - started > self._tolerance * self._best

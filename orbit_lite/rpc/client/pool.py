@@ -89,7 +89,7 @@ class ConnectionPool:
         self.groups: set[Group] = set()
         self._breaker = breaker or BreakerConfig()
         self._interceptors = tuple(interceptors)
-        self._tracing = tracing
+        self.tracing = tracing
         self._endpoints: dict[str, PoolEndpoint] = {}
         self._reserved: WeakSet[Channel] = WeakSet()  # the connection of a channel in use keeps it here
         self._cleaner: asyncio.Task[None] | None = None
@@ -121,7 +121,7 @@ class ConnectionPool:
             config=config or self.config,
             ssl=shown.tls,
             metadata=shown.metadata,
-            tracing=self._tracing if is_traced else None,
+            tracing=self.tracing if is_traced else None,
         )
         self._reserved.add(channel)
         return channel
@@ -187,7 +187,7 @@ class ConnectionPool:
                 policy=self.policy,
                 breaker=self._breaker,
                 interceptors=self._interceptors,
-                tracing=self._tracing,
+                tracing=self.tracing,
             )
         return known
 

@@ -111,7 +111,7 @@ class PoolEndpoint:
     @property
     def open_calls(self) -> int:
         """Number of calls that have a connection or wait for one."""
-        calls = len(self._line)
+        calls = len(self._line) + len(self.admission.line)
         for slot in self.assignment.slots:  # faster than `sum`, and balancers ask for each call
             calls += slot.calls
         return calls
@@ -303,7 +303,7 @@ class PoolEndpoint:
             "transport_requests_total": stats.requests,
             "transport_errors_total": stats.errors,
             "transport_latency_ms": stats.average_latency_ms,
-            "pool_waiting_calls": len(assignment.waiting),
+            "pool_waiting_calls": len(assignment.waiting) + len(self.admission.line),
             "pool_dials_total": stats.dials,
             "pool_dial_failures_total": stats.dial_failures,
             "breaker_state": int(

@@ -163,7 +163,7 @@ class _PooledCaller:
     duration says nothing about latency.
     """
 
-    __slots__ = ("_channel", "_endpoint", "_is_admitted", "_slot", "_started", "_stats", "at", "target")
+    __slots__ = ("_channel", "_endpoint", "_is_admitted", "_sent", "_slot", "_started", "_stats", "at", "target")
 
     def __init__(
         self, channel: PooledChannel, endpoint: PoolEndpoint, at: float, started: float, stats: MethodStats | None
@@ -172,22 +172,17 @@ class _PooledCaller:
         self.target = channel.target
         self._channel = channel
         self.at = at
-        self._started = started
+        self._started = self._sent = started  # `_sent`: after the wait for admission
         self._stats = stats
         self._slot: Slot[Connection] | None = None
         self._is_admitted: bool | None = None  # None = nobody was asked; False = the call is critical
 
-    def _admit(self, headers: Headers) -> None:
-        needs_admission = not is_critical(headers)
-        if needs_admission:
-            self._endpoint.admission.admit(is_unary=self._stats is not None)
-        self._is_admitted = needs_admission
-
     def open_at_once(self, headers: Headers, data: bytes) -> Stream | None:
         if self._endpoint.admission.is_active and self._is_admitted is None:
-            if not self._endpoint.share(time.monotonic()):
-                return None  # `open_stream` raises the refusal
-            self._admit(headers)
+            needs_admission = not is_critical(headers)
+            if needs_admission and not self._endpoint.admission.admit_at_once(is_unary=self._stats is not None):
+                return None
+            self._is_admitted = needs_admission
         slot = self._endpoint.acquire_at_once(self._channel.avoid)
         if slot is None:
             return None
@@ -203,11 +198,22 @@ class _PooledCaller:
         if self._slot is not None:  # the call is being resent
             avoid, self._slot = self._slot, None
             endpoint.release(avoid)
-        if endpoint.admission.is_active and self._is_admitted is None:
-            self._admit(headers())
         deadline = None if self.at == inf else Deadline(self.at)
+        if self._needs_admission(headers):
+            first = Deadline.min(deadline, current_deadline())
+            await endpoint.admission.admit(inf if first is None else first.at, is_unary=self._stats is not None)
+            self._is_admitted, self._sent = True, time.monotonic()
         slot = self._slot = self._channel.last = await endpoint.acquire(avoid, deadline)
+        if self._needs_admission(headers):  # the overload has begun while the call waited for a connection
+            return await self.open_stream(headers, end=end)
         return await slot.connection.open_stream(headers, end=end)
+
+    def _needs_admission(self, headers: Callable[[], Headers]) -> bool:
+        if not self._endpoint.admission.is_active:
+            return False
+        if self._is_admitted is None and is_critical(headers()):
+            self._is_admitted = False
+        return self._is_admitted is None
 
     def call_ended(self, status: Status | None, stream: Stream | None, error: OrbitError | None = None) -> None:
         endpoint, now = self._endpoint, time.monotonic()
@@ -227,9 +233,9 @@ class _PooledCaller:
         if error is not None and stream is not None:
             self._channel.is_committed = stream.head is not None and not stream.is_head_only
             if self._is_admitted is not False:
-                calls = self._endpoint.open_calls + 1
-                admission.failed(error, self._started, calls=calls, was_answered=stream.receive_ended)
+                calls = self._endpoint.assignment.open_calls + 1
+                admission.failed(error, self._sent, calls=calls, was_answered=stream.receive_ended)
         elif status is Status.OK:
-            admission.succeeded(self._started, is_limited=is_limited)
+            admission.succeeded(self._sent, is_limited=is_limited)
         if is_limited:
             admission.release()

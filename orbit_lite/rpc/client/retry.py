@@ -15,6 +15,7 @@ from orbit_lite.errors import Executed, OrbitError, TimeoutError
 from orbit_lite.rpc.config import RetryConfig, TransportConfig
 from orbit_lite.rpc.wire.errors import RpcError
 from orbit_lite.rpc.wire.metadata import PUSHBACK_METADATA
+from orbit_lite.rpc.wire.overload import was_shed
 
 __all__ = ["PUSHBACK_METADATA", "RetryBudget", "RetryPolicy", "pushback_of"]
 
@@ -94,7 +95,8 @@ class RetryPolicy:
         """
         if not self.may_repeat(error, idempotent=idempotent):
             return None
-        budget.failed()
+        if not was_shed(error):  # a server sheds many calls together, and the concurrency limit paces their retries
+            budget.failed()
         if failures > self.transport.retry_attempts:
             return None
         if isinstance(error, TimeoutError) and remaining is not None and remaining <= 0.0:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,6 +18,8 @@ from orbit_lite.rpc.wire.orca import LOAD_METADATA, STREAM_LOAD, LoadReport, Loa
 from orbit_lite.telemetry.metrics import CallStats
 
 __all__ = ["LoadReporter"]
+
+log = logging.getLogger("orbit_lite.rpc")
 
 #: Least seconds that one report covers.
 PERIOD = 1.0
@@ -56,8 +59,15 @@ class LoadReporter:
         before, self._before, self._measured_at = self._before, totals, now
         if before:
             cpu, qps, eps = ((new - old) / elapsed for new, old in zip(totals, before, strict=True))
-            self._report = LoadReport(cpu, qps, eps, 0.0 if self._utilization is None else self._utilization())
+            self._report = LoadReport(cpu, qps, eps, self._own_utilization())
             self._trailers = Metadata({LOAD_METADATA: codec.encode(self._report)})
+
+    def _own_utilization(self) -> float:
+        try:
+            return 0.0 if self._utilization is None else float(self._utilization())
+        except Exception:  # it must not fail the call that happens to carry the report
+            log.exception("the function `utilization` failed; the load report has only the CPU time")
+            return 0.0
 
     async def _stream(self, call: ServerCall[LoadRequest, LoadReport]) -> None:
         request = await call.recv_message() or LoadRequest()

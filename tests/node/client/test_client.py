@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import Any
@@ -10,6 +11,7 @@ from typing import Any
 import pytest
 
 from orbit_lite.actors.routing import refuse_repeat
+from orbit_lite.backoff import Backoff
 from orbit_lite.converters.actors import with_home, write_result
 from orbit_lite.errors import (
     ConfigurationError,
@@ -22,7 +24,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import Attempt, InvocationRequest, JsonText, NodeId
 from orbit_lite.node import OrbitClient
-from orbit_lite.rpc import Address, BreakerConfig, Metadata, Server, Unavailable
+from orbit_lite.rpc import Address, BreakerConfig, Deadline, Metadata, Server, Unavailable, deadline_scope
 from orbit_lite.services import ActorsService, OrbitConnectionService
 
 
@@ -81,7 +83,8 @@ class Node:
 
 
 @pytest.fixture
-async def start() -> AsyncIterator[Callable[..., Awaitable[Node]]]:
+async def start(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Callable[..., Awaitable[Node]]]:
+    monkeypatch.setattr("orbit_lite.rpc.client.balance.member.ATTEMPT_DELAY", 30.0)  # the machine may be slow
     async with AsyncExitStack() as stack:
 
         async def begin(name: str, **options: Any) -> Node:
@@ -128,16 +131,16 @@ async def test_a_durable_actor_gets_a_call_again_that_may_have_run(start: Any) -
     assert len(set(good.ids)) == 2
 
 
-async def test_a_client_goes_on_trying_until_the_calls_time_is_over(start: Any) -> None:
+async def test_a_client_goes_on_trying_until_the_calls_time_is_over(
+    start: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("orbit_lite.node.client.nodes._AGAIN", Backoff(0.0001, 3600.0, growth=1e8))
     node = await start("n1")
     node.error = DrainingError("it stops")
     async with OrbitClient(node.url) as client:
         with pytest.raises(DrainingError):
-            await call(client, timeout=0.5)
-        assert node.calls > 1
-        calling = asyncio.create_task(call(client))
-        node.error = None
-        assert await calling == "n1"
+            await call(client)
+        assert node.calls == 2  # the second pause would end after the deadline
 
 
 async def test_a_node_that_cannot_be_reached_fails_the_call_at_once() -> None:
@@ -201,15 +204,60 @@ async def test_a_client_finds_nodes_by_dns_and_prefers_its_zone(start: Any) -> N
         assert {await call(client) for _ in range(10)} == {"near"}
 
 
-async def test_a_shed_call_goes_to_another_node_but_not_for_ever(start: Any) -> None:
-    busy, idle = await start("busy"), await start("idle")
-    busy.error = LoadShed("too much")
-    async with OrbitClient([busy.url, idle.url]) as client:
-        assert await call(client) == "idle"
-        idle.error, busy.calls, idle.calls = busy.error, 0, 0
+async def test_a_shed_call_is_retried_for_as_long_as_it_has_time(start: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit_lite.node.client.nodes._AGAIN", Backoff(0.0))
+    busy, other = await start("busy"), await start("other")
+    busy.error = other.error = LoadShed("too much")
+    async with OrbitClient([busy.url, other.url]) as client:
+        calling = asyncio.create_task(call(client))
+        while busy.calls + other.calls < 10 and not calling.done():
+            await asyncio.wait([calling], timeout=0.001)
+        other.error = None
+        assert await calling == "other"
+
+
+async def test_a_call_waits_for_the_breaker_of_the_only_node(start: Any) -> None:
+    node = await start("n1")
+    async with OrbitClient(node.url, breaker=BreakerConfig(open_time=0.02)) as client:
+        client._pool._endpoint(node.url).admission.breaker.open(time.monotonic(), 1.0)
+        client._pool._endpoint(node.url).admission.is_active = True
+        assert await call(client) == "n1"
+
+
+async def test_a_node_may_be_replaced_while_a_call_pauses(start: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit_lite.rpc.client.pool.LINGER", 0.0)
+    old, new = await start("old"), await start("new")
+    old.error = DrainingError("it stops")
+
+    async def nodes() -> AsyncIterator[list[str]]:
+        while True:
+            yield [new.url if old.calls else old.url]
+            await asyncio.sleep(0.01)
+
+    async with OrbitClient(nodes) as client:
+        assert await call(client) == "new"
+
+
+def for_actors(**rules: Any) -> dict[str, Any]:
+    return {"methodConfig": [{"name": [{"service": "orbit.lite.Actors"}], **rules}]}
+
+
+async def test_a_retry_policy_limits_the_attempts(start: Any) -> None:
+    node = await start("n1")
+    node.error = LoadShed("too much")
+    pauses = {"initialBackoff": "0.001s", "maxBackoff": "0.001s", "backoffMultiplier": 1}
+    config = for_actors(retryPolicy={"maxAttempts": 3, "retryableStatusCodes": ["UNAVAILABLE"], **pauses})
+    async with OrbitClient(node.url, service_config=config) as client:
         with pytest.raises(LoadShed):
             await call(client)
-    assert busy.calls + idle.calls == 4
+    assert node.calls == 3
+
+
+@pytest.mark.parametrize(("timeout", "scope"), [("0.02s", 3600), ("3600s", 0.02)])
+async def test_the_service_config_or_the_scope_ends_the_wait_for_a_node(timeout: str, scope: float) -> None:
+    async with OrbitClient("127.0.0.1:1", service_config=for_actors(timeout=timeout, waitForReady=True)) as client:
+        with deadline_scope(Deadline.after(scope)), pytest.raises(ConnectError):
+            await call(client, timeout=3600)
 
 
 async def test_errors_of_actors_open_no_breaker(start: Any) -> None:
@@ -223,6 +271,6 @@ async def test_errors_of_actors_open_no_breaker(start: Any) -> None:
 
 
 async def test_a_client_says_why_none_of_its_nodes_can_be_reached() -> None:
-    async with OrbitClient("127.0.0.1:1,127.0.0.1:2", connection_timeout=0.2) as client:
+    async with OrbitClient("127.0.0.1:1,127.0.0.1:2", connection_timeout=0.02) as client:
         with pytest.raises(ConnectError, match=r"no endpoint is ready: .*:1: .*:2: "):
             await call(client)

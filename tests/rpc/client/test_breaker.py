@@ -89,3 +89,10 @@ def test_it_closes_once_failures_stop_even_if_no_probe_ends(steps: list[tuple[st
 )
 def test_only_faults_of_the_endpoint_count(error: OrbitError, counts: bool) -> None:
     assert is_fault(error, BreakerConfig()) is counts
+
+
+def test_a_stream_that_is_cut_every_hour_does_not_open_it() -> None:
+    breaker = Breaker(BreakerConfig())
+    for hour in range(9):
+        breaker.failed(3600 * hour, 3600 * (hour + 1), 1.0)
+    assert breaker.state(3600 * 9) is BreakerState.CLOSED

@@ -33,12 +33,12 @@ def test_shed_calls_lower_the_limit_once_a_round_and_calm_lifts_it() -> None:
     limit = ConcurrencyLimit(None)
     for _ in range(50):
         limit.overloaded(0.0, 1.0, calls=100)
-    assert limit.value == 75
+    assert limit.value == 50
     for now in range(2, 30):
         limit.overloaded(now, now, calls=100)
     limit.in_flight = LOWEST
     assert limit.value == LOWEST
-    assert not limit.has_room(30)
+    assert not limit.has_room(29)
     limit.in_flight = 0
     assert limit.has_room(30 + CALM)
     assert limit.value == inf

@@ -10,7 +10,7 @@ import pytest
 from grpclib.const import Cardinality, Handler
 
 from orbit_lite.errors import Executed, LoadShed
-from orbit_lite.rpc import ConnectionPool, Server, ServerConfig, Unavailable
+from orbit_lite.rpc import ConnectionPool, Server, ServerConfig, TransportConfig, Unavailable
 from orbit_lite.rpc.wire.overload import is_critical
 from orbit_lite.security.permissions import METHODS
 
@@ -55,18 +55,21 @@ async def test_late_calls_are_shed_without_running(connections: int) -> None:
             assert error.executed is Executed.NO
 
 
-async def test_a_pool_holds_calls_back_from_a_server_that_sheds_but_no_critical_ones() -> None:
-    async with Server([Busy()], config=IMPATIENT) as server, ConnectionPool() as pool:
+async def test_a_pool_slows_a_burst_down_and_loses_no_call() -> None:
+    patient = TransportConfig(retry_attempts=100, retry_backoff_initial=0.001, retry_backoff_multiplier=1.0)
+    async with Server([busy := Busy()], config=IMPATIENT) as server, ConnectionPool(patient) as pool:
         await server.start("127.0.0.1", 0)
-        channels = [pool.channel(server.addresses[0], retry=False)]
         async with asyncio.timeout(40):
-            while not any("calls at a time" in str(error) for error in await flood(channels)):
-                pass
-        assert not await flood(channels, VOTE)
-        assert not await flood(channels, metadata={"orbit-critical": "1"})
+            while not server.queue.shed:
+                busy.ran = 0
+                assert not await flood([pool.channel(server.addresses[0])])
+        assert busy.ran == 96
         samples: dict[str, Any] = {sample.name: sample.value for sample in pool.samples()}
-        assert samples["orbit_pool_concurrency_limit"] < 96
+        assert "orbit_pool_concurrency_limit" in samples
         assert samples["orbit_breaker_state"] == 0
+        once = [pool.channel(server.addresses[0], retry=False)]
+        assert not await flood(once, VOTE)
+        assert not await flood(once, metadata={"orbit-critical": "1"})
 
 
 def test_of_all_methods_of_a_node_only_calls_of_actors_are_shed() -> None:

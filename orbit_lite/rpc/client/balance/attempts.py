@@ -47,7 +47,7 @@ class Retries:
             self._refusals += 1
             return 0.0
         self._failures += 1
-        may_run_twice = self._idempotent if rule is None else error.code in rule.codes
+        may_run_twice = self._idempotent if rule is None else error.code in rule.codes and not is_committed
         # A server that stops ends all its calls with UNAVAILABLE. Only the first one is free: all servers may say it.
         has_stopped = rule is None and self._failures == 1 and _is_unavailable(error, policy)
         if (isinstance(error, ConnectionLost) or has_stopped) and has_other and may_run_twice:

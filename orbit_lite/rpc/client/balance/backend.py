@@ -56,7 +56,7 @@ class Backend:
         self.successes = self.failures = self.multiplier = 0
         #: Moving average over unary calls; 0 = unknown.
         self.latency = 0.0
-        self._latency_until = -inf
+        self._latency_until = self._newest_start = -inf
         self._weight = 0.0
         self._reported_at = self._reporting_since = -inf
 
@@ -67,9 +67,13 @@ class Backend:
         return now < self._latency_until and self.latency > SLOW * other.latency > 0
 
     def note_latency(self, latency: float, now: float, *, is_complete: bool) -> None:
-        """Note the duration of a call. One that failed or was cancelled can only show that the endpoint is slow."""
-        if not is_complete and latency <= self.latency:
+        """Note the duration of a call. One that failed or was cancelled can only show that the endpoint is slow.
+
+        A call that later ones have overtaken, such as a long poll, says nothing about the endpoint.
+        """
+        if now - latency < self._newest_start or (not is_complete and latency <= self.latency):
             return
+        self._newest_start = now - latency
         if now - latency < self._latency_until:
             latency = self.latency + _SMOOTHING * (latency - self.latency)
         self.latency = latency

@@ -1,8 +1,7 @@
 """Pick the endpoint for a call: from the nearest locality that has a usable one, by the policy. Without I/O.
 
-An endpoint gets no calls while it is down or unhealthy, its breaker is open, or its concurrency limit is reached. One
-that is ejected, or that the call has tried, gets the call only if no other can take it. One that returns gets a growing
-share.
+An endpoint gets no calls while it is down or unhealthy, or its breaker is open. One that is at its concurrency limit,
+is ejected, or was tried by the call, gets the call only if no other can take it. One that returns gets a growing share.
 """
 
 from __future__ import annotations

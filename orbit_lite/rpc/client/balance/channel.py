@@ -126,7 +126,8 @@ class BalancedChannel:
             budget = RetryBudget(own, (0.0, 0.0))  # as in gRPC, only retryThrottling limits these
         if len(self._plans) >= _PLANS:
             self._plans.clear()
-        plan = self._plans[path] = Plan(path, self._group, rules, self._policy, budget, is_idempotent)
+        is_traced = self.pool.tracing is not None
+        plan = self._plans[path] = Plan(path, self._group, rules, self._policy, budget, is_idempotent, is_traced)
         return plan
 
     async def pick(self) -> PooledChannel:

@@ -18,6 +18,7 @@ from orbit_lite.rpc.client.balance.rules import Hedging, MethodRules
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
 from orbit_lite.rpc.wire.metadata import ATTEMPTS_METADATA, Metadata
+from orbit_lite.telemetry.tracing import moment, span
 
 __all__ = ["Course", "Plan"]
 
@@ -35,6 +36,7 @@ class Plan(NamedTuple):
     policy: RetryPolicy
     budget: RetryBudget
     is_idempotent: bool
+    is_traced: bool
 
 
 class Course:
@@ -165,4 +167,10 @@ class Course:
     def unary(self, attempt: Callable[[PooledChannel], Awaitable[T]]) -> Coroutine[Any, Any, T]:
         """Return the result of a unary call: hedged if its rules say so, else retried."""
         hedging = self.plan.rules.hedging
-        return self.run(attempt) if hedging is None else self.hedge(hedging, attempt)
+        work = self.run(attempt) if hedging is None else self.hedge(hedging, attempt)
+        return self._in_span(work) if self.plan.is_traced and moment() is not None else work
+
+    async def _in_span(self, work: Awaitable[T]) -> T:
+        """Give the spans of all attempts a common parent."""
+        with span(self.plan.path[1:], {"grpc.target": self.plan.group.name}):
+            return await work

@@ -34,8 +34,8 @@ __all__ = ["EndpointGroup"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
-#: Seconds after which a waiting call looks again: breakers and limits admit calls again without any event.
-_RECHECK = 0.1
+#: Seconds after which a waiting call looks again: a breaker admits its probe without any event.
+_RECHECK = 1.0
 #: Most problems that an error names.
 _SHOWN = 3
 
@@ -101,17 +101,18 @@ class EndpointGroup:
         while member is None or not member.is_ready:
             if self._is_closed:
                 raise ConnectError("the channel is closed", peer=self.name, retryable=False)
+            if not self.members:
+                self.refresh()
             if member is None and not for_ready:
                 if (refusing := next((one for one in self.members.values() if one.is_ready), None)) is not None:
                     return refusing
                 if not self._is_pending(began):
-                    self.refresh()
-                    raise ConnectError(self._problems(), peer=self.name)
+                    raise ConnectError(self.problems(), peer=self.name)
             if now >= deadline:
-                raise DeadlineExceeded(f"the deadline passed: {self._problems()}", executed=Executed.NO, peer=self.name)
+                raise DeadlineExceeded(f"the deadline passed: {self.problems()}", executed=Executed.NO, peer=self.name)
             with suppress(TimeoutError):
-                until = min(deadline, now + _RECHECK if member is None else member.awaited_until)
-                async with asyncio.timeout(min(until - now, 1.0)):
+                until = min(deadline, inf if member is None else member.awaited_until)
+                async with asyncio.timeout(min(until - now, _RECHECK)):
                     await self._news.wait()
             now = monotonic()
             if member is None or not (member.is_ready or now < member.awaited_until < inf):
@@ -124,9 +125,13 @@ class EndpointGroup:
             return True
         return any(member.is_pending(since) for member in self.members.values())
 
-    def _problems(self) -> str:
+    def problems(self) -> str:
+        """Return why no endpoint takes calls."""
         problems = [source.problem for source in self._sources if source.problem]
-        problems += [f"{endpoint}: {one.problem or 'it takes no calls yet'}" for endpoint, one in self.members.items()]
+        for endpoint, one in self.members.items():
+            problems.append(
+                f"{endpoint}: {one.problem or ('its breaker is open' if one.is_ready else 'no answer yet')}"
+            )
         more = f"; and {len(problems) - _SHOWN} more" if len(problems) > _SHOWN else ""
         return f"no endpoint is ready: {'; '.join(problems[:_SHOWN]) or 'the resolver has given no address'}{more}"
 

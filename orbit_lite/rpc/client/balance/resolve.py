@@ -1,8 +1,8 @@
 """Find the addresses of a service, and follow their changes.
 
-A resolver is a function without arguments. An `async def` that returns addresses is polled: at intervals, and soon
-after a connection fails. One that yields them pushes each change. If a resolver fails, its last addresses stay in use,
-and it is called again.
+A resolver is a function without arguments. One that returns addresses is polled: at intervals, and soon after a
+connection fails. An `async def` that yields them pushes each change. If a resolver fails, its last addresses stay in
+use, and it is called again.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Address(NamedTuple):
 
 
 Addresses: TypeAlias = Iterable[str | Address]
-Resolver: TypeAlias = Callable[[], Awaitable[Addresses] | AsyncIterator[Addresses]]
+Resolver: TypeAlias = Callable[[], Addresses | Awaitable[Addresses] | AsyncIterator[Addresses]]
 TargetLike: TypeAlias = str | Address | Resolver | Sequence[str | Address | Resolver]
 
 
@@ -97,7 +97,7 @@ class Source:
                     await self._listen(answer, changed)
                 else:
                     async with asyncio.timeout(timeout):
-                        self._take(await answer)
+                        self._take(await answer if isinstance(answer, Awaitable) else answer)
             except Exception as error:  # noqa: BLE001  # a user's resolver may raise anything; it is logged
                 failures = failures + 1 if self.problem else 1
                 self.problem = f"cannot resolve {self.name}: {quote(str(error)) or type(error).__name__}"
@@ -122,6 +122,8 @@ class Source:
                 await pushed.aclose()
 
     def _take(self, addresses: Addresses) -> None:
+        if isinstance(addresses, str | Address):  # both are iterable
+            addresses = [addresses]
         given = [Address(one) if isinstance(one, str) else one for one in islice(addresses, MAX_ADDRESSES + 1)]
         if len(given) > MAX_ADDRESSES:
             raise ParseError(f"there are more than {MAX_ADDRESSES} addresses")

@@ -59,3 +59,8 @@ def test_a_failure_that_is_not_fatal_moves_the_next_hedge(error: OrbitError, nex
     assert hedges.survives(error, 1.0)
     assert hedges.next_at == next_at
     assert not hedges.survives(NotFound("fatal"), 1.0)
+
+
+def test_response_headers_commit_a_call_even_if_its_connection_is_lost() -> None:
+    retries = Retries(RetryPolicy(TransportConfig(), RetryConfig()), RULE, budget(100), idempotent=False)
+    assert retries.delay(ConnectionLost("killed"), remaining=30, has_other=True, is_committed=True, draw=0.5) is None

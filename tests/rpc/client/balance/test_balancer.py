@@ -162,3 +162,11 @@ def test_each_ejection_in_a_row_lasts_longer() -> None:
         ejection.admit(now := ejection.probe_at)
         ejection.succeeded(now, now)
     assert times == [30, 60, 70]
+
+
+def test_a_long_poll_does_not_make_its_endpoint_look_slow() -> None:
+    service = Service(2, "least_request")
+    for backend in service.backends:
+        backend.note_latency(0.001, 0.0, is_complete=True)
+    service.backends[0].note_latency(25.0, 0.0, is_complete=True)
+    assert service.shares(10) == [5, 5]

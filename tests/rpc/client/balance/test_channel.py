@@ -78,10 +78,10 @@ async def start(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Any]:
     monkeypatch.setattr("orbit_lite.rpc.client.pool.LINGER", 0.001)
     async with AsyncExitStack() as stack:
 
-        async def begin(name: str, *, port: int = 0, tls: Any = None, **options: Any) -> Replica:
+        async def begin(name: str, *, tls: Any = None, **options: Any) -> Replica:
             replica = Replica(name, **options)
             await stack.enter_async_context(replica.server)
-            await replica.server.start("127.0.0.1", port, ssl=tls)
+            await replica.server.start("127.0.0.1", 0, ssl=tls)
             replica.url = replica.server.addresses[0]
             return replica
 
@@ -128,17 +128,15 @@ async def test_no_call_waits_out_the_dial_of_a_silent_endpoint(start: Any, monke
 
 
 async def test_an_endpoint_that_is_back_gets_calls_again(start: Any) -> None:
-    a, b = await start("a"), await start("b")
-    async with BalancedChannel([a.url, b.url], policy="round_robin", retry=IDEMPOTENT) as channel:
-        assert await who(channel, 2) == "ab"
-        port = a.server.port
-        a.server.close()
-        await a.server.wait_closed()
-        assert await who(channel, 4) == "bbbb"
-        await start("c", port=port)
-        async with asyncio.timeout(40):
-            while await who(channel) != "c":
-                pass
+    with socket.socket() as held:  # it refuses connections until it listens, and nobody else can take its port
+        held.bind(("127.0.0.1", 0))
+        urls = [f"127.0.0.1:{held.getsockname()[1]}", (await start("b")).url]
+        async with BalancedChannel(urls, policy="round_robin") as channel, Replica("a").server as server:
+            assert await who(channel, 4) == "bbbb"
+            await server.start(sock=held)
+            async with asyncio.timeout(40):
+                while await who(channel) != "a":
+                    pass
 
 
 async def test_without_any_endpoint_a_call_says_why_or_waits_for_ready(start: Any) -> None:
@@ -178,20 +176,19 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.parametrize(("retry", "lost"), [(IDEMPOTENT, 0), (None, 30)])
-async def test_a_killed_endpoint_loses_no_idempotent_call_and_no_other_runs_twice(
-    start: Any, retry: RetryConfig | None, lost: int
-) -> None:
+async def test_a_killed_endpoint_loses_no_idempotent_call_and_no_other_runs_twice(start: Any) -> None:
     a, b = await start("a"), await start("b")
     victim = await asyncio.create_subprocess_exec(sys.executable, "-c", VICTIM, stdout=asyncio.subprocess.PIPE)
     assert victim.stdout is not None
     urls = [(await victim.stdout.readline()).decode().strip(), a.url, b.url]
-    async with BalancedChannel(urls, policy="round_robin", retry=retry) as channel:
-        results = await asyncio.gather(*(who(channel) for _ in range(90)), return_exceptions=True)
+    async with ConnectionPool() as pool:
+        channels = [BalancedChannel(urls, policy="round_robin", retry=one, pool=pool) for one in (IDEMPOTENT, None)]
+        results = await asyncio.gather(*(who(one) for one in channels for _ in range(45)), return_exceptions=True)
     await victim.communicate()
     assert victim.returncode == -9
-    assert [one.executed for one in results if isinstance(one, OrbitError)] == [Executed.MAYBE] * lost
-    assert a.calls + b.calls == 90 - lost
+    assert set(results[:45]) == {"a", "b"}
+    assert [one.executed for one in results if isinstance(one, OrbitError)] == [Executed.MAYBE] * 15
+    assert a.calls + b.calls == 90 - 15
 
 
 @pytest.mark.parametrize("hedging_delay", [None, 20.0])
@@ -237,6 +234,12 @@ async def test_the_last_addresses_outlive_a_resolver_that_fails(start: Any, capl
     async with ConnectionPool(pool=PoolConfig(resolve_interval=0.01)) as pool:
         assert await who(channel := BalancedChannel(registry, pool=pool)) == "a"
         await until(lambda: "cannot resolve registry: pop from empty list" in caplog.text)
+        assert await who(channel) == "a"
+
+
+async def test_a_resolver_may_be_a_plain_function_and_give_one_address(start: Any) -> None:
+    a = await start("a")
+    async with BalancedChannel(lambda: a.url) as channel:
         assert await who(channel) == "a"
 
 
@@ -302,6 +305,15 @@ async def test_weights_follow_the_reports(start: Any, out_of_band: bool, monkeyp
                 pass
 
 
+async def test_a_broken_utilization_fails_no_call(
+    start: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("orbit_lite.rpc.server.reporting.PERIOD", 1e-9)
+    async with BalancedChannel((await start("a", utilization=lambda: 1 / 0)).url) as channel:
+        while "ZeroDivisionError" not in caplog.text:
+            assert await who(channel) == "a"
+
+
 async def test_a_breaker_opens_for_faults_but_not_for_errors_of_the_application(start: Any) -> None:
     a, b = await start("a"), await start("b")
     async with ConnectionPool(breaker=BreakerConfig(open_time=3600, max_open_time=3600)) as pool:
@@ -326,6 +338,7 @@ async def test_a_probe_closes_the_breaker(start: Any) -> None:
         with pytest.raises(Unavailable):
             await who(pool.channel(a.url))
         a.error = None
+        await until(lambda: any(one.value == 2 for one in pool.samples() if one.name == "orbit_breaker_state"))
         assert await who(pool.channel(a.url), 5) == "aaaaa"
         assert [sample.value for sample in pool.samples() if sample.name == "orbit_breaker_state"] == [3]
 

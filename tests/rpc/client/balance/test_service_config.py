@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from math import inf, nan
 from typing import Any
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConfigurationError, Status
@@ -59,16 +58,14 @@ def test_a_mistake_names_its_field(right: str, wrong: str, message: str) -> None
         read_service_config(WHOLE.replace(right, wrong))
 
 
-@given(
-    st.data(), st.sampled_from([None, True, [], {}, [{}], [1], {"a": None}]) | st.floats() | st.integers() | st.text()
-)
-def test_any_value_anywhere_is_read_or_refused(data: st.DataObject, value: object) -> None:
-    place: Any = (config := json.loads(WHOLE))
-    while True:
-        key = data.draw(st.sampled_from(list(place) if isinstance(place, dict) else range(len(place))))
-        if not (isinstance(place[key], dict | list) and place[key] and data.draw(st.integers(0, 4))):
-            break
-        place = place[key]
-    place[key] = value
-    with suppress(ConfigurationError):
-        read_service_config(config)
+def test_any_value_anywhere_is_read_or_refused() -> None:
+    places: list[Any] = [config := json.loads(WHOLE)]
+    values: list[object] = [None, True, [{}], {"a": None}, nan, inf, -1, 10**400, "", "9" * 400 + "s"]
+    for place in places:
+        for key, right in list(place.items() if isinstance(place, dict) else enumerate(place)):
+            for place[key] in values:
+                with suppress(ConfigurationError):
+                    read_service_config(config)
+            place[key] = right
+            if isinstance(right, dict | list):
+                places.append(right)
