@@ -91,7 +91,7 @@ class Nodes:
     async def pick(self, deadline: float, tried: Collection[Way[ShardedPeer]] = ()) -> Way[ShardedPeer]:
         """Return one of several entrances, if possible one that was not tried. Raises ConnectError."""
         group, now = self._group, monotonic()
-        avoided = [group.members.get(way.endpoint) for way in tried] if tried else ()
+        avoided = [group.members[way.endpoint] for way in tried if way.endpoint in group.members] if tried else ()
         member = group.pick_now(now, avoided)
         if member is None or not member.is_ready:
             if self.rules is None or not self.rules.wait_for_ready:
