@@ -228,12 +228,20 @@ async def test_a_node_may_be_replaced_while_a_call_pauses(start: Any, monkeypatc
     monkeypatch.setattr("orbit_lite.rpc.client.pool.LINGER", 0.0)
     old, new = await start("old"), await start("new")
     old.error = DrainingError("it stops")
+    pausing = asyncio.Event()
+
+    class Announced(Backoff):
+        def after(self, failures: int, draw: float) -> float:
+            pausing.set()
+            return 0.05
 
     async def nodes() -> AsyncIterator[list[str]]:
-        while True:
-            yield [new.url if old.calls else old.url]
-            await asyncio.sleep(0.01)
+        yield [old.url]
+        await pausing.wait()
+        yield [new.url]
+        await asyncio.Event().wait()
 
+    monkeypatch.setattr("orbit_lite.node.client.nodes._AGAIN", Announced())
     async with OrbitClient(nodes) as client:
         assert await call(client) == "new"
 
