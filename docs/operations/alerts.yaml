@@ -128,6 +128,14 @@ groups:
           summary: "{{ $labels.instance }} cannot reach {{ $labels.endpoint }}, or all calls to it fail."
           runbook: docs/guides/alerts.md#orbitbreakeropen
           code: ORB-1101
+      - alert: OrbitShardRestarts
+        expr: increase(orbit_shard_restarts_total[15m]) > 2
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Shard {{ $labels.shard }} of {{ $labels.instance }} keeps dying."
+          runbook: docs/guides/alerts.md#orbitshardrestarts
       - alert: OrbitShedding
         expr: rate(orbit_server_shed_total[2m]) > 0
         for: 5m

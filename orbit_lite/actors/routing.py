@@ -11,10 +11,11 @@ from typing import NamedTuple
 from orbit_lite.actors.registry import refusal
 from orbit_lite.errors import AddressableNotFound, ChangeRefused, InvocationFailed, Status
 from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.model.shards import node_of
 
 __all__ = ["MAX_FORWARDS", "MAX_KEY", "MAX_NAME", "Forward", "Moved", "check_names", "refuse_repeat", "route"]
 
-#: How often a request may be passed on.
+#: How often a request may be passed on, not counting a last hop between two shards of a node.
 MAX_FORWARDS = 3
 
 
@@ -68,6 +69,6 @@ def route(
     attempts = max(0, attempts)
     if home is None or home == self_id:
         raise AddressableNotFound(str(reference))
-    if attempts >= MAX_FORWARDS:
+    if attempts >= MAX_FORWARDS + (node_of(home) == node_of(self_id)):
         raise AddressableNotFound(str(reference), retryable=True)  # nodes disagree, which passes
     return Forward(home, attempts + 1)

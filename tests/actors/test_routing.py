@@ -33,6 +33,13 @@ def test_a_call_that_was_passed_on_too_often_is_refused(attempts: int) -> None:
     assert raised.value.description == "Addressable not found: Account:alice"
 
 
+def test_a_call_that_reaches_its_node_with_the_last_forward_still_reaches_its_shard() -> None:
+    shard = NodeId("me/shard-1")
+    assert go(shard, attempts=MAX_FORWARDS) == Forward(shard, MAX_FORWARDS + 1)
+    with pytest.raises(AddressableNotFound):
+        go(shard, attempts=MAX_FORWARDS + 1)
+
+
 def test_a_count_below_zero_buys_no_further_forwards() -> None:
     assert go(OTHER, attempts=-(2**63)) == Forward(OTHER, 1)
 

@@ -23,10 +23,12 @@ HOT = KEYS[:8]
 
 @pytest.mark.crash
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("shards", [1, 2])
-@pytest.mark.parametrize("directory", ["raft", "etcd"])
+@pytest.mark.parametrize(
+    ("directory", "store", "shards"),
+    [("raft", "raft", 1), ("raft", "postgresql", 2), ("etcd", "raft", 1), ("etcd", "raft", 2)],
+)
 async def test_actors_move_under_load_and_no_call_fails(
-    start: Any, tmp_path: Path, directory: str, shards: int
+    start: Any, tmp_path: Path, request: pytest.FixtureRequest, *, directory: str, store: str, shards: int
 ) -> None:
     expected, longest, is_over = Counter(dict.fromkeys(KEYS, 10**6)), 0.0, False
     settings = tmp_path / "orbit-lite.toml"
@@ -62,6 +64,8 @@ async def test_actors_move_under_load_and_no_call_fails(
         if directory == "etcd":
             etcd = LocalEtcd(tmp_path, program=find_etcd() or pytest.skip("etcd is not installed"))
             options += ["--directory", (await stack.enter_async_context(etcd)).url]
+        if store == "postgresql":
+            options += ["--state", request.getfixturevalue("database_url")]
         url = serve("n1", "--new-cluster")
         bank = await stack.enter_async_context(OrbitClient(url))
         await bank.actor("Account", KEYS[0]).invoke("balance", timeout=120)  # on etcd, this waits for a lease

@@ -58,8 +58,11 @@ async def disturb(cluster: Cluster) -> None:
 
 
 @pytest.mark.timeout(600)
-async def test_every_transfer_counts_once(tmp_path: Path) -> None:
+@pytest.mark.parametrize("store", ["raft", "postgresql"])
+async def test_every_transfer_counts_once(tmp_path: Path, request: pytest.FixtureRequest, store: str) -> None:
     sheet, settings = read_sheet(make_sample()), {"ORBIT_SHARDS": "2"}
+    if store == "postgresql":
+        settings["ORBIT_STATE"] = request.getfixturevalue("database_url")
     async with Cluster(3, "orbit_lite.cli.demo.bank", tmp_path, log_level="warning", settings=settings) as cluster:
         faults = asyncio.create_task(disturb(cluster))
         try:

@@ -28,7 +28,7 @@ __all__ = ["Rebalancer"]
 
 _log = logging.getLogger("orbit_lite.node.rebalancing")
 
-#: Seconds for which a node must stay before actors move to it by themselves. One that keeps crashing gets none.
+#: Seconds for which a node must be an active member before actors move to it by themselves.
 SETTLING = 30.0
 #: Seconds between two batches of moves.
 _STEP = 0.1
@@ -100,8 +100,11 @@ class Rebalancer:
 
     def _target(self, actor: AddressableReference, settling: float) -> NodeId | None:
         """Return the other node where the actor belongs, or None."""
-        target = self._placement.place(actor, self._directory.hosts_of(actor.addressable_type))
-        if target is None or target == self._actors.node_id:
+        here, hosts = self._actors.node_id, self._directory.hosts_of(actor.addressable_type)
+        target = self._placement.place(actor, hosts)
+        if target is None or target == here:
+            return None
+        if here not in hosts or target not in hosts:  # this node drains, or the actor is pinned to one that is away
             return None
         if settling and self._joined.get(target, math.inf) + settling > asyncio.get_running_loop().time():
             return None

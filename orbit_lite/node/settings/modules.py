@@ -42,6 +42,6 @@ def describe_failure(error: BaseException) -> str:
         # The author needs the line at the top level of the module, not the frames of libraries below it.
         lines = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.name == "<module>"]
         file, number, code = (lines[-1].filename, lines[-1].lineno, lines[-1].line) if lines else (None, None, None)
-    if "asyncio.run()" in what:
-        what += '; move the code that starts the program below `if __name__ == "__main__":`'
+    if "asyncio.run()" in what or "StoreLocked" in what:
+        what += '; move the code that makes and starts the node below `if __name__ == "__main__":`'
     return f"{what} ({file}, line {number}: {(code or '').strip()})" if file else what

@@ -1,7 +1,7 @@
 """Values as JSON, for the link between the shards of a node.
 
-Both ends run the same version, so the library's own dataclasses need no schema. Unlike pickle, unpacking imports
-nothing, and makes only containers and the library's own dataclasses, enums and errors.
+Both ends run the same version, so the library's own dataclasses need no schema. Unlike pickle, unpacking makes
+only containers and the library's own dataclasses, enums and errors.
 
 JSON's scalars stand for themselves. Any other value is an array that begins with the name of its type.
 """
@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-import sys
+import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from functools import cache, lru_cache
-from operator import attrgetter
+from importlib import import_module
+from operator import attrgetter, itemgetter
 from pathlib import Path
 from typing import Any, Final
 
@@ -61,6 +62,8 @@ def _packer(kind: type) -> tuple[str, Callable[[Any], Any]]:
             return name, attrgetter(*fields) if len(fields) > 1 else lambda value: [
                 getattr(value, one) for one in fields
             ]
+    if issubclass(kind, str | int | float):  # such as a user's StrEnum as a key or a name
+        return "scalar", lambda value: (json.loads(json.dumps(value)),)
     raise SerializationError(f"a {kind.__name__} cannot be sent to another shard")
 
 
@@ -69,10 +72,12 @@ def _maker(name: str) -> Callable[[list[Any]], Any]:
     """Return the function that makes a value of the named type from its parts."""
     if name in _COLLECTIONS:
         return _COLLECTIONS[name]
+    if name == "scalar":
+        return itemgetter(0)
     if name in _OTHERS:
         return _OTHERS[name][2]
     module, _, attribute = name.partition(":")
-    kind = getattr(sys.modules.get(module), attribute, None)
+    kind = getattr(import_module(module), attribute, None) if module.startswith(_LIBRARY) else None
     if isinstance(kind, type) and kind.__module__.startswith(_LIBRARY):
         if issubclass(kind, enum.Enum):
             return lambda parts: kind(*parts)

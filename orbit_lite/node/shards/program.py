@@ -24,6 +24,8 @@ __all__ = ["Registration", "export", "load", "registration_of"]
 _MAIN: Final = "__main__"
 #: The name under which a shard runs the program's script, so that `if __name__ == "__main__":` is skipped.
 _SCRIPT: Final = "__orbit_main__"
+#: Most levels of nesting in plain data. Deeper data may contain itself.
+_DEEPEST: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,14 +67,14 @@ def export(value: Any, what: str, near: str = _MAIN) -> Any:
     what: names it in errors. near: a module that may have it at its top level. Raises ConfigurationError.
     """
     if _is_plain(value):
-        return value
+        return unpack(pack(value))  # a copy, since actors may change it before a shard is replaced
     name = getattr(value, "__qualname__", "<")
     if "<" not in name and not hasattr(value, "__self__"):
         return _named(value.__module__, name, what)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         fields = {field.name: getattr(value, field.name) for field in dataclasses.fields(value) if field.init}
         if _is_plain(fields):
-            return Copied(export(type(value), what), fields)
+            return Copied(export(type(value), what), export(fields, what))
     for module in (near, type(value).__module__, _MAIN):
         for name, found in getattr(sys.modules.get(module), "__dict__", {}).items():
             if found is value:
@@ -83,9 +85,14 @@ def export(value: Any, what: str, near: str = _MAIN) -> Any:
     )
 
 
-def _is_plain(value: object) -> bool:
+def _is_plain(value: Any, depth: int = 0) -> bool:
+    """Return whether the value and all its parts keep their types on the link."""
+    kind = type(value)
+    if kind in (dict, list, tuple, set, frozenset):
+        parts = value.items() if kind is dict else value
+        return depth < _DEEPEST and all(_is_plain(part, depth + 1) for part in parts)
     try:
-        return type(unpack(pack(value))) is type(value)
+        return type(unpack(pack(value))) is kind
     except (SerializationError, RecursionError):
         return False
 

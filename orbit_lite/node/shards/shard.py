@@ -17,7 +17,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, cast
 
+from orbit_lite import __version__
 from orbit_lite.actors import ActorRegistry
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId, TransactionView
 from orbit_lite.model.shards import node_of
 from orbit_lite.node.cluster.replicated import GRACE
@@ -199,6 +201,12 @@ class Shard:
         await self._parts.close()
 
 
+def check_version(running: str) -> None:
+    """Raise ConfigurationError if the package was upgraded since shard 0 started: the link has no stable format."""
+    if running != __version__:
+        raise ConfigurationError(f"the node runs {running}, but orbit-lite {__version__} is installed now: restart it")
+
+
 async def _run(control: socket.socket, listeners: Sequence[socket.socket]) -> None:
     link = Link("shard 0")
     async with contextlib.AsyncExitStack() as ending:
@@ -214,7 +222,7 @@ async def _run(control: socket.socket, listeners: Sequence[socket.socket]) -> No
                     gc.set_threshold(*plan.thresholds)
             ending.push_async_callback(Shard(plan, link, listeners).close)
 
-        link.serve(build, set_levels)
+        link.serve(check_version, build, set_levels)
         await link.open(control)
         try:
             await link.lost.wait()

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final, cast
 
+from orbit_lite import __version__
 from orbit_lite.errors import ConfigurationError, ConnectionLost, IoError
 from orbit_lite.model import Directory, NodeId, NodeInfo, Records
 from orbit_lite.model.shards import shard_id
@@ -46,6 +47,8 @@ _TICKS, _LONGEST_TICK = 20, 0.25
 _SILENCE: Final = 0.8
 #: Seconds for a shard to answer an operator's question, and between two attempts to release a dead shard's homes.
 _PATIENCE: Final = 1.0
+#: Seconds beyond a drain's time limit after which a shard that does not answer is killed.
+_OVERTIME: Final = 5.0
 _ISSUED_INTERVAL: Final = 10.0
 #: The settings that a shard gets, besides the sections. The others may hold secrets which it does not need.
 _SETTINGS: Final = (
@@ -86,7 +89,7 @@ class Supervisor:
         self._registrations: list[Registration] = []
         self._refusals: dict[int, str] = {}
         self._members: dict[NodeId, NodeInfo] = {}
-        self._is_held = False
+        self._is_held = self._is_draining = False
         self._sockets: list[str] = []
         self._folder = contextlib.ExitStack()
         self._owned = contextlib.ExitStack()
@@ -152,6 +155,7 @@ class Supervisor:
         return Slot(index, (unix, tcp), proxy, carry=self._carry, set_up=self._set_up, patience=lease)
 
     async def _set_up(self, slot: Slot, link: Link) -> None:
+        await link.ask("check_version", __version__)
         await link.ask("build", self._plan(slot.index))
         # Without an `await` from here on, so that the shard misses no change.
         slot.attach(link)
@@ -159,6 +163,8 @@ class Supervisor:
         link.tell("set_certificates", self._certificates.record.snapshot())
         if self._is_held:
             link.tell("hold")
+        if self._is_draining:
+            link.ask("quiesce", 0.0)
         self._refusals.pop(slot.index, None)
         for registration in self._registrations:
             self._register(slot, registration)
@@ -266,6 +272,23 @@ class Supervisor:
         """Call a method that ends actors in all shards. Return the results of those that do not die meanwhile."""
         self._check_grants()
         return self._ask(name, *arguments, timeout=None)  # a shard that hangs is ended
+
+    async def quiesce(self, timeout: float) -> int:
+        """See `ShardActors.quiesce`. End a blocked shard, which would keep the others from saving their actors."""
+        self._is_draining = True
+
+        async def one(index: int, link: Link) -> int:
+            answer = link.ask("quiesce", timeout)
+            await asyncio.wait([answer], timeout=timeout + _OVERTIME)
+            if not answer.done():
+                _log.error("shard %d does not drain, and is killed: a method blocks it", index)
+                link.abort()
+            try:
+                return int(await answer)
+            except ConnectionLost:
+                return 0
+
+        return sum(await asyncio.gather(*(one(slot.index, slot.link) for slot in self.slots if slot.link is not None)))
 
     def _check_grants(self) -> None:
         for slot in self.slots:

@@ -17,6 +17,7 @@ from orbit_lite.actors import ActorSystem
 from orbit_lite.actors.calls import ActorCall, current_call
 from orbit_lite.actors.transactions.running import current_run
 from orbit_lite.actors.views import ActorsDrained
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import AddressableReference, Json, NodeId
 from orbit_lite.model.shards import node_of, split_shard
 from orbit_lite.node.shards.reports import Report
@@ -86,6 +87,8 @@ class OtherShards(Protocol):
 
     def set_held(self, is_held: bool) -> None: ...
 
+    async def quiesce(self, timeout: float) -> int: ...
+
     def command(self, name: str, *arguments: object) -> Awaitable[list[Any]]: ...
 
 
@@ -97,6 +100,14 @@ class NodeActors(ShardActors):
     async def _everywhere(self, here: Awaitable[_T], name: str, *arguments: object) -> list[_T]:
         theirs, ours = await asyncio.gather(self.others.command(name, *arguments), here)
         return [ours, *theirs]
+
+    def _call(self, *arguments: Any, **options: Any) -> ActorCall:
+        _refuse_other_shards()
+        return super()._call(*arguments, **options)
+
+    async def run_transaction(self, *arguments: Any, **options: Any) -> Any:
+        _refuse_other_shards()
+        return await super().run_transaction(*arguments, **options)
 
     def hold(self) -> None:
         super().hold()
@@ -127,7 +138,7 @@ class NodeActors(ShardActors):
         await self._everywhere(super().leave(timeout), "leave", timeout)
 
     async def drain(self, timeout: float) -> ActorsDrained:
-        done = [ActorsDrained(sum(await self._everywhere(self.quiesce(timeout), "quiesce", timeout)))]
+        done = [ActorsDrained(sum(await asyncio.gather(self.others.quiesce(timeout), self.quiesce(timeout))))]
         for _ in range(_LAST_ROUNDS):
             done += (last := await self._everywhere(super().drain(0.0), "drain", 0.0))
             if not any(one.deactivated for one in last):
@@ -147,3 +158,10 @@ class NodeActors(ShardActors):
         for report in self.others.reports:
             counts.update(report.actors)
         return dict(counts)
+
+
+def _refuse_other_shards() -> None:
+    """Refuse an actor of another shard that uses a global `OrbitNode`: an unstarted copy, or another thread's."""
+    owner = None if (call := current_call.get()) is None else call.owner
+    if isinstance(owner, ShardActors) and not isinstance(owner, NodeActors):
+        raise ConfigurationError("the OrbitNode runs in shard 0, and this actor does not: use `self.context` instead")

@@ -91,6 +91,8 @@ class PoolEndpoint:
         self.observers: list[Observer] = []
         #: Whether a channel to this endpoint alone may exist. If not, the pool drops it with its last observer.
         self.is_pinned = False
+        #: Whether its callers have another way. Then failed dials cause no warning and no alert.
+        self.is_optional = False
         self._policy = policy
         self._budget = RetryBudget(policy.config)
         self.assignment: Assignment[Connection] = Assignment(pool_config, config.max_connections_per_endpoint)
@@ -240,7 +242,7 @@ class PoolEndpoint:
             connection = await self._dialer.dial(self._left)
         except OrbitError as error:
             # Only the first failure in a row is a warning.
-            level = logging.DEBUG if self.assignment.redial.failures else logging.WARNING
+            level = logging.DEBUG if self.assignment.redial.failures or self.is_optional else logging.WARNING
             log.log(level, "%s", error, extra={"peer": self.endpoint.url, "code": error.orb_code})
             self._dial_has_failed(error.message, error)
         except Exception as error:
@@ -310,6 +312,8 @@ class PoolEndpoint:
                 BreakerState.OPEN if is_unreachable else self.admission.breaker.state(time.monotonic())
             ),
         }
+        if is_unreachable and self.is_optional:
+            del numbers["breaker_state"], numbers["pool_waiting_calls"]
         for name, number in numbers.items():
             yield Sample(f"orbit_{name}", number, {"endpoint": stats.endpoint})
         yield from self.admission.samples()

@@ -54,10 +54,11 @@ class Probes:
         self._pool = pool
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def describe(self, url: str) -> tuple[NodeId, tuple[int, ...]]:
+    async def describe(self, url: str, *, is_optional: bool = False) -> tuple[NodeId, tuple[int, ...]]:
         """Return the shard that answers at the URL, and the ports of its node's shards. Raises OrbitError."""
-        stub = lite.ShardsStub(self._pool.channel(url, retry=False))
-        answer = await stub.describe(lite.DescribeShardRequest(), timeout=_PROBE_TIMEOUT)
+        channel = self._pool.channel(url, retry=False)
+        self._pool.hold(channel.endpoint).is_optional = is_optional
+        answer = await lite.ShardsStub(channel).describe(lite.DescribeShardRequest(), timeout=_PROBE_TIMEOUT)
         return NodeId.parse(answer.shard_id), read_ports(answer.tags)
 
     def ports_of(self, node_id: NodeId, url: str, ports: tuple[int, ...]) -> list[ShardPort]:
@@ -107,7 +108,7 @@ class ShardPort:
 
     async def _check(self) -> None:
         try:
-            found = await self._probes.describe(self.url)
+            found = await self._probes.describe(self.url, is_optional=True)
             problem = "" if found == (self.shard, self._ports) else f"{quote(str(found[0]))} answers there"
         except OrbitError as error:
             problem = error.message

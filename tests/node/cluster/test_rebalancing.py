@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -107,11 +108,14 @@ class Cluster:
         return dict(zip(KEYS, found, strict=True))
 
     async def rebalance(self, *options: str) -> int:
-        return await asyncio.to_thread(main, ["rebalance", "--endpoint", self.nodes[0].url, *options])
+        return await asyncio.to_thread(
+            main, ["rebalance", "--timeout", "50", "--endpoint", self.nodes[0].url, *options]
+        )
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
+    monkeypatch.setattr("orbit_lite.actors.population._MOVE_PATIENCE", 60.0)  # slow moves count, too
     async with AsyncExitStack() as stack:
         yield Cluster(tmp_path, stack)
 
@@ -178,6 +182,14 @@ async def test_a_move_waits_for_a_transaction_and_waiting_calls_follow_the_actor
     assert not [sample for sample in old.actors.samples() if "error_type" in sample.labels]
 
 
+async def test_a_draining_node_leaves_its_actors_to_the_drain(cluster: Cluster) -> None:
+    old = await cluster.add()
+    await old.actor(Tally, LEAVING[0]).add(1)
+    directory: Any = SimpleNamespace(permit=int, hosts_of=lambda _: NODES[1:])
+    steps = rebalancing.Rebalancer(old.actors, directory, old.config).rebalance(0)
+    assert [step.planned async for step in steps] == [{}]
+
+
 async def test_busy_actors_move_by_themselves_and_every_call_counts_once(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -196,7 +208,7 @@ async def test_busy_actors_move_by_themselves_and_every_call_counts_once(
 
     await cluster.homes("Tally")
     async with asyncio.TaskGroup() as group:
-        for key in KEYS:
+        for key in {*KEYS[:2], *LEAVING[:2]}:
             group.create_task(work(key))
         await cluster.add()
         while not is_over:

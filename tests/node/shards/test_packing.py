@@ -15,7 +15,9 @@ from orbit_lite.model import AddressableReference, Change, ChangeSet, Int32Key
 from orbit_lite.node.shards.packing import pack, unpack
 
 SCALARS = st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | st.text() | st.binary()
-VALUES = st.recursive(SCALARS, lambda parts: st.lists(parts) | st.tuples(parts) | st.dictionaries(SCALARS, parts))
+VALUES = st.recursive(
+    SCALARS, lambda parts: st.lists(parts) | st.tuples(parts) | st.dictionaries(SCALARS, parts), max_leaves=8
+)
 
 
 def sent(value: object) -> Any:

@@ -7,7 +7,9 @@ import signal
 import subprocess
 import sys
 import threading
+from collections import Counter
 from dataclasses import dataclass
+from http import HTTPStatus
 from pathlib import Path
 
 import pytest
@@ -38,6 +40,8 @@ async def main():
         for key in range(10):
             await node.actor(Killer, key).run()
 
+if __name__ == "__main__":
+    asyncio.run(main())
 """
 
 
@@ -46,23 +50,41 @@ class Limits:
     most: int
 
 
-def run(folder: Path, end: str) -> subprocess.CompletedProcess[str]:
+def run(folder: Path) -> subprocess.CompletedProcess[str]:
     """Return when all processes have ended that hold the program's stdout."""
-    (folder / "app.py").write_text(PROGRAM + end)
+    (folder / "app.py").write_text(PROGRAM)
     return subprocess.run([sys.executable, "app.py"], cwd=folder, capture_output=True, text=True, check=False)
 
 
 def test_a_class_of_the_script_runs_in_a_shard_that_ends_with_its_parent_even_if_it_blocks(tmp_path: Path) -> None:
-    done = run(tmp_path, 'if __name__ == "__main__": asyncio.run(main())')
+    done = run(tmp_path)
     folder, said = done.stdout.splitlines()
     assert (done.returncode, said) == (-signal.SIGKILL, "running")
     assert not Path(folder).exists()
 
 
-def test_a_script_without_a_guard_is_told_what_to_do(tmp_path: Path) -> None:
-    last = run(tmp_path, "asyncio.run(main())").stderr.splitlines()[-1]
-    assert "each shard imports" in last
-    assert 'below `if __name__ == "__main__":`' in last
+@pytest.mark.parametrize("line", ["asyncio.run(None)", "OrbitNode(data_dir=os.path.dirname(__file__) + '/a')"])
+async def test_a_module_that_starts_the_program_is_told_what_to_do(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: str
+) -> None:
+    (tmp_path / "unguarded.py").write_text(f"import asyncio, os; from orbit_lite import OrbitNode; {line}")
+    monkeypatch.syspath_prepend(tmp_path)
+    async with OrbitNode(port=0, data_dir=tmp_path / "a"):
+        with pytest.raises(ConfigurationError, match=r'each shard imports .* below `if __name__ == "__main__":`'):
+            load(Named("unguarded", "Actor"))
+
+
+def test_a_replaced_shard_gets_the_data_as_it_was_registered() -> None:
+    cache: dict[str, object] = {}
+    exported = export(cache, "it")
+    cache["lock"] = LOCK
+    assert load(exported) == {}
+
+
+@pytest.mark.parametrize("value", [{"hits": Counter()}, [HTTPStatus.OK]], ids=range(2))
+def test_data_that_would_change_its_type_is_refused(value: object) -> None:
+    with pytest.raises(ConfigurationError, match="it cannot reach"):
+        export(value, "it")
 
 
 @pytest.mark.parametrize("value", [{"a": [1, b"b"]}, Path("x"), Limits(3), Limits, run, LOCK], ids=range(6))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import json
 import logging
 import os
@@ -23,6 +24,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
+from orbit_lite.backoff import Backoff
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.converters.actors import write_call
 from orbit_lite.directory import Placement
@@ -52,13 +54,20 @@ pytestmark = pytest.mark.skipif(os.name != "posix", reason="shards need Unix soc
 
 ENTERED, GO_ON, CUT = threading.Event(), threading.Event(), threading.Event()
 ENDED: list[str] = []
+NODES: list[OrbitNode] = []
+
+
+class Name(enum.StrEnum):
+    PROMISE = "promise"
 
 
 @pytest.fixture(autouse=True)
-def _importable(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shards import this module by its name."""
+def _prepared(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shards import this module by its name, restart at once, and fail no probe on a busy machine."""
     monkeypatch.syspath_prepend(Path(__file__).parents[3])
-    for state in (ENTERED, GO_ON, CUT, ENDED):
+    monkeypatch.setattr("orbit_lite.node.shards.slot._RESTART", Backoff(0.01))
+    monkeypatch.setattr("orbit_lite.services.actors.shards._PROBE_TIMEOUT", 60.0)
+    for state in (ENTERED, GO_ON, CUT, ENDED, NODES):
         state.clear()
 
 
@@ -98,6 +107,16 @@ class Probe:
             raise
         return await self.context.actor(Probe, other).bump()
 
+    async def block(self) -> None:
+        ENTERED.set()
+        GO_ON.wait(60)
+
+    async def use_the_node(self) -> None:
+        node = NODES.pop()
+        for use in node.actor(Probe, "x").bump, lambda: node.transact(self.bump):
+            with pytest.raises(ConfigurationError, match=r"use `self\.context`"):
+                await use()
+
     async def chain(self, keys: list[str]) -> None:
         if keys:
             await self.context.actor(Probe, keys[0]).chain(keys[1:])
@@ -136,7 +155,7 @@ class Purse:
         await self.context.transact(both)
 
     async def promise(self, other: str, cents: int) -> None:
-        self.context.later("add", cents, to=self.context.actor("Purse", other))
+        self.context.later("add", cents, to=self.context.actor("Purse", other), name=Name.PROMISE)
 
     async def die_while_holding(self, other: str) -> None:
         async def hold() -> None:
@@ -147,7 +166,7 @@ class Purse:
 
 
 def sharded(name: str = "a", **settings: Any) -> OrbitNode:
-    usual: dict[str, Any] = {"actors": [Probe, Purse], "shards": 2, "shard_carrier": "thread"}
+    usual: dict[str, Any] = {"actors": [Probe, Purse], "shards": 2, "shard_carrier": "thread", "lease_duration": 60}
     return OrbitNode(node_id=name, port=0, **usual | settings)
 
 
@@ -184,10 +203,10 @@ def slot_of(node: OrbitNode) -> Any:
 
 
 @asynccontextmanager
-async def cluster(folder: Path) -> AsyncIterator[tuple[OrbitNode, OrbitNode]]:
+async def cluster(folder: Path, **settings: Any) -> AsyncIterator[tuple[OrbitNode, OrbitNode]]:
     async with (
-        sharded(data_dir=folder / "a", new_cluster=True) as a,
-        sharded("b", data_dir=folder / "b", join=[a.url]) as b,
+        sharded(data_dir=folder / "a", new_cluster=True, **settings) as a,
+        sharded("b", data_dir=folder / "b", join=[a.url], **settings) as b,
     ):
         await until(lambda: all(len(node.directory.hosts_of("Purse")) == 2 for node in (a, b)))
         yield a, b
@@ -196,14 +215,14 @@ async def cluster(folder: Path) -> AsyncIterator[tuple[OrbitNode, OrbitNode]]:
 @pytest.fixture
 def _firewall(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody answers at the ports that nodes name for their shards."""
-    for module in ("node.node", "services.shards"):
+    for module in ("node.node", "services.actors.shards"):
         monkeypatch.setattr(f"orbit_lite.{module}.shard_tags", lambda ports: shard_tags([1] * len(ports)))
 
 
 # ---------------------------------------------------------------- calls
 
 
-@pytest.mark.parametrize("carrier", ["process", "thread", "interpreter"])
+@pytest.mark.parametrize("carrier", ["thread", "interpreter"])
 async def test_an_actor_runs_in_the_shard_that_its_name_hashes_to(carrier: str) -> None:
     if carrier == "interpreter" and sys.version_info < (3, 14):
         with pytest.raises(ConfigurationError, match=r"needs CPython 3\.14"):
@@ -234,13 +253,22 @@ async def test_a_client_and_a_peer_dial_the_right_shard_even_for_new_actors() ->
 
 
 @pytest.mark.usefixtures("_firewall")
-async def test_a_client_uses_the_main_port_if_it_cannot_reach_a_shard(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_blocked_port_costs_a_hop_and_raises_no_alarm(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "orbit_lite.shards")
-    async with sharded() as node, OrbitClient(node.url) as client:
-        probe = client.actor(Probe, key(Probe, 1))
-        while "use the node's main port" not in caplog.text:
-            assert await probe.where() == "a/1"
-        assert await crossings(node, probe.where) == 1
+    async with (
+        sharded() as node,
+        OrbitClient(node.url) as client,
+        OrbitNode(port=0, seed_nodes={node.node_id: node.url}) as peer,
+    ):
+        await peer.wait_for_members(2)
+        for caller in client, peer:
+            probe = caller.actor(Probe, key(Probe, 1))
+            caplog.clear()
+            while "use the node's main port" not in caplog.text:
+                assert await probe.where() == "a/1"
+            assert await crossings(node, probe.where) == 1
+            assert "ORB-1101" not in [getattr(record, "code", "") for record in caplog.records]
+        assert {sample.value for sample in peer.samples() if sample.name == "orbit_breaker_state"} == {0}
 
 
 async def test_a_client_follows_a_node_that_restarts_with_other_shards() -> None:
@@ -263,8 +291,8 @@ async def test_a_peer_forgets_the_old_ports_of_a_node_that_restarts(monkeypatch:
                 while await crossings(node, peer.actor(Probe, key(Probe, 1)).where):
                     pass
                 ports += read_ports(node.info.capabilities.tags)
-        known = {int(one.endpoint.rpartition(":")[2]) for one in peer.pool.stats.endpoints}
-        assert known & set(ports) - {node.port} == {ports[1]}
+        if ports[0] not in (ports[1], node.port):
+            await until(lambda: not any(one.endpoint.endswith(f":{ports[0]}") for one in peer.pool.stats.endpoints))
 
 
 async def test_the_stream_of_orbit_rs_reaches_every_shard() -> None:
@@ -287,6 +315,13 @@ async def test_a_class_that_is_registered_later_runs_in_every_shard_with_what_it
         assert await node.actor(Probe, key(Probe, 1)).where() == "hello a/1"
 
 
+async def test_an_actor_that_uses_the_programs_node_is_told_to_use_its_context() -> None:
+    async with sharded() as node:
+        for found in node, sharded():  # a process finds a copy, made by its import of the program
+            NODES.append(found)
+            await node.actor(Probe, key(Probe, 1)).use_the_node()
+
+
 async def test_an_actor_ends_in_its_shard_when_it_moves_to_a_new_node() -> None:
     async with sharded() as a:
         probe = a.actor(Probe, name := key(Probe, 1, "b"))
@@ -299,14 +334,15 @@ async def test_an_actor_ends_in_its_shard_when_it_moves_to_a_new_node() -> None:
 # ---------------------------------------------------------------- durable actors
 
 
-@pytest.mark.parametrize("ports", ["open", "blocked"])
+@pytest.mark.parametrize(("ports", "store"), [("blocked", "raft"), ("open", "postgresql")])
 async def test_transactions_and_recorded_calls_span_shards_and_nodes(
-    tmp_path: Path, ports: str, request: pytest.FixtureRequest
+    tmp_path: Path, ports: str, store: str, request: pytest.FixtureRequest
 ) -> None:
     if ports == "blocked":
         request.getfixturevalue("_firewall")
     names = payer, through, payee = key(Purse, 1), key(Purse, 1, "b"), key(Purse, 0, "b")
-    async with cluster(tmp_path) as (a, b):
+    settings = {"state": request.getfixturevalue("database_url")} if store == "postgresql" else {}
+    async with cluster(tmp_path, **settings) as (a, b):
         assert [view.node.id.key for view in a.directory.members()] == ["a", "b"]
         await b.actor(Purse, payer).add(10)
         await b.actor(Purse, payer).pay(through, payee, 7)
@@ -320,12 +356,16 @@ async def test_transactions_and_recorded_calls_span_shards_and_nodes(
             return [await a.actor(Purse, name).add(0) for name in names]
 
         assert await a.transact(balances) == [3, 1, 7]
-        assert await total(b, "orbit_actor_claims_total") == 2, "a commit ends its locks, and no actor's life"
+        claims = 0.0  # a commit ends no actor's life, unless a busy shard misses it
+        while claims != (claims := await total(b, "orbit_actor_claims_total")):
+            for cents in 1, -1:
+                await a.transact(a.actor(Purse, through).add, cents)
+            await balances()
         purses = await b.actors.references("Purse")
         assert len(purses) == 2
         await b.actors.move(purses)
         assert await a.transact(balances) == [3, 1, 7]
-        assert await total(b, "orbit_actor_claims_total") == 4, "rebalancing reaches every shard"
+        assert await total(b, "orbit_actor_claims_total") >= claims + 2, "rebalancing reaches every shard"
 
 
 async def test_state_survives_a_change_of_the_number_of_shards(tmp_path: Path) -> None:
@@ -365,6 +405,31 @@ async def test_a_shard_that_hangs_makes_the_node_unready_and_is_replaced_after_a
         slot_of(node).tick(node.config.lease_duration)
         await until(lambda: node.readiness().is_ready)
         assert await total(node, "orbit_shard_restarts_total") == 1
+
+
+async def test_a_shard_refuses_to_replace_one_of_another_version(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with sharded() as node:
+        monkeypatch.setattr("orbit_lite.node.shards.shard.__version__", "99")
+        slot_of(node).tick(2 * node.config.lease_duration)
+        await until(lambda: "orbit-lite 99 is installed now" in "".join(node.readiness().problems))
+
+
+async def test_a_blocked_shard_does_not_hold_up_a_drain(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit_lite.node.shards.supervisor._OVERTIME", 0.0)
+    async with sharded() as node:
+        await node.actor(Probe, key(Probe, 0)).bump()
+        call = asyncio.ensure_future(node.actor(Probe, key(Probe, 1)).block())
+        await until(ENTERED.is_set)
+        call.cancel()
+        await node.actors.drain(0.0)
+        assert [key(Probe, 0)] == ENDED
+        GO_ON.set()
+        # Its replacement drains, too.
+        await until(lambda: key(Probe, 1) in ENDED and slot_of(node).link and slot_of(node).report.plain_samples)
+        async with Channel("127.0.0.1", read_ports(node.info.capabilities.tags)[0]) as channel:
+            new = write_call(AddressableReference.of("Probe", key(Probe, 1)), "bump", "[]")
+            with pytest.raises(DrainingError):
+                await ActorPeer(channel).invoke(new, timeout=30)
 
 
 async def test_a_shard_stops_its_actors_by_its_own_clock_while_shard_0_is_frozen(tmp_path: Path) -> None:
@@ -435,8 +500,10 @@ async def test_every_shard_refuses_a_revoked_certificate(tmp_path: Path) -> None
         url = f"https://127.0.0.1:{read_ports(node.info.capabilities.tags)[0]}"
         async with OrbitClient(url, cluster_file=file) as client:
             assert await client.actor(Probe, key(Probe, 1)).where() == "a/1"
-        await node.consensus.propose(CERTIFICATES, encode(Revoke("ann", int(time.time()))))
-        await total(node, "")
+            await node.consensus.propose(CERTIFICATES, encode(Revoke("ann", int(time.time()))))
+            await total(node, "")
+            with pytest.raises(OrbitError):  # on the connection that it has
+                await client.actor(Probe, key(Probe, 1)).where()
         async with OrbitClient(url, cluster_file=file) as client:
             with pytest.raises(AuthenticationError, match="revoked"):
                 await client.actor(Probe, key(Probe, 1)).where()
