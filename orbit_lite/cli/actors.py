@@ -40,12 +40,9 @@ class _Actors(click.Group):
         return super().parse_args(ctx, args)
 
 
-@click.group(cls=_Actors, short_help="List actors, and see what one does and keeps.")
+@click.group(cls=_Actors, short_help="Inspect actors and their recorded calls.")
 def actors() -> None:
-    """List actors, see what one does and keeps, and change the calls that it has recorded.
-
-    Without a verb: `list`.
-    """
+    """Inspect actors and the calls that they recorded with `context.later`. The default command is `list`."""
 
 
 # ---------------------------------------------------------------- list
@@ -137,7 +134,7 @@ def _busy(view: ActorView) -> str:
 # ---------------------------------------------------------------- show
 
 
-@actors.command(short_help="Show what an actor does and keeps.")
+@actors.command(short_help="Show an actor's state and calls.")
 @click.argument("actor_type", metavar="TYPE")
 @click.argument("key")
 @key_kind_option
@@ -145,7 +142,7 @@ def _busy(view: ActorView) -> str:
 @timeout_option
 @json_option
 def show(*, actor_type: str, key: str, key_kind: str, endpoint: str, timeout: float, as_json: bool) -> int:
-    """Show an actor: its state, its home, what it does, who waits for it, and the calls that it has recorded."""
+    """Show an actor's state, its node, and its running, waiting and recorded calls."""
     actor = actor_of(actor_type, key, key_kind)
     report = run(_report(actor, endpoint, timeout))
     if report.view is None and not (report.version or report.calls or report.in_doubt or report.silent):
@@ -237,7 +234,7 @@ def _call_document(recorded: RecordedCall) -> Json:
 # ---------------------------------------------------------------- recorded calls
 
 
-@actors.command(short_help="Try a recorded call of an actor now.")
+@actors.command(short_help="Retry a recorded call now.")
 @click.argument("actor_type", metavar="TYPE")
 @click.argument("key")
 @click.argument("name")
@@ -246,7 +243,7 @@ def _call_document(recorded: RecordedCall) -> Json:
 @timeout_option
 @json_option
 def retry(*, actor_type: str, key: str, name: str, key_kind: str, endpoint: str, timeout: float, as_json: bool) -> None:
-    """Try the call NAME now that the actor TYPE:KEY has recorded. If it fails, further attempts follow, as at first."""
+    """Retry the recorded call NAME of the actor TYPE:KEY now. If it fails, automatic retries start over."""
     run(_change(actor_of(actor_type, key, key_kind), name, endpoint, timeout, cancel=False))
     if as_json:
         print_json({"retried": name})
@@ -254,7 +251,7 @@ def retry(*, actor_type: str, key: str, name: str, key_kind: str, endpoint: str,
         print(f"{quote(name)} is tried now")
 
 
-@actors.command(short_help="Drop a recorded call of an actor.")
+@actors.command(short_help="Cancel a recorded call.")
 @click.argument("actor_type", metavar="TYPE")
 @click.argument("key")
 @click.argument("name")
@@ -265,7 +262,7 @@ def retry(*, actor_type: str, key: str, name: str, key_kind: str, endpoint: str,
 def cancel(
     *, actor_type: str, key: str, name: str, key_kind: str, endpoint: str, timeout: float, as_json: bool
 ) -> None:
-    """Drop the call NAME that the actor TYPE:KEY has recorded, with all its repetitions."""
+    """Cancel the recorded call NAME of the actor TYPE:KEY, including all repetitions."""
     run(_change(actor_of(actor_type, key, key_kind), name, endpoint, timeout, cancel=True))
     if as_json:
         print_json({"cancelled": name})

@@ -40,10 +40,10 @@ def join_command(place: str, *, cluster_id: str = "default", is_node: bool = Tru
     return f"orbit-lite serve --join {place}{cluster}" + (f" --bind {bind}" if bind else "")
 
 
-@click.command(short_help="Print a command that joins another machine to the cluster.")
+@click.command(short_help="Print the command that joins another machine.")
 @click.option("--role", type=_ROLES, default="voter", show_default=True, help="What the machine may do.")
 @click.option("--ttl", type=Duration(), default="24h", show_default=True, help="How long the token is valid.")
-@click.option("--once", is_flag=True, help="Let in one machine only.")
+@click.option("--once", is_flag=True, help="Make the token single-use.")
 @endpoint_option
 @timeout_option
 @json_option
@@ -73,13 +73,12 @@ async def _invite(role: str, ttl: float, *, once: bool, endpoint: str, timeout: 
     return f"{token.text}@{report.node.url.partition('://')[2]}", report.cluster_id
 
 
-@click.group(short_help="Show and change the certificates of a cluster.", invoke_without_command=True)
+@click.group(short_help="Manage the certificates of a cluster.", invoke_without_command=True)
 @click.pass_context
 def cert(context: click.Context) -> None:
-    """Show and change the certificates of a cluster.
+    """Manage the certificates of a cluster.
 
-    Nodes renew theirs by themselves. A cluster file holds everything that a program needs to call a cluster.
-    """
+    Nodes renew theirs automatically. A cluster file holds everything that a program needs to call a cluster."""
     show_verbs(context)
 
 

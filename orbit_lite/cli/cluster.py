@@ -224,7 +224,7 @@ def _certificate(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
 @timeout_option
 @json_option
 def nodes(*, endpoint: str, timeout: float, as_json: bool) -> None:
-    """List the members of the cluster, as the asked node sees them."""
+    """List the members of the cluster, as the queried node sees them."""
     views = run(_nodes(endpoint, timeout))
     if as_json:
         print_json([_node_document(view) for view in views])
@@ -268,7 +268,7 @@ def _node_document(view: NodeView) -> Json:
 
 
 @click.command()
-@click.option("--stop", is_flag=True, help="End the node's process once it is drained.")
+@click.option("--stop", is_flag=True, help="Stop the node's process once it is drained.")
 @click.option(
     "--timeout", type=Duration(), metavar="DURATION", help="Time for running calls. Default: as the node is configured."
 )

@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 __all__ = ["dump", "timeline"]
 
 
-@click.command(short_help="Save the last events of a node.")
+@click.command(short_help="Save the recent events of a node.")
 @click.option("--out", type=click.Path(path_type=Path), metavar="FILE", help="Write to this file instead of stdout.")
 @endpoint_option
 @timeout_option
 @json_option
 def dump(*, out: Path | None, endpoint: str, timeout: float, as_json: bool) -> None:
-    """Write the last events of a node, one JSON object a line: elections, members, warnings and errors.
+    """Write the recent events of a node as JSON Lines: elections, members, warnings and errors.
 
     The node keeps the last 2,000 in memory. `timeline` merges the files of several nodes.
     """
@@ -65,7 +65,7 @@ def _document(name: str, event: Event) -> dict[str, object]:
 @timeout_option
 @json_option
 def timeline(*, files: tuple[Path, ...], last: int, endpoint: str, timeout: float, as_json: bool) -> None:
-    """Show the last events of all nodes in one order, even if their clocks differ.
+    """Merge the recent events of all nodes into one timeline, even if their clocks differ.
 
     The order is that of the cluster's log: term, then entry. Without a FILE from `dump`, ask all members that the node
     knows.

@@ -16,9 +16,9 @@ __all__ = ["explain"]
 @click.argument("code", required=False)
 @json_option
 def explain(*, code: str | None, as_json: bool) -> None:
-    """Tell the cause of the error CODE, how to check it, and how to fix it.
+    """Explain the cause of the error CODE, how to check it, and how to fix it.
 
-    CODE is an ORB code, its number, or the name of a class of errors. Without it, list all of them.
+    CODE is an ORB code, its number, or the name of an error class. Without it, list all of them.
     """
     if code is None:
         rows = [(known, explanation.name) for known, explanation in CODES.items()]

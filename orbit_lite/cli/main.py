@@ -25,29 +25,29 @@ __all__ = ["cli", "main"]
 #: Each verb: its module in this package, and what `--help` says about it. So `--help` loads no verb, and each verb
 #: loads only what it needs itself.
 _VERBS = {
-    "actors": ("actors", "List actors, and see what one does and keeps."),
+    "actors": ("actors", "Inspect actors and their recorded calls."),
     "call": ("call", "Call a method of any gRPC server, by reflection."),
-    "cert": ("certificates", "Show and change the certificates of a cluster."),
+    "cert": ("certificates", "Manage the certificates of a cluster."),
     "completion": ("about", "Print the completion script for a shell."),
     "config": ("settings", "Show all settings and where they come from."),
     "demo": ("demo.command", "Run a demo: a bank on a cluster of nodes."),
     "doctor": ("doctor.command", "Find what is wrong with a cluster."),
     "drain": ("cluster", "Let a node finish its running calls and accept no new ones."),
-    "dump": ("events", "Write down the last events of a node."),
+    "dump": ("events", "Save the recent events of a node."),
     "explain": ("explain", "Explain an error by its ORB code."),
     "generate": ("generate", "Generate Python modules from .proto files."),
     "health": ("health", "Check whether a node is serving."),
-    "invite": ("certificates", "Print the line by which another machine joins."),
+    "invite": ("certificates", "Print the command that joins another machine."),
     "invoke": ("invoke", "Call a method of an actor."),
     "nodes": ("cluster", "List the members of the cluster."),
-    "raft": ("raft", "Show a cluster's consensus, and change its members."),
+    "raft": ("raft", "Inspect Raft, change its members, back up and restore."),
     "rebalance": ("rebalance", "Spread actors over nodes that have joined."),
     "serve": ("serve", "Run a node until it is stopped."),
-    "sim": ("sim", "Test Raft or actors in simulated clusters with many faults."),
+    "sim": ("sim", "Run simulated clusters with injected faults."),
     "status": ("cluster", "Show the status of a node."),
     "timeline": ("events", "Show what happened in a cluster, in order."),
     "top": ("top", "Watch the cluster live."),
-    "tx": ("transactions", "See open transactions, and decide lost ones."),
+    "tx": ("transactions", "Inspect open transactions, and resolve those in doubt."),
     "version": ("about", "Print the versions of orbit-lite and Python."),
 }
 
@@ -83,7 +83,7 @@ class _Program(click.Group):
 )
 @click.pass_context
 def cli(context: click.Context) -> None:
-    """Run the nodes of an orbit-lite cluster, and ask them questions."""
+    """Run, inspect and manage an orbit-lite cluster."""
     show_verbs(context)
 
 

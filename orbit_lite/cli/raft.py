@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 __all__ = ["raft"]
 
 
-@click.group(short_help="Show a cluster's consensus, and change its members.", invoke_without_command=True)
+@click.group(short_help="Inspect Raft, change its members, back up and restore.", invoke_without_command=True)
 @click.pass_context
 def raft(context: click.Context) -> None:
-    """Show a cluster's consensus, and change its members.
+    """Inspect Raft, change its members, back up and restore.
 
-    `transfer`, `add`, `promote` and `remove` find the leader by any member. `inspect`, `restore`, `recover` and
+    `transfer`, `add`, `promote` and `remove` find the leader via any member. `inspect`, `restore`, `recover` and
     `lower-term` work on the files of a node that is not running.
     """
     show_verbs(context)
@@ -135,13 +135,13 @@ def _print(report: RaftReport) -> None:
     )
 
 
-@raft.command(short_help="Hand the leadership over.")
+@raft.command(short_help="Transfer leadership to another node.")
 @click.argument("target", required=False)
 @endpoint_option
 @timeout_option
 @json_option
 def transfer(*, target: str | None, endpoint: str, timeout: float, as_json: bool) -> int:
-    """Hand the leadership to the node TARGET. Default: the voter with the most complete log."""
+    """Transfer leadership to the node TARGET. Default: the voter with the most complete log."""
     return run(_transfer(target, endpoint, timeout, as_json=as_json))
 
 
@@ -226,7 +226,7 @@ async def _remove(node_id: NodeId, endpoint: str, timeout: float, *, as_json: bo
     return 0
 
 
-@raft.command(short_help="Let a node write a snapshot, or take a backup.")
+@raft.command(short_help="Take a snapshot or a backup.")
 @click.option("--out", type=click.Path(path_type=Path), metavar="FILE", help="Write a backup to this file instead.")
 @click.option("--replace", is_flag=True, help="With --out: replace an existing FILE once the new backup is complete.")
 @click.option(
@@ -246,7 +246,7 @@ def snapshot(
     timeout: float,
     as_json: bool,
 ) -> int:
-    """Let a node save its state as a snapshot, and delete the log before it.
+    """Take a snapshot of a node's state, and compact its log.
 
     With --out, write a backup for `restore`: everything that the node has applied. The leader has applied everything
     that was acknowledged; other nodes may be slightly behind. For a node that is not running, add --data-dir.

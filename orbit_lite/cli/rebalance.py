@@ -27,7 +27,7 @@ _NODES_AT_ONCE = 8
 @click.command(short_help="Spread actors over nodes that have joined.")
 @click.option("--dry-run", is_flag=True, help="Show what would move, and move nothing.")
 @click.option(
-    "--rate", type=WholeNumber(1, 100_000), default=200, show_default=True, help="Actors a second that a node moves."
+    "--rate", type=WholeNumber(1, 100_000), default=200, show_default=True, help="Moves per second on each node."
 )
 @click.option(
     "--include",
@@ -44,7 +44,7 @@ def rebalance(
     """Move actors to nodes that have joined. Nodes also do this by themselves, slowly.
 
     An actor moves between two calls, and its waiting calls follow it. Actors that keep their state only in memory stay.
-    Ctrl-C stops the moves; run the command again to go on. The exit status is 1 if a node failed.
+    Ctrl-C stops the moves; run the command again to resume. The exit status is 1 if a node failed.
     """
     nodes, failed = run(_ask_all(endpoint, 0 if dry_run else rate, include, timeout))
     incoming = sum((Counter(node.planned) for node in nodes.values()), Counter[str]())

@@ -42,7 +42,7 @@ _OPTIONS = (
     ),
     click.option("-n", "--node-id", metavar="[NS:]KEY", help="Identity of the node. Default: random."),
     click.option("--advertise", metavar="HOST[:PORT]", help="Address that other nodes use for this one."),
-    click.option("--new-cluster", is_flag=True, default=None, help="Found a new cluster, which other nodes can join."),
+    click.option("--new-cluster", is_flag=True, default=None, help="Create a new cluster, which other nodes can join."),
     click.option(
         "--join",
         multiple=True,
@@ -52,7 +52,7 @@ _OPTIONS = (
     click.option(
         "--cluster-file",
         metavar="FILE",
-        help="Join by this file instead, which `orbit-lite cert export` has written.",
+        help="Join with a file from `orbit-lite cert export` instead.",
     ),
     click.option(
         "--secure/--insecure",
@@ -62,13 +62,13 @@ _OPTIONS = (
     click.option(
         "-s", "--seed-nodes", multiple=True, metavar="ID@URL,...", help="Nodes to which this one announces itself."
     ),
-    click.option("--directory", metavar="URL", help="Find the other nodes by etcd: etcd://HOST:PORT,HOST:PORT."),
+    click.option("--directory", metavar="URL", help="Find the other nodes through etcd: etcd://HOST:PORT,HOST:PORT."),
     click.option("--cluster-id", metavar="ID", help="Name of the cluster. Nodes of other clusters are refused."),
     click.option(
         "--actors", "actor_modules", multiple=True, metavar="MODULE", help="Module of actors to host; repeat for more."
     ),
-    click.option("--shards", metavar="N|auto", help="Cores on which actors run; auto: all. Default: 1."),
-    click.option("--shard-port", metavar="PORT", help="First of the further shards' ports. Default: any free ones."),
+    click.option("--shards", metavar="N|auto", help="Event loops that run actors; auto: one per core. Default: 1."),
+    click.option("--shard-port", metavar="PORT", help="Port of shard 1; later shards count up. Default: free ports."),
     click.option("--data-dir", metavar="DIR", help="Folder for the node's state. Default: NODE-ID.orbit."),
     click.option("--state", metavar="URL", help="Keep the state of actors in a database: postgresql://USER@HOST/NAME."),
     click.option("-l", "--log-level", metavar="LEVEL", help="debug, info, warning, error or critical."),

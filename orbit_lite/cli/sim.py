@@ -27,16 +27,16 @@ __all__ = ["sim"]
 _PROGRESS_INTERVAL = 1.0  # seconds
 
 
-@click.command(short_help="Test Raft, actors or the directory in simulated clusters.")
+@click.command(short_help="Run simulated clusters with injected faults.")
 @click.option("--actors", is_flag=True, help="Simulate a bank of durable actors on top of a simulated log.")
 @click.option("--directory", is_flag=True, help="Simulate the directory on etcd.")
 @click.option("--fleet", type=WholeNumber(2, 10_000), help="Measure the directory on etcd with this many nodes.")
 @click.option("--seeds", type=WholeNumber(1), default=100, show_default=True, help="Number of runs.")
 @click.option("--first-seed", type=WholeNumber(0), default=0, show_default=True, help="Seed of the first run.")
-@click.option("--nodes", type=WholeNumber(1, 9), help="Founders of each cluster. Default: 3 and 5 by turns.")
+@click.option("--nodes", type=WholeNumber(1, 9), help="Initial cluster size. Default: alternately 3 and 5.")
 @click.option("--steps", type=WholeNumber(1), default=2000, show_default=True, help="Events with faults in each run.")
 @click.option("--jobs", type=WholeNumber(1), help="Number of processes. Default: one for each processor.")
-@click.option("--brief", is_flag=True, help="Do not search for a shorter run that fails.")
+@click.option("--brief", is_flag=True, help="Do not shrink a failing run.")
 @json_option
 def sim(
     *,
@@ -53,12 +53,13 @@ def sim(
 ) -> int:
     """Test Raft in simulated clusters with many faults, one run for each seed.
 
-    Messages are lost, doubled or late; disks are slow, full or torn; processes die, stop and return; members come and
-    go. All rules of Raft are checked after every step, and the clients' history is checked for linearizability. The
-    first broken rule ends the simulation with exit status 1, its seed, and the shortest trace that was found.
+    Messages are lost, duplicated or delayed; disks are slow, full or torn; processes crash, pause and restart;
+    members come and go. All rules of Raft are checked after every step, and the clients' history is checked for
+    linearizability. The first broken rule ends the simulation with exit status 1, its seed, and the shortest trace
+    that was found.
 
     With --actors, customers of a bank move money between actors, in transactions, by recorded calls and to a database,
-    while nodes die, stop and lose each other. No money may appear or disappear, and no call may count twice.
+    while nodes crash, pause or are partitioned. No money may appear or disappear, and no call may count twice.
 
     With --directory, nodes find actors while they fail, and while etcd is down, wiped or restored. No actor may run on
     two nodes. --fleet 1000 takes a large cluster through failures and an upgrade, and prints what each costs.

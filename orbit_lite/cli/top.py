@@ -31,10 +31,10 @@ _MOODS = {"good": "", "bad": "red", "plain": ""}
 @timeout_option
 @json_option
 def top(*, endpoint: str, timeout: float, as_json: bool) -> None:
-    """Watch the cluster live: nodes, calls, latencies, methods, events. Ctrl-C ends it.
+    """Watch the cluster live: nodes, calls, latencies, methods, events. Ctrl-C quits.
 
-    If the asked node dies, it goes on with another one. With --json, or without a terminal, it prints the present state
-    and ends.
+    If the queried node dies, it fails over to another. With --json, or without a terminal, it prints the current
+    state and exits.
     """
     run(_top(endpoint, timeout, as_json=as_json))
 

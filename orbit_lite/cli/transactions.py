@@ -33,22 +33,22 @@ __all__ = ["tx"]
 _NAMED = 3
 
 
-@click.group(short_help="See open transactions, and decide lost ones.", invoke_without_command=True)
+@click.group(short_help="Inspect open transactions, and resolve those in doubt.", invoke_without_command=True)
 @click.pass_context
 def tx(context: click.Context) -> None:
-    """See transactions that have not ended, and decide those whose coordinator is lost."""
+    """Inspect open transactions, and resolve those whose coordinator is lost."""
     show_verbs(context)
 
 
-@tx.command("list", short_help="List transactions that have not ended.")
+@tx.command("list", short_help="List open transactions.")
 @click.option("--in-doubt", is_flag=True, help="Only those that wait for a coordinator outside the cluster.")
-@click.option("--resolved", is_flag=True, help="Instead, list what operators have decided, the last decision first.")
+@click.option("--resolved", is_flag=True, help="List the decisions of operators instead, newest first.")
 @click.option("--limit", type=WholeNumber(1, (1 << 32) - 1), help="Show at most this many. Default: the node's limit.")
 @endpoint_option
 @timeout_option
 @json_option
 def list_(*, in_doubt: bool, resolved: bool, limit: int | None, endpoint: str, timeout: float, as_json: bool) -> None:
-    """List the transactions of the cluster that have not ended, the oldest first."""
+    """List the cluster's open transactions, oldest first."""
     listing = run(_list("", limit, endpoint, timeout, in_doubt=in_doubt, resolved=resolved))
     views = listing.transactions
     if as_json:
@@ -73,7 +73,7 @@ def list_(*, in_doubt: bool, resolved: bool, limit: int | None, endpoint: str, t
 @timeout_option
 @json_option
 def show(*, id: str, endpoint: str, timeout: float, as_json: bool) -> int:
-    """Show how far the transaction ID is, what it holds, and what an operator has decided about it.
+    """Show the state of the transaction ID, its locks, and any decision by an operator.
 
     The cluster remembers a transaction for some minutes after its end, and longer if an operator has decided.
     """
@@ -91,19 +91,20 @@ def show(*, id: str, endpoint: str, timeout: float, as_json: bool) -> int:
     return 0
 
 
-@tx.command(short_help="Decide how a transaction ends.")
+@tx.command(short_help="Commit or abort a transaction manually.")
 @click.argument("id")
-@click.option("--commit", "outcome", flag_value="commit", help="Carry out what it does.")
-@click.option("--abort", "outcome", flag_value="abort", help="Undo what it has done.")
-@click.option("--reason", required=True, metavar="TEXT", help="Why. The cluster keeps it with your name and the time.")
+@click.option("--commit", "outcome", flag_value="commit", help="Commit the transaction.")
+@click.option("--abort", "outcome", flag_value="abort", help="Roll the transaction back.")
+@click.option("--reason", required=True, metavar="TEXT", help="The reason, which is saved with your name and the time.")
 @endpoint_option
 @timeout_option
 @json_option
 def resolve(*, id: str, outcome: str | None, reason: str, endpoint: str, timeout: float, as_json: bool) -> None:
-    """Decide how the transaction ID ends, because its coordinator is lost for good.
+    """Commit or abort the transaction ID when its coordinator is permanently lost.
 
-    Others who take part may have got the opposite outcome from the coordinator: compare with them first. A transaction
-    of this cluster's own can only be aborted. Its function may run again then.
+    Other participants may have received the opposite outcome from the coordinator: check them first.
+
+    A transaction that this cluster coordinates can only be aborted. Its function may then run again.
     """
     if outcome is None:
         raise click.UsageError("say --commit or --abort", click.get_current_context())

@@ -50,7 +50,7 @@ class _Amount(_AmountType):
     "-i", "--input", "source", metavar="FILE", help="CSV of from, to, amount, note; - is stdin. Default: a sample."
 )
 @click.option("--nodes", type=WholeNumber(1, _MOST_NODES), default=3, show_default=True, help="Number of nodes.")
-@click.option("--shards", type=WholeNumber(1, _MOST_SHARDS), default=1, show_default=True, help="Cores of each node.")
+@click.option("--shards", type=WholeNumber(1, _MOST_SHARDS), default=1, show_default=True, help="Shards per node.")
 @click.option(
     "--directory",
     type=click.Choice(["raft", "etcd"]),
@@ -58,7 +58,9 @@ class _Amount(_AmountType):
     show_default=True,
     help="How the nodes find each other and the accounts. etcd starts an etcd, which must be installed.",
 )
-@click.option("--opening", type=_Amount(), default="1000.00", show_default=True, help="First balance of each account.")
+@click.option(
+    "--opening", type=_Amount(), default="1000.00", show_default=True, help="Opening balance of each account."
+)
 @click.option("--kill/--no-kill", default=None, help="Kill two nodes while transfers run.  [default: with 3 or more]")
 @click.option(
     "--keep/--no-keep",
