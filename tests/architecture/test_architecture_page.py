@@ -12,6 +12,7 @@ from orbit_lite import OrbitNode
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "contributing" / "architecture.md").read_text(encoding="utf-8")
+RECIPES = (ROOT / "docs" / "contributing" / "README.md").read_text(encoding="utf-8")
 CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["tool"]["importlinter"]["contracts"]
 
 
@@ -35,8 +36,8 @@ def test_its_picture_names_packages_that_exist() -> None:
     assert [name for name in named if not exists(name)] == []
 
 
-@pytest.mark.parametrize("name", sorted(set(re.findall(r"`((?:orbit_lite|tests)/[\w/.]+)`", PAGE))))
-def test_files_that_it_names_exist(name: str) -> None:
+@pytest.mark.parametrize("name", sorted(set(re.findall(r"`((?:orbit_lite|tests)/[\w/.]+)`", PAGE + RECIPES))))
+def test_files_that_it_and_the_recipes_name_exist(name: str) -> None:
     assert (ROOT / name).exists()
 
 
