@@ -9,7 +9,7 @@ from orbit_lite.directory import DirectoryMachine, NodeChange, Placement, Replic
 from orbit_lite.errors import ClusterError, ConfigurationError
 from orbit_lite.model import NodeId, NodeStatus
 from orbit_lite.node.cluster.consensus import NodeConsensus
-from orbit_lite.node.cluster.homes import HomeWatch
+from orbit_lite.node.cluster.home_watch import HomeWatch
 from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.parts import Part
 from orbit_lite.node.readiness import Facts

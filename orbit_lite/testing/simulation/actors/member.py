@@ -32,7 +32,7 @@ from orbit_lite.model import (
     TransactionMessage,
     TransactionOperation,
 )
-from orbit_lite.node.cluster.homes import HomeWatch
+from orbit_lite.node.cluster.home_watch import HomeWatch
 from orbit_lite.records import ACTORS, ActorResource, Deliveries, HoldingJournal, RecordsMachine
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.testing.simulation.actors.log import Log, Replica

@@ -26,7 +26,7 @@ from orbit_lite.model import (
     NodeId,
     NodeInfo,
 )
-from orbit_lite.node.cluster.homes import HomeWatch
+from orbit_lite.node.cluster.home_watch import HomeWatch
 from orbit_lite.raft import RaftConfig, RaftConsensus
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import VirtualTimeLoop, run
