@@ -78,7 +78,8 @@ async def _invite(role: str, ttl: float, *, once: bool, endpoint: str, timeout: 
 def cert(context: click.Context) -> None:
     """Manage the certificates of a cluster.
 
-    Nodes renew theirs automatically. A cluster file holds everything that a program needs to call a cluster."""
+    Nodes renew theirs automatically. A cluster file holds everything that a program needs to call a cluster.
+    """
     show_verbs(context)
 
 
