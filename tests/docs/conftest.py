@@ -66,9 +66,9 @@ class Program:
             )
         os.close(write)
 
-    def read_until(self, pattern: str) -> bool:
-        """Wait for an output that begins as the pattern says. Returns whether it came."""
-        while not re.match(pattern, shape(self.output), re.DOTALL):
+    def read_until(self, pattern: str, *, end: str = "") -> bool:
+        """Wait for an output that begins as the pattern says and ends with `end`. Returns whether it came."""
+        while not (re.match(pattern, shape(self.output), re.DOTALL) and self.output.endswith(end)):
             ready, _, _ = select.select([self._end], [], [], PATIENCE)
             try:
                 data = os.read(self._end, 65536) if ready else b""
@@ -223,14 +223,18 @@ class Reader:
 
     def _talk(self, place: str, real: str, shown: str, typed: str) -> None:
         """Type into a program when it has printed what is shown before, and leave it by Ctrl-D."""
-        program = Program(real, typed=True)
+        program = self._running[place] = Program(real, typed=True)
         place_of_text = re.search(rf"^(.*: )?{re.escape(typed)}$", shown, re.MULTILINE)
         assert place_of_text is not None, f"{place}\n{typed!r} is not shown"
-        assert program.read_until(pattern(shown[: place_of_text.end() - len(typed)])), f"{place}\n{program.output}"
+        before = shown[: place_of_text.end() - len(typed)]
+        # A line break may arrive after its line. The echo of the typed text must not get between them.
+        end = "\n" if before.endswith("\n") else ""
+        assert program.read_until(pattern(before), end=end), f"{place}\n{program.output}"
         program.type(f"{typed}\n")
         assert program.read_until(pattern(shown)), f"{place}\n{program.output}"
         program.type("\x04")
         assert program.process.wait(timeout=PATIENCE) == 0, f"{place}\n{program.output}"
+        del self._running[place]
 
     def leave(self) -> None:
         """Stop what still runs."""
