@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Self, SupportsInt
@@ -122,7 +122,7 @@ class Etcd:
         lease: a `Lease` or its id, with which the key expires. Raises LeaseExpired if it has ended.
         """
         request = pb.PutRequest(to_bytes(key), to_bytes(value), int(lease))
-        return (await self._failover.call(methods.PUT, request, timeout)).header.revision
+        return await self._failover.call(methods.PUT, request, timeout)
 
     async def create(
         self, key: str | bytes, value: str | bytes, *, lease: SupportsInt = 0, timeout: float | None = None
@@ -161,14 +161,15 @@ class Etcd:
     async def txn(
         self,
         *conditions: Condition,
-        then: Sequence[Operation] = (),
-        otherwise: Sequence[Operation] = (),
+        then: Iterable[Operation] = (),
+        otherwise: Iterable[Operation] = (),
         timeout: float | None = None,
     ) -> TxnResult:
         """Run `then` if all conditions hold, else `otherwise`, in one atomic step.
 
         By default etcd allows 128 conditions, and as many operations in each branch.
         """
+        then, otherwise = tuple(then), tuple(otherwise)
         only_reads = all(isinstance(operation, Get) for operation in (*then, *otherwise))
         method = methods.IDEMPOTENT_TXN if only_reads else methods.TXN
         response = await self._failover.call(method, request_of(conditions, then, otherwise), timeout)
@@ -191,6 +192,7 @@ class Etcd:
     async def lock(self, name: str, *, ttl: float = 10.0) -> AsyncIterator[Lock]:
         """Wait for a lock, and hold it for an `async with` block. Contenders get it in the order in which they came.
 
+        name: the lock uses the keys below `NAME/`. Keep other keys and locks out of there.
         ttl: seconds after which the lock of a dead holder passes on. A block whose lease is lost ends as in `lease`.
         A process that stalls notices that too late, so guard its writes by `Lock.is_held` or `Lock.revision`.
         """
@@ -235,7 +237,15 @@ class Etcd:
 
         Recent versions of etcd tell the other fields only to root.
         """
-        return await asyncio.gather(*(self._status(channel, timeout) for channel in self._failover.channels))
+        members = await asyncio.gather(*(self._status(channel, timeout) for channel in self._failover.channels))
+        first = next((member for member in members if member.cluster_id), members[0])
+        apart = f"it belongs to another cluster than {first.endpoint}"
+        return [
+            member
+            if member.cluster_id in (0, first.cluster_id)
+            else replace(member, problems=(apart, *member.problems))
+            for member in members
+        ]
 
     async def _status(self, channel: PooledChannel, timeout: float) -> MemberStatus:
         failover, url = self._failover, channel.endpoint.url
@@ -253,8 +263,9 @@ class Etcd:
         except OrbitError as raw:
             problem = translate(raw)
             return MemberStatus(url, () if isinstance(problem, PermissionDenied) else (quote(problem.message),))
-        problems, is_leader = tuple(map(quote, said.errors)), said.leader == said.header.member_id
-        return MemberStatus(url, problems, quote(said.version), is_leader, said.header.revision, said.db_size)
+        header, problems, version = said.header, tuple(map(quote, said.errors)), quote(said.version)
+        is_leader = said.leader == header.member_id
+        return MemberStatus(url, problems, version, is_leader, header.revision, said.db_size, header.cluster_id)
 
     @property
     def endpoint(self) -> str:

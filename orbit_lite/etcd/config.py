@@ -18,7 +18,8 @@ from orbit_lite.rpc.endpoint import Endpoint
 __all__ = ["EtcdConfig"]
 
 PORT = 2379
-_URL = re.compile(r"(etcds?)://(?:(.*)@)?([^/?]*)([^?]*)(?:\?(.*))?", re.DOTALL)
+#: The login ends at the last @ before the options: both a password and the path of a file may contain one.
+_URL = re.compile(r"(etcds?)://(?:((?:(?!\?(?:cacert|cert|key)=).)*)@)?([^/?]*)([^?]*)(?:\?(.*))?", re.DOTALL)
 _FORM = "Write etcd://HOST:PORT,HOST:PORT, or etcds://USER:PASSWORD@HOST:PORT?cacert=FILE&cert=FILE&key=FILE"
 #: Option of the URL → its variables: Orbit-RS's name, then etcdctl's.
 _FILES = {

@@ -10,6 +10,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable
+from math import inf
 from time import monotonic
 from typing import TypeVar
 
@@ -64,10 +65,15 @@ class Failover:
             metadata = self.login.metadata if needs_leader else self.login.leaderless
             return channel.unary_unary(method.path, request, method.response, timeout=limit, metadata=metadata)
 
-        return self.run(attempt, timeout, is_idempotent=method.is_idempotent)
+        return self.run(attempt, timeout, is_idempotent=method.is_idempotent, needs_leader=needs_leader)
 
     async def run(
-        self, attempt: Callable[[PooledChannel, float], Awaitable[R]], timeout: float | None, *, is_idempotent: bool
+        self,
+        attempt: Callable[[PooledChannel, float], Awaitable[R]],
+        timeout: float | None,
+        *,
+        is_idempotent: bool,
+        needs_leader: bool = True,
     ) -> R:
         """Run `attempt(channel, seconds)` on one member after the other, until it succeeds.
 
@@ -84,7 +90,8 @@ class Failover:
         while True:
             channel, shown = self.current, login.metadata
             try:
-                if now >= login.renew_at:
+                # A login needs a leader. So a call that needs none uses its token until etcd refuses it.
+                if now >= login.renew_at and (needs_leader or login.renew_at == -inf):
                     await login.renew(channel, min(patience, end - now))
                     now, shown = monotonic(), login.metadata
                 return await attempt(channel, min(patience, end - now) if is_idempotent else end - now)

@@ -17,6 +17,7 @@ from orbit_lite.errors import Executed, LeaseExpired, OrbitError
 from orbit_lite.etcd.failover import BACKOFF, Failover
 from orbit_lite.etcd.methods import GRANT, RENEW, REVOKE, Method
 from orbit_lite.rpc.client.pool import PooledChannel
+from orbit_lite.rpc.context import deadline_scope
 from orbit_proto import etcdserverpb as pb
 
 __all__ = ["Lease", "grant", "hold"]
@@ -47,7 +48,7 @@ class Lease:
         renewed, sent = await _timed(self._failover, RENEW, pb.LeaseRequest(self.id), timeout)
         if renewed.ttl <= 0:
             self.expires_at = -math.inf
-            raise LeaseExpired(f"lease {self.id:x} has expired in etcd, or was revoked", retryable=False)
+            raise self._ended()
         if self.expires_at > -math.inf:  # not revoked meanwhile
             self.expires_at = max(self.expires_at, sent + renewed.ttl)
 
@@ -59,6 +60,8 @@ class Lease:
         failure = None
         while True:
             await asyncio.sleep(max(self.remaining - self.ttl * 2 / 3, min(self.remaining, BACKOFF.first)))
+            if self.expires_at == -math.inf:
+                raise self._ended()
             if not self.remaining:
                 problem = f"lease {self.id:x} was not renewed within {self.ttl} s"
                 raise LeaseExpired(f"{problem}: {failure}" if failure else problem, retryable=False) from failure
@@ -75,6 +78,9 @@ class Lease:
         self.expires_at = -math.inf
         with suppress(LeaseExpired):
             await self._failover.call(REVOKE, pb.LeaseRequest(self.id), timeout)
+
+    def _ended(self) -> LeaseExpired:
+        return LeaseExpired(f"lease {self.id:x} has expired in etcd, or was revoked", retryable=False)
 
     def __int__(self) -> int:
         return self.id
@@ -101,6 +107,7 @@ async def hold(failover: Failover, ttl: float) -> AsyncIterator[Lease]:
             await lease.keep_alive()
         except OrbitError as error:
             interruption.reschedule(-math.inf)
+            error.executed = Executed.MAYBE  # a part of the block has run
             return error
         return None
 
@@ -108,11 +115,12 @@ async def hold(failover: Failover, ttl: float) -> AsyncIterator[Lease]:
     try:
         async with interruption:
             yield lease
+        if keeper.done() and (loss := keeper.result()) is not None:  # the block has missed or ignored its cancellation
+            raise loss
         if lease.expires_at > -math.inf and not lease.remaining:  # the block has kept the event loop from running
             raise LeaseExpired(f"lease {lease.id:x} ran out during the block", executed=Executed.MAYBE, retryable=False)
     except TimeoutError:
         if interruption.expired() and (loss := keeper.result()) is not None:
-            loss.executed = Executed.MAYBE  # a part of the block has run
             raise loss from loss.__cause__
         raise
     finally:
@@ -120,7 +128,8 @@ async def hold(failover: Failover, ttl: float) -> AsyncIterator[Lease]:
         await asyncio.wait([keeper])
         try:
             if lease.remaining:
-                await lease.revoke(timeout=min(lease.remaining, failover.timeout))
+                with deadline_scope(None, inherit=False):  # the caller's deadline may be what has ended the block
+                    await lease.revoke(timeout=min(lease.remaining, failover.timeout))
         except OrbitError as error:
             log.warning("%r was not revoked, and will expire instead: %s", lease, error)
 

@@ -9,13 +9,13 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import dataclass
 
-from orbit_lite.errors import LeaseExpired
+from orbit_lite.errors import ConfigurationError, LeaseExpired, quote
 from orbit_lite.etcd.errors import Compacted
 from orbit_lite.etcd.failover import Failover
 from orbit_lite.etcd.lease import Lease
 from orbit_lite.etcd.methods import IDEMPOTENT_TXN, RANGE
 from orbit_lite.etcd.txn import Condition, Get, Key, Put, request_of, result_of
-from orbit_lite.etcd.values import key_range, to_bytes
+from orbit_lite.etcd.values import key_range, key_value, to_bytes
 from orbit_lite.etcd.watch import Watch
 from orbit_proto import etcdserverpb as pb
 
@@ -60,6 +60,11 @@ async def acquire(failover: Failover, name: str, lease: Lease) -> Lock:
             raise LeaseExpired(f"the key {key!r} was deleted while it waited for its lock", retryable=False)
         if len(queue.kvs) == 1:
             return lock
+        if not queue.kvs[1].lease:
+            raise ConfigurationError(
+                f"the lock {name!r} would wait for ever behind the key {quote(key_value(queue.kvs[1]).key)!r}, which "
+                f"has no lease. Choose a name that has no other keys below it, such as 'locks/{name}'"
+            )
         with suppress(Compacted):
             async with Watch(failover, pb.WatchCreateRequest(queue.kvs[1].key), after=queue.header.revision) as watch:
                 await watch.next_batch()

@@ -86,11 +86,16 @@ class MemberStatus:
     is_leader: bool = False
     revision: int = 0
     size_bytes: int = 0
+    cluster_id: int = 0
 
 
 def to_bytes(data: str | bytes) -> bytes:
-    """Return the bytes of a key or a value."""
-    return data.encode("utf-8", "surrogateescape") if isinstance(data, str) else data
+    """Return the bytes of a key or a value. Raises TypeError for other types: None or 0 would be stored as empty."""
+    if isinstance(data, str):
+        return data.encode("utf-8", "surrogateescape")
+    if isinstance(data, bytes):
+        return data
+    raise TypeError(f"keys and values of etcd are str or bytes, got {type(data).__name__}")
 
 
 def key_range(key: str | bytes, *, prefix: bool) -> tuple[bytes, bytes]:

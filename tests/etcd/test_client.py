@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+from contextlib import ExitStack, suppress
+from typing import Any
 
 import pytest
 
-from orbit_lite.errors import ConnectError, Executed, OrbitError
+from orbit_lite.errors import ConfigurationError, ConnectError, Executed, OrbitError
 from orbit_lite.etcd import Compacted, Delete, Etcd, Get, Key, KeyValue, LeaseExpired, Put, mirror
+from orbit_lite.rpc.context import deadline_scope
+from orbit_lite.rpc.deadline import Deadline
 
 
 async def test_a_key_is_put_read_and_deleted(etcd: Etcd) -> None:
@@ -54,6 +58,12 @@ async def test_a_request_that_etcd_refuses_says_that_it_had_no_effect(etcd: Etcd
         assert (caught.value.executed, caught.value.attempt) == (Executed.NO, 1)
 
 
+@pytest.mark.parametrize("value", [None, 0, 5, {}])
+async def test_a_value_that_is_neither_text_nor_bytes_is_refused(etcd: Etcd, value: Any) -> None:
+    with pytest.raises(TypeError, match="str or bytes"):
+        await etcd.update("a", lambda _: value)
+
+
 async def test_a_closed_client_fails_at_once(etcd: Etcd) -> None:
     await etcd.close()
     with pytest.raises(ConnectError, match="closed"):
@@ -72,6 +82,11 @@ async def test_a_transaction_runs_one_branch_and_returns_its_results(etcd: Etcd)
     again = await etcd.txn(Key("a").value == "1", then=then, otherwise=[Get("b")])
     assert not again
     assert again.results == (await etcd.get("b"),)
+
+
+async def test_operations_may_come_from_a_generator(etcd: Etcd) -> None:
+    await etcd.txn(then=(Put(key, "") for key in "ab"))
+    assert await etcd.count("") == 2
 
 
 async def test_each_attribute_of_a_key_can_be_compared(etcd: Etcd) -> None:
@@ -118,6 +133,27 @@ async def test_a_block_that_stalls_beyond_its_lease_is_told(etcd: Etcd) -> None:
     with pytest.raises(LeaseExpired, match="during the block"):
         async with etcd.lease(600) as lease:
             lease.expires_at -= 600
+
+
+async def test_a_block_that_swallows_its_cancellation_is_still_told_of_its_lost_lease(etcd: Etcd) -> None:
+    with pytest.raises(LeaseExpired, match="revoked"):  # noqa: PT012
+        async with etcd.lease(600) as lease:
+            with suppress(asyncio.CancelledError):
+                await lease.revoke()
+                await asyncio.Event().wait()
+
+
+async def test_a_lock_is_released_although_the_deadline_of_its_holder_has_passed(etcd: Etcd) -> None:
+    with ExitStack() as handler:
+        async with etcd.lock("job", ttl=600):
+            handler.enter_context(deadline_scope(Deadline.after(0)))
+    assert not await etcd.count("job/")
+
+
+async def test_a_lock_does_not_wait_for_ever_behind_an_ordinary_key(etcd: Etcd) -> None:
+    await etcd.put("jobs/1", "resize")
+    with pytest.raises(ConfigurationError, match="jobs/1"):
+        await etcd.lock("jobs", ttl=600).__aenter__()
 
 
 async def test_a_lock_has_one_holder_at_a_time_and_fences_the_earlier_ones(etcd: Etcd) -> None:

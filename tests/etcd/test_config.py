@@ -20,6 +20,7 @@ from orbit_lite.etcd import Etcd, EtcdConfig
         ("etcd://a,b:1,[::1]", {"ETCD_ENDPOINTS": "c"}, "etcd://a:2379,b:1,[::1]:2379"),
         ("etcds://me:p@ss/word@a/shop", {}, "etcds://a:2379/shop"),
         ("etcd://a?cacert=/ca.pem", {}, "etcds://a:2379"),
+        ("etcds://me:pw@a?cacert=/run/credentials/orbit@1.service/ca.pem", {}, "etcds://a:2379"),
         ("etcd://a", {"ETCD_TLS_CA_FILE": "/ca.pem"}, "etcds://a:2379"),
         (None, {"ETCDCTL_ENDPOINTS": "https://a:1, https://b:2"}, "etcds://a:1,b:2"),
         (None, {"ETCD_ENDPOINTS": "etcd://a,b", "ETCDCTL_ENDPOINTS": "c"}, "etcd://a:2379,b:2379"),

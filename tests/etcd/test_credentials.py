@@ -73,7 +73,10 @@ async def test_calls_and_watches_outlive_their_token(
     ):
         enable_authentication(server)
         async with watcher.watch("s") as watch:
-            while handled(server, "Authenticate", "OK") < 3:
+            await writer.put("shelf", "")
+            logins = handled(server, "Authenticate", "OK")
+            while handled(server, "Authenticate", "OK") == logins:
+                await asyncio.sleep(0.1)
                 await writer.put("shelf", "")
             assert bool(handled(server, "Put", "Unauthenticated")) is not is_foreseen
             await server.kill(0)

@@ -6,11 +6,14 @@ import asyncio
 import itertools
 import random
 from collections import Counter
+from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError
-from orbit_lite.etcd import Etcd, LeaseExpired
+from orbit_lite.etcd import Etcd, LeaseExpired, failover
 from orbit_lite.etcd.cursor import has_watch_fixes
 from orbit_lite.etcd.failover import outlast
 from orbit_lite.testing.etcd import LocalEtcd
@@ -22,7 +25,8 @@ async def put(etcd: Etcd, key: str) -> None:
 
 
 async def test_a_client_survives_a_killed_member_and_a_lost_quorum(cluster: LocalEtcd) -> None:
-    async with Etcd(cluster.url, timeout=30) as etcd, etcd.watch("", prefix=True) as watch:
+    etcd = Etcd(cluster.url, user="me", password="unchecked", timeout=30)
+    async with etcd, etcd.watch("", prefix=True) as watch:
         lease = await etcd.grant(600)
         await cluster.kill(first := cluster.endpoints.index(etcd.endpoint))
         await cluster.leader()
@@ -30,13 +34,15 @@ async def test_a_client_survives_a_killed_member_and_a_lost_quorum(cluster: Loca
         await lease.renew()
         assert (await anext(watch)).key == "a"
 
-        reading = asyncio.create_task(anext(watch))
         await cluster.kill(*{0, 1, 2} - {first, cluster.endpoints.index(etcd.endpoint)})
-        while not any("no leader" in str(status.problems) for status in await etcd.status()):
-            pass
-        with pytest.raises(OrbitError, match="no leader") as caught:
-            await etcd.put("refused", "", timeout=1)
+        while not any("no leader" in str(status.problems) for status in await etcd.status()):  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+        one_round = mock.patch.object(failover, "BACKOFF", Backoff(1.0, low=100.0, high=100.0))
+        with one_round, pytest.raises(OrbitError, match="no leader") as caught:
+            await etcd.put("refused", "")
         assert caught.value.executed is Executed.NO
+        reading = asyncio.create_task(anext(watch))
+        etcd._failover.login.renew_at = 0.0  # the token is due, and only a leader gives a new one
         assert await etcd.get("a", stale=True) is not None
 
         await cluster.start(first)
@@ -45,9 +51,10 @@ async def test_a_client_survives_a_killed_member_and_a_lost_quorum(cluster: Loca
 
 
 async def test_a_hanging_member_is_left_and_a_write_to_it_is_not_repeated(cluster: LocalEtcd) -> None:
-    async with Etcd(cluster.url, timeout=1) as etcd:
+    async with Etcd(cluster.url, timeout=30) as etcd:
         await put(etcd, "a")
         async with etcd.watch("b") as watch:
+            etcd._failover.timeout = 1.0
             cluster.pause(cluster.endpoints.index(etcd.endpoint))
             reading = asyncio.create_task(anext(watch))
             with pytest.raises(TimeoutError) as caught:
@@ -57,6 +64,16 @@ async def test_a_hanging_member_is_left_and_a_write_to_it_is_not_repeated(cluste
             await put(etcd, "b")
             assert (await reading).key == "b"
             assert await etcd.get("unknown", timeout=30) is None
+
+
+async def test_the_status_tells_if_the_endpoints_are_not_one_cluster(server: LocalEtcd, tmp_path: Path) -> None:
+    async with (
+        LocalEtcd(tmp_path, election_timeout=0.1) as other,
+        Etcd(",".join(server.endpoints + other.endpoints)) as etcd,
+    ):
+        first, second = await etcd.status(timeout=30)
+    assert not first.problems
+    assert f"another cluster than {first.endpoint}" in second.problems[0]
 
 
 async def test_a_block_ends_when_its_lease_cannot_be_renewed(server: LocalEtcd, etcd: Etcd) -> None:
