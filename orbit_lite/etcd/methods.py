@@ -27,7 +27,7 @@ _HEADER = re.compile(rb"\x0a[\x08-\x7f]\x08%b\x10%b\x18(%b)\x20%b" % (_ID, _ID, 
 
 
 class Revision(int):
-    """The response to a put. It skips the header's two ids of 64 bits, which would take a quarter of the put's time."""
+    """The response to a put. It skips the header's two ids of 64 bits, which are slow to decode."""
 
     @staticmethod
     def FromString(data: bytes) -> int:  # noqa: N802  # the name by which a channel decodes

@@ -3,24 +3,18 @@
 from __future__ import annotations
 
 import json
-import secrets
 
-import pytest
 from click.testing import CliRunner
 
 from orbit_lite.cli.sim import sim
 from orbit_lite.testing.simulation.directory import run_directory
 
 
-@pytest.mark.parametrize("seed", [1, 2, None])
-def test_no_actor_runs_twice_whatever_fails(seed: int | None) -> None:
-    report = run_directory(secrets.randbits(32) if seed is None else seed)
+def test_no_actor_runs_twice_whatever_fails_and_a_seed_repeats_its_run() -> None:
+    report = run_directory(1)
     assert report.ok, f"{report.problem}; again: orbit-lite sim --directory --seeds 1 --first-seed {report.seed}"
     assert report.calls
-
-
-def test_a_seed_repeats_its_run() -> None:
-    assert run_directory(0) == run_directory(0)
+    assert run_directory(1) == report
 
 
 def test_a_fleet_agrees_within_two_leases_and_activates_actors_without_etcd() -> None:

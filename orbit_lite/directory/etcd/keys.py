@@ -42,6 +42,7 @@ class Member:
 
     life: the id of its lease in etcd. incarnation: grows with each start of the process. ended: an earlier life of this
     process, which runs no actors any more; 0: none. storage: identifies where it keeps durable state; empty: nowhere.
+    longest_lease: see `View.longest_lease`.
     """
 
     info: NodeInfo
@@ -50,6 +51,7 @@ class Member:
     lease_duration: float
     ended: int = 0
     storage: str = ""
+    longest_lease: float = 0.0
 
     @property
     def seniority(self) -> tuple[int, int]:
@@ -61,6 +63,7 @@ class Member:
         own = {
             "incarnation": self.incarnation,
             "lease_ms": round(self.lease_duration * 1000),
+            "longest_lease_ms": round(self.longest_lease * 1000),
             "ended": f"{self.ended:x}",
             "storage": self.storage,
         }
@@ -113,6 +116,7 @@ class Entry:
             integer(document, "lease_ms", 1, LONGEST_LEASE_MS) / 1000,
             int(text(document, "ended"), 16),
             text(document, "storage"),
+            integer(document, "longest_lease_ms", 0, LONGEST_LEASE_MS) / 1000,
         )
 
 

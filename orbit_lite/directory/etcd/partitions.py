@@ -9,6 +9,7 @@ import logging
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
 from typing import Any
 
+from orbit_lite.converters.records import actor_to_text
 from orbit_lite.directory.etcd.keys import Member, Owner, member_key, partition_of
 from orbit_lite.directory.etcd.ports import Answer, Page, Peer
 from orbit_lite.directory.etcd.session import Session
@@ -52,7 +53,6 @@ class Partitions:
         self._owners = self._view.owners
         self._life = 0
         self._purged = 0
-        self._trusted_losses = 0  # the session's lost leases when this node last completed a table
 
     def peer(self, member: Member) -> Peer:
         """Return the directory of a member, which may be this one."""
@@ -109,7 +109,9 @@ class Partitions:
         actors = session.holdings.report(set(partitions)) if partitions else []
         is_settled = self._view.is_settled
         for start in range(0, len(actors) or 1, _PAGE):
-            yield Page(actors[start : start + _PAGE], is_settled)
+            if start:
+                await asyncio.sleep(0)  # a long report must not delay the renewal of the lease
+            yield Page([(actor_to_text(actor), epoch) for actor, epoch in actors[start : start + _PAGE]], is_settled)
 
     # ------------------------------------------------------------ a new owner
 
@@ -131,7 +133,7 @@ class Partitions:
             overdue = loop.time() - session.lease_duration
             await self._eject(table, [life for life, since in failing.items() if since < overdue])
             await asyncio.sleep(session.pause(rounds))
-        self._trusted_losses = session.leases_lost
+        session.survivors = ()  # this node reaches them all
         _log.debug("= %d partitions were rebuilt in %.2f s", len(table.partitions), loop.time() - began)
 
     async def _collect(self, table: Table, queue: Iterator[int]) -> None:
@@ -145,7 +147,7 @@ class Partitions:
         try:
             async with contextlib.aclosing(self.peer(member).report(table.owner, partitions, member.life)) as pages:
                 async for page in pages:
-                    if (room := room - len(page.actors)) < 0:
+                    if (room := room - max(1, len(page.actors))) < 0:
                         return False
                     table.take(member.life, page)
         except OrbitError as error:
@@ -156,12 +158,12 @@ class Partitions:
     async def _eject(self, table: Table, lives: Sequence[int]) -> None:
         """End lives that reach etcd, but have not answered for a lease. Else one such node blocks every new owner.
 
-        The fault may be this node's. So most members must have answered, and a node that was ejected ejects nobody.
+        The fault may be this node's. So most members must have answered, and it spares those that may have ejected it.
         """
-        if len(table.reported) <= len(lives) or self._trusted_losses != self._session.leases_lost:
+        if len(table.reported) <= len(lives):
             return
         for life in lives:
-            if (member := self._view.live.get(life)) is not None:
+            if life not in self._session.survivors and (member := self._view.live.get(life)) is not None:
                 _log.warning("%s does not answer at %s, and is ejected", member.info.id, member.info.url)
                 try:
                     await self._session.store.delete(member_key(member.info.id), life)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from typing import Any, cast
@@ -10,7 +11,7 @@ from orbit_lite.actors.routing import MAX_KEY, MAX_NAME
 from orbit_lite.directory.etcd.keys import Owner
 from orbit_lite.directory.etcd.ports import Answer, Page, Peer
 from orbit_lite.errors import ParseError, quote
-from orbit_lite.rpc import CallContext, ConnectionPool, ServerCall
+from orbit_lite.rpc import CallContext, ConnectionPool, DeadlineExceeded, ServerCall
 from orbit_proto.orbit import lite
 
 __all__ = ["DirectoryPeerClient", "DirectoryPeerService"]
@@ -49,22 +50,30 @@ class DirectoryPeerService(lite.DirectoryPeerBase):
 
 
 class DirectoryPeerClient:
-    """The `Peer` at a URL. timeout: seconds for each call."""
+    """The `Peer` at a URL. timeout: seconds for each call, and for each page of a report, which may have thousands."""
 
     def __init__(self, pool: ConnectionPool, timeout: float, url: str) -> None:
-        self._stub = lite.DirectoryPeerStub(pool.channel(url, retry=False), timeout=timeout)
+        self._stub = lite.DirectoryPeerStub(pool.channel(url, retry=False))
+        self._timeout = timeout
 
     async def locate(self, owner: Owner, actor: str, asker: int) -> Answer:
-        reply = await self._stub.locate(lite.LocateRequest(*owner, actor, asker))
+        reply = await self._stub.locate(lite.LocateRequest(*owner, actor, asker), timeout=self._timeout)
         return Answer(reply.life, reply.epoch, quote(reply.waits, 500))
 
     async def vacate(self, actor: str, epoch: int) -> None:
-        await self._stub.vacate(lite.PlacedActor(actor, epoch))
+        await self._stub.vacate(lite.PlacedActor(actor, epoch), timeout=self._timeout)
 
     async def report(self, owner: Owner, partitions: Sequence[int], life: int) -> AsyncGenerator[Page, None]:
         stream = self._stub.list_placed(lite.ListPlacedRequest(*owner, list(partitions), life))
         async with aclosing(cast("AsyncGenerator[lite.ListPlacedResponse, None]", stream)) as replies:
-            async for reply in replies:
+            while True:
+                try:
+                    async with asyncio.timeout(self._timeout):
+                        reply = await anext(replies, None)
+                except TimeoutError:
+                    raise DeadlineExceeded(f"no page of the report came within {self._timeout:g} s") from None
+                if reply is None:
+                    return
                 yield Page([(_limited(placed.actor), placed.epoch) for placed in reply.actors], reply.is_settled)
 
 

@@ -66,6 +66,8 @@ class Session:
         #: The present life with its actors. Between two lives, its number is 0.
         self.holdings = Holdings(0, self.view)
         self.leases_lost = 0
+        #: The lives that were members when this node lost its lease. One of them may have ejected it.
+        self.survivors: tuple[int, ...] = ()
         #: Why the last renewal failed; empty: it did not.
         self.problem = "this node has not registered in etcd yet"
         self.failure: NodeSuperseded | None = None
@@ -265,7 +267,8 @@ class Session:
             self._revision, self._unconfirmed = written, set()
 
     def _describe(self, info: NodeInfo, life: int) -> bytes:
-        return Member(info, life, self._incarnation, self.lease_duration, self._ended, self._host.storage).encode()
+        storage, longest = self._host.storage, self.view.longest_lease
+        return Member(info, life, self._incarnation, self.lease_duration, self._ended, storage, longest).encode()
 
     def _succeed(self, entry: Entry | None) -> None:
         """Prepare to replace the key of an earlier process. Raises NodeSuperseded for that of a later one."""
@@ -294,6 +297,7 @@ class Session:
 
     def _lease_lost(self, left: float) -> None:
         self.leases_lost += 1
+        self.survivors = tuple(self.view.live)
         self.problem = self.problem or "etcd did not confirm this node's registration in time"
         self._drop_life()
         _log.error("the lease of %s in etcd is over, and its actors end: %s", self._host.info.id, self.problem)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable
 from typing import NamedTuple
 
-from orbit_lite.converters.records import actor_from_text, actor_to_text
+from orbit_lite.converters.records import actor_from_text
 from orbit_lite.directory.etcd.keys import COUNTER_BITS, Owner, partition_of
 from orbit_lite.directory.etcd.ports import Answer, Page
 from orbit_lite.directory.etcd.view import View
@@ -132,6 +132,6 @@ class Holdings:
         """Return whether the question is for this life, and `accept` refuses the grants of the owners before."""
         return life == self.life and owner in self._view.owners
 
-    def report(self, partitions: Container[int]) -> list[tuple[str, int]]:
+    def report(self, partitions: Container[int]) -> list[tuple[AddressableReference, int]]:
         """Return the actors in the partitions, with their epochs."""
-        return [(actor_to_text(actor), epoch) for actor, (epoch, where) in self.actors.items() if where in partitions]
+        return [(actor, epoch) for actor, (epoch, where) in self.actors.items() if where in partitions]

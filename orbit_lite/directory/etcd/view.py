@@ -31,6 +31,9 @@ class View:
         self.suspects: dict[int, tuple[Member, float]] = {}
         #: Until this time, lives may run actors that vanished before the last listing; None: there are none.
         self.blind_until: float | None = math.inf
+        #: The longest lease of the lives that may run actors. Each member publishes it: leases differ during a rolling
+        #: change of the setting, and a new node must also outwait a life that it has never seen.
+        self.longest_lease = lease_duration
         #: Nodes without a life, by key, and the time when they left; the earliest first.
         self.departed: dict[str, tuple[Member, float]] = {}
         #: The owners by partition. Terms never decrease here, whatever etcd says.
@@ -56,7 +59,8 @@ class View:
         self.revision = revision
         self.listings += 1
         self._listed_term = max(owner.term for owner in self.owners)
-        self.blind_until = now + max([self._lease_duration, *(each.lease_duration for each in self.live.values())])
+        self.longest_lease = max([self.longest_lease, *(member.longest_lease for member in self.live.values())])
+        self.blind_until = now + self.longest_lease
         return lost
 
     def apply(self, entries: Iterable[Entry], now: float) -> list[NodeId]:
@@ -77,7 +81,7 @@ class View:
     def _take_owners(self, entry: Entry) -> None:
         self.owners_revision = 0 if entry.value is None else entry.revision
         self.needs_terms = True
-        if isinstance(owners := entry.content, tuple) and all(map(_may_follow, self.owners, owners)):
+        if isinstance(owners := entry.content, tuple) and _may_follow(self.owners, owners):
             self.owners, self.needs_terms = owners, False
 
     def _remove(self, key: str, now: float) -> Member | None:
@@ -103,6 +107,7 @@ class View:
             self.endings += 1
             return
         self._by_key[key] = self.live[member.life] = member
+        self.longest_lease = max(self.longest_lease, member.lease_duration)
         self._hosts = None
         if self._senior is not None and member.seniority < self._senior.seniority:
             self._senior = member
@@ -118,6 +123,8 @@ class View:
         for life in [life for life, (_, until) in self.suspects.items() if until <= moment]:
             del self.suspects[life]
             self.endings += 1
+        if self.longest_lease > self._lease_duration and self.is_settled:
+            self.longest_lease = max([self._lease_duration, *(member.lease_duration for member in self.live.values())])
         forgotten = []
         for member, since in self.departed.values():
             if moment - since < _DEPARTED_LEASES * self._lease_duration:
@@ -166,5 +173,7 @@ class View:
         return self._hosts.get(addressable_type, ())
 
 
-def _may_follow(old: Owner, new: Owner) -> bool:
-    return new == old or new.term > old.term
+def _may_follow(before: Sequence[Owner], after: Sequence[Owner]) -> bool:
+    """Return whether each change has a term that no partition had before."""
+    latest = max(owner.term for owner in before)
+    return all(new == old or new.term > latest for old, new in zip(before, after, strict=True))

@@ -19,6 +19,11 @@ LEASE = 12.0
 ACTORS = [AddressableReference.of("Account", number) for number in range(24)]
 
 
+@pytest.fixture(autouse=True)
+def repeatable_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit_lite.directory.etcd.session.random", Random(0))
+
+
 def now() -> float:
     return asyncio.get_running_loop().time()
 
@@ -174,6 +179,50 @@ async def test_a_node_that_no_other_reaches_is_ejected_rather_than_blocking_new_
     await asyncio.sleep(5 * LEASE)
     assert all(table.is_complete for table in new.directory.partitions.tables.values())
     assert cluster.total("leases_lost_total") == silent.directory.session.leases_lost == 1
+
+
+@virtual_time
+async def test_such_a_node_is_also_ejected_after_all_nodes_have_lost_their_leases() -> None:
+    cluster = await running()
+    cluster.network.cut |= {frozenset((cluster.nodes["b"].url, node.url)) for node in cluster.nodes.values()}
+    cluster.etcd.stop()
+    await asyncio.sleep(LEASE)
+    cluster.etcd.start()
+    await asyncio.sleep(6 * LEASE)
+    assert cluster.total('"serving"}') >= 42
+
+
+@virtual_time
+async def test_two_nodes_that_do_not_reach_each_other_do_not_eject_each_other_by_turns() -> None:
+    cluster = await running()
+    cluster.network.cut.add(frozenset((cluster.nodes["b"].url, cluster.start("d").url)))
+    await asyncio.sleep(10 * LEASE)
+    assert cluster.total("leases_lost_total") == 1
+
+
+@virtual_time
+async def test_a_new_node_waits_for_the_longer_lease_of_a_node_that_it_has_never_seen() -> None:
+    cluster = Cluster()
+    cluster.network.lease_duration = 10 * LEASE
+    old = cluster.start("b")
+    cluster.network.lease_duration = LEASE
+    cluster.start("a")
+    await asyncio.sleep(11 * LEASE)
+    await cluster.homes()
+    cluster.network.cut.add(frozenset((old.url, ETCD)))
+    cluster.etcd.revoke(old.directory.session.holdings.life)
+    cluster.start("c")
+    await asyncio.sleep(1)
+    await cluster.nodes["a"].shut_down()
+    new = cluster.start("a")
+    await asyncio.sleep(2 * LEASE)
+    actor = next(iter(old.actors))
+    assert old.directory.epoch_of(actor)
+    with pytest.raises(PlacementUnavailable):
+        await cluster.activate(actor)
+    await asyncio.sleep(7 * LEASE)
+    assert await cluster.activate(actor)
+    assert {member.longest_lease for member in new.directory.session.view.live.values()} == {LEASE}
 
 
 @virtual_time

@@ -46,6 +46,12 @@ def test_terms_do_not_go_back_with_a_restored_etcd() -> None:
     assert set(assign(view, 0.0)) == {Owner(1, 10)}
 
 
+def test_an_owner_gains_no_partition_without_a_new_term_since_it_would_not_rebuild_it() -> None:
+    view = listed(member(1), Entry(OWNERS, encode_owners([Owner(1, 9), Owner(2, 8)] * 32), 1))
+    view.apply([owners(9)], 0.0)  # by a node that found no owners, in the same second
+    assert view.needs_terms
+
+
 def test_only_a_node_that_knows_a_later_term_can_vouch_for_the_time_before_a_listing() -> None:
     view = listed(member(1), owners(9))
     view.vouch(9)

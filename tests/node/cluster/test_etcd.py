@@ -15,6 +15,7 @@ from orbit_lite import OrbitNode, actor
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.cli.doctor.checks import Verdict, examine
 from orbit_lite.cli.doctor.command import see
+from orbit_lite.directory.etcd.view import View
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError
 from orbit_lite.etcd import Etcd
 from orbit_lite.node import NodeConfig
@@ -22,6 +23,9 @@ from orbit_lite.rpc import Channel
 from orbit_lite.security.config import SecurityConfig
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
+
+#: For tests that must wait for a lease.
+SHORT = {"lease_duration": 6, "announce_interval": 1}
 
 
 @actor("Witness")
@@ -47,7 +51,7 @@ class Cluster:
         self._stack = stack
 
     async def start(self, name: str, **settings: Any) -> OrbitNode:
-        usual = {"directory": self.etcd.url, "actors": [Witness], "lease_duration": 4, "announce_interval": 1}
+        usual = {"directory": self.etcd.url, "actors": [Witness]}
         settings = {"port": 0, **usual, **settings}
         return await self._stack.enter_async_context(OrbitNode(node_id=name, **settings))
 
@@ -62,6 +66,20 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         pytest.skip("etcd is not installed")
     async with LocalEtcd(tmp_path / "etcd", election_timeout=0.1) as etcd, AsyncExitStack() as stack:
         yield Cluster(etcd, stack)
+
+
+@pytest.fixture(autouse=True)
+def no_cold_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Skip the wait after a node's first listing, so that leases can be long enough for an overloaded machine."""
+    replace = View.replace
+
+    def trust(view: View, *listing: Any) -> object:
+        lost = replace(view, *listing)
+        if view.listings == 1:
+            view.blind_until = None
+        return lost
+
+    monkeypatch.setattr(View, "replace", trust)
 
 
 def test_the_password_of_etcd_is_never_shown() -> None:
@@ -113,6 +131,7 @@ async def test_the_bank_runs_on_etcd_and_postgresql_with_own_certificates(
             for method in ("Locate", "Vacate", "ListPlaced"):
                 with pytest.raises(AuthenticationError, match="needs the role"):
                     await client.unary_unary(f"/orbit.lite.DirectoryPeer/{method}", b"", bytes, timeout=30)
+        await a.wait_for_members(2)
         await ready(a, b)
         names = [f"customer-{number}" for number in range(8)]
         await a.actor(Account, "bank").credit(800)
@@ -127,7 +146,8 @@ async def test_the_bank_runs_on_etcd_and_postgresql_with_own_certificates(
 
 @pytest.mark.crash
 async def test_activations_write_nothing_and_outlast_a_compaction_and_a_restart_of_etcd(cluster: Cluster) -> None:
-    a, b = [await cluster.start(name, lease_duration=10) for name in "ab"]
+    a, b = [await cluster.start(name) for name in "ab"]
+    await a.wait_for_members(2)
     await ready(a, b)
     async with Etcd(cluster.etcd.url) as etcd:
         revision = await etcd.put("other", "")
@@ -136,16 +156,16 @@ async def test_activations_write_nothing_and_outlast_a_compaction_and_a_restart_
         await etcd.compact(revision + 1)
     await cluster.etcd.kill(0)
     await cluster.etcd.start(0)
-    assert await homes(await cluster.start("c", lease_duration=10)) == before
+    assert await homes(await cluster.start("c")) == before
 
 
 @pytest.mark.crash
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_epochs_grow_although_etcd_loses_its_data(cluster: Cluster, tmp_path: Path, is_restored: bool) -> None:
-    a, data = await cluster.start("a"), tmp_path / "etcd/etcd-0"
+    a, data = await cluster.start("a", **SHORT), tmp_path / "etcd/etcd-0"
     await ready(a)
     shutil.copytree(data, tmp_path / "backup")
-    b = await cluster.start("b")
+    b = await cluster.start("b", **SHORT)
     await a.wait_for_members(2)
     before = await homes(a)
     await cluster.etcd.kill(0)
@@ -163,7 +183,7 @@ async def test_epochs_grow_although_etcd_loses_its_data(cluster: Cluster, tmp_pa
 @pytest.mark.crash
 async def test_a_raft_group_moves_to_etcd_and_never_uses_two_directories(cluster: Cluster, tmp_path: Path) -> None:
     async def start(name: str, **settings: Any) -> OrbitNode:
-        return await cluster.start(name, data_dir=tmp_path / name, actors=[Account], **settings)
+        return await cluster.start(name, data_dir=tmp_path / name, actors=[Account], **SHORT, **settings)
 
     a = await start("a", directory=None)
     await a.actor(Account, "alice").credit(5)
