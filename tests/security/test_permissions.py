@@ -14,7 +14,12 @@ from orbit_lite.security.signing import can_sign
 @pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 async def test_the_table_has_every_method_of_a_node_and_no_other(tmp_path: Path) -> None:
     async with OrbitNode(
-        port=0, data_dir=tmp_path, new_cluster=True, secure=True, server=ServerConfig(report_load=True)
+        port=0,
+        data_dir=tmp_path,
+        new_cluster=True,
+        secure=True,
+        server=ServerConfig(report_load=True),
+        directory="etcd://127.0.0.1:1",
     ) as node:
         assert node.server is not None
         assert set(node.server.methods) == set(METHODS), "say in `METHODS` who may call a new method"
