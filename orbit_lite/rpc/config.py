@@ -33,7 +33,7 @@ __all__ = ["BreakerConfig", "PoolConfig", "RetryConfig", "ServerConfig", "Transp
 MIB = 1 << 20
 #: The gRPC length prefix has 32 bits.
 LARGEST_MESSAGE = (1 << 32) - 1
-#: Servers take a client that pings more often than this for an attacker (gRFC A8).
+#: Servers treat a client that pings more often than this as an attacker (gRFC A8).
 SHORTEST_KEEP_ALIVE = 10.0
 COMPRESSION = optional(choice({"gzip": "gzip"}))
 #: The balancing policies by their names here and in gRPC.
@@ -48,7 +48,7 @@ POLICIES = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransportConfig(Config):
-    """Settings of calls to others."""
+    """Settings of outgoing calls."""
 
     max_connections_per_endpoint: int = whole(10, 1, 1000, also=("ORBIT_MAX_CONNECTIONS",))
     """Most connections that a pool opens to one endpoint. It opens another one only when the open ones are
@@ -139,10 +139,10 @@ class BreakerConfig(Config):
     """Time until an open breaker admits a probe. It doubles each time the probe fails."""
 
     max_open_time: float = seconds(10.0, 0.001, 3600.0)
-    """Largest such time."""
+    """Upper bound of `open_time` as it doubles."""
 
     recovery_time: float = seconds(10.0, 0.0, 3600.0)
-    """Time in which an endpoint that returns grows from a tenth of its balanced calls to all."""
+    """Time in which a recovered endpoint ramps up from a tenth to its full share of balanced calls."""
 
     latency_tolerance: float | None = number(None, 1.1, 1000.0, none="off")
     """Multiple of an endpoint's best latency at which its concurrency limit falls; None = it falls only when the server
@@ -176,7 +176,7 @@ class PoolConfig(Config):
     connection backoff begins with 1 s."""
 
     redial_max: float = seconds(1.0, 0.0, 3600.0)
-    """Largest such delay. The delay grows by a factor of 1.6 with each failure in a row; gRPC stops at 120 s."""
+    """Maximum redial delay. The delay grows by a factor of 1.6 with each failure in a row; gRPC stops at 120 s."""
 
     policy: str = setting("least_request", choice(POLICIES))
     """How balanced channels pick an endpoint: least_request, round_robin, pick_first or weighted."""
@@ -215,7 +215,7 @@ class ServerConfig(Config):
     """Time for the TLS handshake, and again for the HTTP/2 preface."""
 
     max_handshakes: int = whole(200, 1, 10_000_000)
-    """TLS handshakes at once. Above this the server drops the oldest one of the host that has most."""
+    """Concurrent TLS handshakes. Above this the server drops the oldest one of the host with the most."""
 
     keep_alive_interval: float | None = seconds(7200.0, SHORTEST_KEEP_ALIVE, none="off")
     """Silence after which a PING tests a connection; None = never (gRFC A9)."""
@@ -253,7 +253,7 @@ class ServerConfig(Config):
     never those of consensus, health checks, transactions or operators; None = it sheds nothing."""
 
     report_load: bool = flag(False)
-    """Tell clients the calls, errors and CPU time per second, for their `weighted` policy (ORCA, gRFC A51)."""
+    """Report calls, errors and CPU time per second to clients, for their `weighted` policy (ORCA, gRFC A51)."""
 
     cancel_grace: float = seconds(5.0, 0.0, 3600.0)
     """Time for the cleanup of a cancelled handler before the server stops waiting for it."""
@@ -262,9 +262,9 @@ class ServerConfig(Config):
     """"gzip": compress replies for callers that accept it. The server always accepts compressed requests."""
 
     max_connections: int | None = whole(None, 1, 10_000_000, none="auto")
-    """Connections at once. Above this the server closes the connection that has been idle for longest, or the new one
-    if none is idle. None = three quarters of the files that the process may open, at most 10,000; the rest is for the
-    store, the log and outgoing calls."""
+    """Concurrent connections. Above this the server closes the connection that has been idle for longest, or the new
+    one if none is idle. None = three quarters of the files that the process may open, at most 10,000; the rest is for
+    the store, the log and outgoing calls."""
 
     max_connection_idle: float | None = seconds(300.0, 0.1, none="off")
     """Time without calls after which the server closes a connection by GOAWAY; None = never."""

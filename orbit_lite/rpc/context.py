@@ -38,7 +38,7 @@ class Peer:
     """The other end of a connection.
 
     host, port: its address; both None on a Unix socket. certificate: the result of `ssl.SSLSocket.getpeercert`, None
-    without TLS. identity: who the certificate speaks for, None if it does not say it.
+    without TLS. identity: the identity in the certificate, None if it has none.
     """
 
     host: str | None = None
@@ -93,7 +93,7 @@ class CallContext:
     served: ref[Answering] | None = field(default=None, repr=False, compare=False)
     """The call that is being served. The reference is weak because the call refers to this context."""
     identity: Caller | None = None
-    """Who makes the call, by a certificate or a token; None if the server asks nobody."""
+    """The caller, identified by a certificate or a token; None if the server does not authenticate."""
 
     def add_initial_metadata(self, metadata: MetadataLike | Metadata) -> None:
         """Send this metadata before the first reply. Raises MetadataError, and Internal if the first reply was sent."""
@@ -116,7 +116,7 @@ class CallContext:
 
 
 class Scope(Protocol):
-    """What code runs in: a call that is served, or a `deadline_scope`."""
+    """The scope of running code: a call that is served, or a `deadline_scope`."""
 
     @property
     def deadline(self) -> Deadline | None: ...

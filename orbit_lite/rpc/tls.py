@@ -25,7 +25,7 @@ _SESSIONS = 100
 
 
 class Caller(Protocol):
-    """Who a peer has proved to be; `orbit_lite.model.Identity`."""
+    """A peer's authenticated identity; `orbit_lite.model.Identity`."""
 
     @property
     def cluster(self) -> str: ...
@@ -36,13 +36,13 @@ class Caller(Protocol):
 
 
 class Sessions:
-    """The last whole handshake with each server. The next connection can resume its session, which takes less time.
+    """The last full handshake with each server. The next connection can resume its session, which takes less time.
 
     A session ends with the context that it began with, and so with the certificates of both sides.
     """
 
     def __init__(self) -> None:
-        # With the session once it was asked for, since OpenSSL copies all certificates in it each time.
+        # Caches the session on first use, since OpenSSL copies all certificates in it each time.
         self._last: dict[str, tuple[ssl.SSLObject, ssl.SSLSession | None]] = {}
 
     def with_server(self, url: str, context: ssl.SSLContext) -> ssl.SSLSession | None:
@@ -87,7 +87,7 @@ class TlsCredentials(Protocol):
         ...
 
     def recognise(self, certificate: Mapping[str, Any] | None, *, is_server: bool) -> Caller | None:
-        """Return who the peer is, by its verified certificate; None if the certificate does not say it.
+        """Return the peer's identity from its verified certificate; None if the certificate has none.
 
         is_server: the peer is a server. Raises AuthenticationError if this side must not talk to it.
         """
@@ -95,7 +95,7 @@ class TlsCredentials(Protocol):
 
 
 class FixedCredentials:
-    """A context of the user's own. None = what clients trust by default: the system's certificate authorities."""
+    """A user-supplied context. None = what clients trust by default: the system's certificate authorities."""
 
     is_required = False
     local_name = "localhost"
@@ -135,5 +135,5 @@ TlsLike = ssl.SSLContext | TlsCredentials
 
 
 def tls_credentials(given: TlsLike | None) -> TlsCredentials:
-    """Return what a function got as its argument `ssl`."""
+    """Convert an `ssl` argument to credentials."""
     return FixedCredentials(given) if given is None or isinstance(given, ssl.SSLContext) else given

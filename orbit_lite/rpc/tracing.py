@@ -1,6 +1,6 @@
 """Spans of gRPC calls, named as in OpenTelemetry's semantic conventions for RPC.
 
-A client's span covers one call. If the call is repeated, each repetition has a span below it. The trace's context
+A client's span covers one call. If the call is retried, each retry has a span below it. The trace's context
 travels as metadata, in the form that the process has chosen: W3C's traceparent by default.
 """
 
@@ -46,8 +46,7 @@ class Served(Protocol):
 class CallTracing(Tracing):
     """Makes the spans of a server, or those of a channel or pool.
 
-    decided_by: metadata whose senders decide themselves which calls are traced: those that come without a trace have
-    none.
+    decided_by: metadata whose senders decide themselves which calls are traced: their untraced calls stay untraced.
     """
 
     __slots__ = ("_decided_by",)
@@ -80,7 +79,7 @@ class CallTracing(Tracing):
     def stream(self, endpoint: Endpoint) -> Interceptor:
         """Return an interceptor for a call with a stream of messages.
 
-        The span is not the present one within the call: a generator that makes the call would leave it behind in the
+        The span is not the current one within the call: a generator that makes the call would leave it behind in the
         code that iterates.
         """
         return partial(self._stream, endpoint)
@@ -110,7 +109,7 @@ class CallTracing(Tracing):
     # ------------------------------------------------------------ servers
 
     def serves(self, head: RequestHead) -> bool:
-        """Return whether a request that has just come needs a span."""
+        """Return whether a new request needs a span."""
         if head.traceparent or not self.ratio:
             return bool(head.traceparent)
         return self.begins() and self._decided_by not in head.metadata

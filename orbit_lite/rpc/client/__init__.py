@@ -1,6 +1,6 @@
 """Outgoing calls. Every call to another process takes these steps, and each file decides one of them:
 
-    credentials   what this side shows to servers, and which servers it trusts
+    credentials   what this side presents to servers, and which servers it trusts
     balance/      which endpoints a service has, and which of them takes the call; absent for a single endpoint
     breaker       whether an endpoint has failed so often that it gets no call
     limit         how many calls an overloaded endpoint gets at a time; `admission` applies these two

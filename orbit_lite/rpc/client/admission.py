@@ -1,7 +1,8 @@
 """Admit the calls to one endpoint, as `breaker` and `limit` decide, and report what these two do.
 
 An open breaker refuses calls. Unary calls above the limit wait in line, so a burst takes longer but loses nothing. They
-wait for half of their time at most: under lasting overload, the server would else get only calls that expire there.
+wait for half of their timeout at most: under lasting overload, the server would otherwise get only calls that expire
+there.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ __all__ = ["Admission"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
-#: Most calls in line. It can take all that were running or waiting for a connection when the overload began.
+#: Maximum queue length. It fits all calls that were running or waiting for a connection when the overload began.
 LONGEST_LINE = 2 * MAX_WAITING
 #: The share of an endpoint at its limit: balancers use it only if no other has room.
 _LAST_RESORT = 1e-9
@@ -50,7 +51,7 @@ class Admission:
         self._refused = {"open": 0, "limit": 0}
 
     def share(self, now: float) -> float:
-        """Return the part of its usual calls that the endpoint should get; 0 = it refuses them."""
+        """Return the fraction of its usual calls that the endpoint should get; 0 = it refuses them."""
         share = self.breaker.share(now)
         return share * _LAST_RESORT if self.is_active and not self._has_room(now) else share
 
@@ -105,7 +106,7 @@ class Admission:
             self._advance()
 
     def _advance(self, is_timer: bool = False) -> None:
-        """Give free places to the calls in line, and look again when the limit doubles."""
+        """Give free places to queued calls, and check again when the limit doubles."""
         now = monotonic()
         while self.line and self.limit.has_room(now):
             if not (place := self.line.popitem(last=False)[0]).done():

@@ -29,7 +29,7 @@ from orbit_lite.rpc.config import PoolConfig
 
 __all__ = ["MAX_WAITING", "Assignment", "Connectable", "Postponed", "Slot", "Waiter"]
 
-#: How much the greatest age varies, as a part of it: connections opened together must not end together (gRFC A9).
+#: Jitter of the maximum age, as a fraction: connections opened together must not end together (gRFC A9).
 AGE_JITTER = 0.1
 #: Most calls that may wait for one endpoint.
 MAX_WAITING = 10_000
@@ -94,7 +94,7 @@ class Assignment(Generic[C]):
     granted: list[Waiter[C]] = field(default_factory=list)
     """Waiters that have just got their slot. The caller wakes them and clears the list."""
     closing: list[C] = field(default_factory=list)
-    """Connections without any use. The caller closes them and clears the list."""
+    """Unneeded connections. The caller closes them and clears the list."""
     dials: int = 0
     """Connections that are being dialled."""
     redial: Redial = field(init=False)
@@ -265,7 +265,7 @@ class Assignment(Generic[C]):
         return min(self.config.soft_stream_limit, self._hard_limit(slot))
 
     def _note_stability(self, now: float) -> None:
-        """End the count of failures once a connection has lasted."""
+        """Reset the failure count once a connection has proved stable."""
         if any(now >= slot.has_to_last for slot in self._usable(now)):
             self.redial.lasted()
 

@@ -55,7 +55,7 @@ R = TypeVar("R")
 class BlockingChannel:
     """Calls to one server that block the calling thread. Any number of threads may call at once.
 
-    Use it as `with BlockingChannel(host, port) as channel`, or `close` it in the end. The arguments and the errors are
+    Use it as `with BlockingChannel(host, port) as channel`, or `close` it when done. The arguments and the errors are
     those of `Channel`.
     """
 
@@ -325,7 +325,7 @@ class Replies(Iterator[R], Generic[R]):
 
 
 class _Watched:
-    """Passes one call of a stub on to the channel, and keeps the call, which the stub does not give out."""
+    """Forwards one call of a stub to the channel, and keeps the call, which the stub does not expose."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel

@@ -38,7 +38,7 @@ def is_fault(error: OrbitError, config: BreakerConfig) -> bool:
     """Return whether the endpoint is to blame for a call's error.
 
     Failed dials have their own backoff, and overload has the concurrency limit. A node that names the class of its
-    error works: the error is about an actor, or about another node.
+    error is healthy: the error is about an actor, or about another node.
     """
     if isinstance(error, ConnectionLost):
         return True
@@ -72,7 +72,7 @@ class Breaker:
         return BreakerState.RECOVERING if now < self.recovered_at else BreakerState.CLOSED
 
     def share(self, now: float) -> float:
-        """Return the part of its usual calls that the endpoint should get, from 0 to 1."""
+        """Return the fraction of its usual calls that the endpoint should get, from 0 to 1."""
         if now < self.probe_at:
             return 0.0
         if self.is_open or now >= self.recovered_at:

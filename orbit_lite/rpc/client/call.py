@@ -183,7 +183,7 @@ class ClientCall(Generic[Q, R]):
         """Send a message; wait if the peer's flow control requires it. end: this is the last message.
 
         Raises SerializationError if the message cannot be encoded, and ResourceExhausted above the size limit. Nothing
-        of it is sent then, and the call goes on. Once the server has ended the call with OK, messages are dropped. In
+        of it is sent then, and the call continues. Once the server has ended the call with OK, messages are dropped. In
         tasks other than the call's own this also raises Cancelled, so that they stop.
         """
         framed = self._frame(message)

@@ -45,7 +45,7 @@ R = TypeVar("R")
 
 
 class Channel:
-    """Calls to one server. Use it as `async with Channel(host, port) as channel`, or `close` it in the end.
+    """Calls to one server. Use it as `async with Channel(host, port) as channel`, or `close` it when done.
 
     host, port: default 127.0.0.1 and 50051. path: a Unix socket instead.
     ssl: True for the system's certificate authorities, a context (the channel sets it to negotiate h2), or credentials
@@ -146,7 +146,7 @@ class Channel:
 
         cardinality: which sides are streams, such as `Cardinality.UNARY_STREAM`.
         request_type, reply_type: message classes of betterproto or google.protobuf.
-        timeout, deadline: seconds, and a Deadline or grpclib's; the earlier one counts. Without either, a unary call
+        timeout, deadline: seconds, and a Deadline or grpclib's; the earlier one applies. Without either, a unary call
         has the configuration's request_timeout. No call outlives the deadline of the handler that makes it.
 
         Raises MetadataError (a ValueError) for metadata that cannot be sent.

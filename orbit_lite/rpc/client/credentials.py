@@ -1,4 +1,4 @@
-"""What this side shows to servers, and which servers it trusts. All calls and connections use it."""
+"""The credentials that this side presents, and the servers it trusts. They apply to all calls and connections."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Credentials:
         self._is_given = ssl is not None
 
     def endpoint(self, text: str) -> Endpoint:
-        """Parse an address. With credentials of a cluster, each has TLS, whatever it says. Raises ParseError."""
+        """Parse an address. Cluster credentials force TLS, whatever the scheme. Raises ParseError."""
         endpoint = Endpoint.parse(text)
         return replace(endpoint, tls=True) if self.tls.is_required else endpoint
 

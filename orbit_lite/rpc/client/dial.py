@@ -1,4 +1,4 @@
-"""Open a connection: resolve the name, connect, shake hands for TLS, and wait until the server speaks HTTP/2.
+"""Open a connection: resolve the name, connect, do the TLS handshake, and wait until the server speaks HTTP/2.
 
 Only this module opens sockets to servers. A Channel decides when to dial its one connection. For several connections,
 `assignment` decides when to dial and which one takes a call.
@@ -132,7 +132,7 @@ class Dialer:
 
 
 def _reason(error: Exception) -> str:
-    """Return why no connection came about, in the system's words where asyncio only says which call failed."""
+    """Return why the dial failed, in the system's words where asyncio only says which call failed."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the server's certificate is not trusted here: {error.verify_message}"
     text = str(error) or type(error).__name__
@@ -142,7 +142,7 @@ def _reason(error: Exception) -> str:
 
 @lru_cache(100)
 def _settings(config: TransportConfig, keep_alive: float | None) -> ConnectionSettings:
-    """Return the settings of connections. They are checked when they are made, which takes as long as some calls."""
+    """Return the connection settings. Creating them validates them, which costs as much as several calls."""
     return ConnectionSettings(
         client=True,
         http2=Http2Config(adaptive_window=config.http2_adaptive_window),

@@ -16,7 +16,7 @@ __all__ = ["ConcurrencyLimit"]
 
 LOWEST = 8
 DECREASE = 0.5
-#: Seconds without a sign of overload after which it is over. A limit that is hardly used is then lifted.
+#: Overload ends after this many seconds without a sign of it. A limit that is hardly used is then lifted.
 CALM = 10.0
 #: Seconds between two doublings.
 STALL = 1.0
@@ -25,7 +25,7 @@ WINDOW = 20
 
 
 class ConcurrencyLimit:
-    """tolerance: the multiple of the best latency that means overload; None = latency means nothing."""
+    """tolerance: the multiple of the best latency that means overload; None = latency is ignored."""
 
     __slots__ = ("_best", "_cut_at", "_latencies", "_tolerance", "doubles_at", "in_flight", "value")
 

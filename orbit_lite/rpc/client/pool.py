@@ -37,7 +37,7 @@ log = logging.getLogger("orbit_lite.rpc")
 
 T = TypeVar("T")
 
-#: Seconds between two looks at the endpoints that no resolver names any more.
+#: Seconds between checks of the endpoints that no resolver names any more.
 LINGER = 1.0
 
 
@@ -85,7 +85,7 @@ class ConnectionPool:
         self.credentials = Credentials(ssl, metadata)
         self.pool_config = pool or PoolConfig()
         self.zone = zone
-        #: Those who balance over endpoints of this pool. It reports their metrics, and closes them at its end.
+        #: The balancers that use this pool. The pool reports their metrics, and closes them when it closes.
         self.groups: set[Group] = set()
         self._breaker = breaker or BreakerConfig()
         self._interceptors = tuple(interceptors)
@@ -110,7 +110,7 @@ class ConnectionPool:
         """Return a channel with its own connection, so that its calls and those of others do not delay each other.
 
         config: None = the pool's. is_traced: make spans for its calls, if the pool does. Close the channel when you no
-        longer need it; the pool closes it at its own end.
+        longer need it; closing the pool also closes it.
         Raises ParseError, and ConnectError if the pool is closed.
         """
         if self.is_closed:

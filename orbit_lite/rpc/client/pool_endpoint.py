@@ -91,7 +91,7 @@ class PoolEndpoint:
         self.observers: list[Observer] = []
         #: Whether a channel to this endpoint alone may exist. If not, the pool drops it with its last observer.
         self.is_pinned = False
-        #: Whether its callers have another way. Then failed dials cause no warning and no alert.
+        #: Whether its callers have an alternative. Then failed dials cause no warning and no alert.
         self.is_optional = False
         self._policy = policy
         self._budget = RetryBudget(policy.config)

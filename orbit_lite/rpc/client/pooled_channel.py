@@ -159,7 +159,7 @@ class PooledChannel:
 class _PooledCaller:
     """The channel of one ClientCall on a pool.
 
-    at: when the call's time ends, or inf. started: when the call began. stats: of the method; None for streams, whose
+    at: the deadline, or inf. started: when the call began. stats: of the method; None for streams, whose
     duration says nothing about latency.
     """
 

@@ -80,7 +80,7 @@ class Target:
         self._limited: dict[tuple[int | None, int | None], Target] = {}
 
     def limited(self, request: int | None, reply: int | None) -> Target:
-        """Return the same server with lower limits for the bytes of messages; None = no lower one."""
+        """Return the same server with lower limits for the bytes of messages; None = unchanged."""
         target = self._limited.get((request, reply))
         if target is None:
             target = self._limited[request, reply] = copy.copy(self)

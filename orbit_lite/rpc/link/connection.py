@@ -128,7 +128,7 @@ class Connection(asyncio.BufferedProtocol):
         self.peer = NOBODY
         self.ended: ConnectionEnded | None = None
         self.goaway: events.GoAwayReceived | None = None
-        #: No more streams are opened here. Open ones go on unless the connection has `ended`.
+        #: No more streams are opened here. Open ones continue unless the connection has `ended`.
         self.has_left = False
         #: Value of `ends_well` when `has_left` became true.
         self.ended_well = False
@@ -194,7 +194,7 @@ class Connection(asyncio.BufferedProtocol):
 
     @property
     def has_certificate(self) -> bool:
-        """Whether the peer has shown a certificate."""
+        """Whether the peer has presented a certificate."""
         return self.peer.certificate is not None
 
     @property
@@ -204,7 +204,7 @@ class Connection(asyncio.BufferedProtocol):
 
     @property
     def owner(self) -> object:
-        """Who answers for the connection: the peer's identity, else its host."""
+        """The owner of the connection: the peer's identity, else its host."""
         return self.peer.identity or self.peer.host
 
     @property

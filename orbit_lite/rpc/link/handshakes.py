@@ -12,7 +12,7 @@ from typing import Protocol
 
 __all__ = ["Handshakes"]
 
-#: Seconds that handshakes may take in one turn of the loop. A step that has begun goes on to its end.
+#: Seconds that handshakes may take in one turn of the loop. A step that has begun runs to completion.
 SHARE = 0.002
 
 
@@ -23,7 +23,7 @@ class Shaking(Protocol):
     def host(self) -> str: ...
 
     def step(self) -> None:
-        """Go on with what the peer has sent."""
+        """Continue with the data that the peer has sent."""
         ...
 
     def give_up(self, reason: str) -> None: ...
@@ -45,7 +45,7 @@ class Handshakes:
         return len(self._open)
 
     def begin(self, one: Shaking) -> None:
-        """Note a new connection. If there are too many, the oldest one ends of the host that has most."""
+        """Note a new connection. If there are too many, drop the oldest of the host with the most."""
         loop = asyncio.get_running_loop()
         self._open[one] = loop.time() + self._timeout
         self._hosts[one.host] += 1
@@ -63,7 +63,7 @@ class Handshakes:
                 del self._hosts[one.host]
 
     def wait(self, one: Shaking) -> None:
-        """Let a handshake go on when it is its turn. Call this once for all that has arrived."""
+        """Queue the next step of a handshake. Call this once for all data that has arrived."""
         self._waiting.setdefault(one.host, deque()).append(one)
         if self._turn is None:
             self._turn = asyncio.get_running_loop().call_soon(self._take_turn)
@@ -95,7 +95,7 @@ class Handshakes:
             one.give_up(f"the handshake took longer than {self._timeout:g} s")
 
     def close(self) -> None:
-        """End all of them."""
+        """Abort all handshakes."""
         for handle in (self._turn, self._timer):
             if handle is not None:
                 handle.cancel()

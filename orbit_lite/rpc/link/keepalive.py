@@ -19,7 +19,7 @@ from typing import Protocol
 
 __all__ = ["KeepAlive"]
 
-#: How late a scan may be if connections share a timer, as a part of the shorter of interval and timeout.
+#: How late a scan may be if connections share a timer, as a fraction of the shorter of interval and timeout.
 _SLACK = 0.05
 #: Seconds of silence before the early PING, and from that PING until the connection is doubted.
 EARLY = 1.0
@@ -100,7 +100,7 @@ class KeepAlive:
             self._look_at(first)
 
     def _due(self, connection: Watched, now: float) -> float:
-        """Test a connection, doubt it, or give it up, if it is time. Return when to look at it again."""
+        """Test a connection, doubt it, or give it up, if it is time. Return when to check it again."""
         asked = connection.pinged_at
         if asked is not None and connection.last_received <= asked:
             if connection.gives_up_at <= now:

@@ -22,7 +22,7 @@ __all__ = ["SecureTransport"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
-#: Bytes that a peer may send before its handshake goes on: more than any certificate chain that OpenSSL accepts.
+#: Bytes that a peer may send before its handshake continues: more than any certificate chain that OpenSSL accepts.
 _MOST_WAITING = 512 * 1024
 #: The first byte of HTTP/2. That of TLS is 22.
 _PLAIN = ord("P")
@@ -87,7 +87,7 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self.step()
 
     def step(self) -> None:
-        """Go on with the handshake."""
+        """Continue the handshake."""
         self._is_waiting = False
         try:
             self._tls.do_handshake()
@@ -106,7 +106,7 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self._fail(error)
             return
         connection = self._connection = self._make()
-        connection.connection_made(self)  # what it sends takes the end of the handshake along
+        connection.connection_made(self)  # its first write also flushes the handshake
         if self._outgoing.pending:
             self._flush()
         if self._shaken is not None and not self._shaken.done():
@@ -258,7 +258,7 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
         if self._is_closing or self._socket is None:
             return
         self._is_closing = True
-        with suppress(ssl.SSLError):  # it wants to wait for the peer's farewell, which nobody needs
+        with suppress(ssl.SSLError):  # it wants to wait for the peer's close_notify, which nobody needs
             self._tls.unwrap()
         self._flush()
         self._socket.close()

@@ -42,7 +42,7 @@ _MERGED = 4 * 1024
 
 
 class Stream:
-    """An open stream of `connection`. Its owner must call `release` in the end, whatever happened.
+    """An open stream of `connection`. Its owner must call `release` when done, whatever happened.
 
     request: what the peer opened it with.
     """
@@ -191,7 +191,7 @@ class Stream:
         return self.receive_ended and not self._aborted
 
     async def wait_head(self) -> HeaderBlock:
-        """Wait for the message's head and return it. Raises what ended the stream before that."""
+        """Wait for the message's head and return it. Raises the error that ended the stream before that."""
         while self.head is None or self._aborted:
             if self.receive_ended and self.failure is None:
                 raise StreamReset(ErrorCode.PROTOCOL_ERROR, by_peer=True)  # DATA without headers is no message
@@ -297,7 +297,7 @@ class Stream:
             await asyncio.sleep(0)
 
     def send_headers(self, headers: Headers, *, end: bool = False) -> None:
-        """Send a header block. end: nothing follows. Raises what ended the stream."""
+        """Send a header block. end: nothing follows. Raises the error that ended the stream."""
         self._raise_if_closed()
         self._send_ended = end
         connection = self._connection
@@ -318,7 +318,7 @@ class Stream:
     def send_now(self, data: bytes) -> bool:
         """Send a small message and return True; return False if it would have to wait or other tasks need a turn.
 
-        After False, call `share` and `send_data`, which also raise what is wrong.
+        After False, call `share` and `send_data`, which also raise any error.
         """
         h2, connection = self.h2, self._connection
         size, engine = len(data), connection.h2
@@ -344,7 +344,7 @@ class Stream:
         """Send bytes as DATA frames, as fast as the peer's windows allow. end: nothing follows.
 
         Only one caller at a time. A cancellation between two frames resets the stream, since the rest cannot be sent
-        later. Raises what ended the stream.
+        later. Raises the error that ended the stream.
         """
         connection, h2 = self._connection, self.h2
         self._raise_if_closed()
@@ -496,7 +496,7 @@ class Stream:
         return waiter
 
     async def wait(self) -> None:
-        """Wait until something changes. Raises what ended the stream."""
+        """Wait until something changes. Raises the error that ended the stream."""
         if self.failure is not None:
             raise self.failure.again()
         waiter = Wakeup(self._connection.loop)

@@ -19,7 +19,7 @@ __all__ = ["Expiry", "Timer", "Timers"]
 
 #: Seconds that a callback may come late; never early.
 TICK = 0.01
-#: Seconds between two scans of all open calls, for each of them: so scans take at most a tenth of the time.
+#: Seconds between two scans, per open call, so that scans take at most a tenth of the time.
 _SCAN = 1e-6
 #: Seconds. A timer of the loop that is due sooner than this fires for nothing; later ones are cancelled.
 _SOON = 60.0

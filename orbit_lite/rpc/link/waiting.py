@@ -93,7 +93,7 @@ class Watchers:
 
 
 class Load:
-    """Counts the bytes that lie in memory because peers keep a server waiting, on all its connections. Calls on_excess
+    """Counts the bytes that stay in memory because peers keep a server waiting, on all its connections. Calls on_excess
     for each addition above `limit`."""
 
     __slots__ = ("_on_excess", "limit", "size")
@@ -141,7 +141,7 @@ class Backlog(Watchers):
             self._load.add(size)
 
     def remove(self, size: int) -> None:
-        """Remove `size` bytes that wait no more."""
+        """Remove `size` bytes that are no longer waiting."""
         self.size -= size
         self.is_full = self.size >= self._limit
         if self._load is not None:

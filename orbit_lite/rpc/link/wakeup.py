@@ -1,4 +1,4 @@
-"""Wake a task where the reason for it appears, instead of in the event loop's next turn.
+"""Wake a task as soon as its event occurs, instead of in the event loop's next turn.
 
 When an `asyncio.Future` is done, it asks the loop to continue the waiting task. So a task hears of a received message
 one turn of the loop, and one system call, later: a third of the cost of a call that is alone. Where no other task runs,

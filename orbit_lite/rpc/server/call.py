@@ -53,7 +53,7 @@ def _undecodable(error: OrbitError) -> Internal:
 
 
 def _recorder(sizes: Histogram, method: Method) -> Callable[[int], None]:
-    """Return what records a size. Unary calls have few, and `ServerCall.count` takes care of them."""
+    """Return a size recorder. Unary calls have few, and `ServerCall.count` takes care of them."""
     return sizes.new.append if method.is_unary else sizes.record
 
 
@@ -121,7 +121,7 @@ class ServerCall(Generic[Q, R]):
     has_ended = False
     #: When to call `expire`, see `Expiry`.
     expires: float | None = None
-    #: Who makes the call. A guard sets it if the peer's certificate does not say it.
+    #: The caller's identity. A guard sets it if the peer's certificate has none.
     identity: Caller | None = None
     _head_sent = False
     _reply: bytes | None = None
@@ -215,9 +215,9 @@ class ServerCall(Generic[Q, R]):
     async def recv_message(self) -> Q | None:
         """Return the next message, or None at the end of a request stream.
 
-        Returns a unary request only once it is known to be the only message. Raises Internal if it is missing, doubled,
-        cut off or cannot be decoded, and ResourceExhausted if it exceeds the size limit. The handler need not catch
-        these errors: they tell the caller what is wrong.
+        Returns a unary request only once it is known to be the only message. Raises Internal if it is missing,
+        duplicated, truncated or cannot be decoded, and ResourceExhausted if it exceeds the size limit. The handler need
+        not catch these errors: they tell the caller what is wrong.
         """
         if self._ready and self.stream.turns > 0:
             return self._take_ready()

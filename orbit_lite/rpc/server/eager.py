@@ -26,7 +26,7 @@ __all__ = ["ParkedTask"]
 class ParkedTask:
     """A task that lends its identity to coroutines. It is parked from the loop's next turn on, see `enter`.
 
-    may_park: is called when a coroutine has ended that had to wait. If it returns False, the task ends, too.
+    may_park: called when a coroutine that had to wait ends. If it returns False, the task ends, too.
     """
 
     __slots__ = ("_gate", "_is_parked", "_lent", "_loop", "_may_park", "task")

@@ -76,6 +76,6 @@ class Intake:
                     f"the request did not arrive in time: {missing or 'all'} bytes of a message are missing",
                     executed=Executed.NO if self._is_unary else Executed.MAYBE,
                 ) from None
-            self._due_since = stream.loop.time()  # the client waits for us, so its time starts anew
+            self._due_since = stream.loop.time()  # the client waits for us, so its timeout restarts
         finally:
             unfinished.remove(held)

@@ -74,7 +74,7 @@ class Listeners:
     ) -> None:
         """Listen on another address. Raises IoError if that is impossible.
 
-        make: called for each connection. make_plain: called for those without TLS, although there is `ssl`.
+        make: called for each connection. make_plain: called for plaintext ones when `ssl` is set.
         """
         loop = asyncio.get_running_loop()
         options: dict[str, Any] = {"backlog": _ACCEPTED}

@@ -21,7 +21,7 @@ __all__ = ["LoadReporter"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
-#: Least seconds that one report covers.
+#: Minimum seconds that one report covers.
 PERIOD = 1.0
 
 

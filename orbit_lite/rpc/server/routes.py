@@ -1,4 +1,4 @@
-"""The methods that a server has: from the services that it was given to what it runs for each path."""
+"""Routing: maps each method path of a server's services to the code that serves it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 
 __all__ = ["Guard", "Route", "Servable", "routes_of"]
 
-#: Decides from what is known before the request whether a call may run.
+#: Decides whether a call may run, before its request is read.
 Guard: TypeAlias = Callable[[ServerCall[Any, Any]], None]
 
 

@@ -70,7 +70,7 @@ _DRAINING = StatusReply(
 
 @dataclass(frozen=True, slots=True)
 class DrainResult:
-    """How many calls of a drain ended by themselves, and how many were cancelled after the grace."""
+    """How many calls of a drain ended by themselves, and how many were cancelled after the grace period."""
 
     finished: int
     cancelled: int
@@ -182,7 +182,7 @@ class Server:
         """Listen on host and port (None = all interfaces; 0 = a free port), on a Unix socket, or on `sock`.
 
         Call it again for more addresses. ssl: a context, which this method sets to negotiate h2, or credentials that
-        can change. plain: serves those who come to the same address without TLS; None = they are refused. Close it,
+        can change. plain: serves plaintext clients at the same address; None = they are refused. Close it,
         too. Raises IoError if the address is not available.
         """
         if self._closing:

@@ -3,7 +3,7 @@
 As in CoDel (RFC 8289), only a standing queue is overload; a burst or a pause is not. A call is shed if
 
 - it has waited longer than the limit,
-- calls have done so again and again, at STRIKES moments that are at least one limit apart, and
+- calls have done so repeatedly, at STRIKES moments that are at least one limit apart, and
 - at least AHEAD calls started while it waited. So one slow handler sheds nothing, and the server always makes progress.
 """
 
@@ -16,7 +16,7 @@ __all__ = ["Shedder"]
 
 STRIKES = 5
 AHEAD = 16
-#: The queue has cleared when no call was late for so many times the limit.
+#: The queue has cleared when no call was late for this many times the limit.
 _CLEAR = 2
 
 

@@ -13,15 +13,15 @@ from orbit_lite.rpc.config import ServerConfig
 
 __all__ = ["Upkeep", "affordable_connections"]
 
-#: How much the greatest age varies, as a part of it, so that clients do not all reconnect at once after a restart.
+#: Jitter of the maximum age, as a fraction, so that clients do not all reconnect at once after a restart.
 AGE_JITTER = 0.1
-#: The greatest age if `max_connection_age` sets none, for peers with a certificate, which may have expired since.
+#: The maximum age if `max_connection_age` sets none, for peers with a certificate, which may have expired since.
 CERTIFIED_AGE = 3600.0
-#: Number of looks within the shortest limit, so that each limit is kept to a tenth.
+#: Checks per shortest limit, so that each limit is accurate to a tenth.
 _LOOKS = 10
 #: Seconds that a client may keep the server waiting while too much memory is in use.
 PATIENCE = 1.0
-#: One identity may have this part of all connections, and a host if others want some.
+#: The share of all connections that one identity may hold. Under contention it applies to a host, too.
 SHARE = 4
 #: Most connections if nothing else limits them: at about 5 KB each they take 50 MB.
 MOST_CONNECTIONS = 10_000
@@ -65,7 +65,7 @@ class Upkeep:
 
     @property
     def interval(self) -> float:
-        """Seconds between two looks."""
+        """Seconds between two checks."""
         limits = [self._config.max_connection_idle, self._config.max_connection_age, CERTIFIED_AGE]
         return max(min(limit for limit in limits if limit is not None) / _LOOKS, 0.01)
 
@@ -94,14 +94,14 @@ class Upkeep:
             if not connection.has_certificate:
                 return None
             limit = CERTIFIED_AGE
-        # Different for each connection and always the same, without anything to store.
+        # Differs between connections but is stable for each, and needs no state.
         part = (hash(connection.made_at) % 1000) / 1000
         return limit * (1 + AGE_JITTER * (2 * part - 1))
 
     def make_room(self, connections: Iterable[Kept], new: Kept, count: int) -> bool:
         """Close a connection if there are too many: the one that is idle for longest, or `new` if none is idle.
 
-        Strangers take no place from peers with an identity, and lose theirs to them even in the middle of a call. So
+        Anonymous peers never displace peers with an identity, and yield to them even in the middle of a call. So
         does a host that has more than its share of all connections, to others that have fewer.
         count: number of `connections`, including `new`. Return whether one was closed.
         """
@@ -153,7 +153,7 @@ def _close_one(connections: Iterable[Kept], new: Kept, reason: str) -> None:
 
 
 def affordable_connections(files: int | None) -> int:
-    """Return how many connections a process can hold if it may open so many files; None = any number.
+    """Return how many connections a process can hold if it may open this many files; None = any number.
 
     A quarter of the files, and at least 64, stay free for the store, the log and outgoing connections.
     """

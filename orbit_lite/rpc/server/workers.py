@@ -61,7 +61,7 @@ class Worker:
         return self._stopping.is_set()
 
     async def stopping(self) -> None:
-        """Wait until this process has to end. Then drain the server and return, within the grace."""
+        """Wait until this process has to end. Then drain the server and return, within the grace period."""
         await self._stopping.wait()
 
 
@@ -280,7 +280,7 @@ class _Supervisor:
         place.process = place.control = None
 
     def _end_all(self) -> None:
-        """Tell all workers to stop, and wait for them within the grace."""
+        """Tell all workers to stop, and wait for them within the grace period."""
         for place in self._places:
             if place.control is not None:
                 with suppress(OSError):  # it has ended already

@@ -68,7 +68,7 @@ class MessageReader:
         self._pieces: list[bytes] = []  # the rest behind `ready`: a message that is incomplete or not plain
         self._at = 0  # where the rest begins in the first piece
         self._held = 0  # bytes of the rest
-        self._wanted = 0  # bytes that the rest needs before reading goes on
+        self._wanted = 0  # bytes that the rest needs before reading continues
         self._has_prefix = True  # whether the rest begins with its prefix; a plain message's is removed once complete
         self.is_packed = False
         self.ready: deque[bytes] = deque()
@@ -101,7 +101,7 @@ class MessageReader:
             stop = begin + size
             if flag or size > largest:
                 start = begin - _PREFIX_SIZE
-                if stop <= end:  # do not copy the bytes behind it: many such messages may follow
+                if stop <= end:  # do not copy the bytes after it: many such messages may follow
                     self._keep(data, _PREFIX_SIZE + size, has_prefix=True, at=start)
                 else:
                     self._keep(data[start:], _PREFIX_SIZE + size, has_prefix=True)

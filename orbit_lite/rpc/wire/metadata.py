@@ -32,7 +32,7 @@ MetadataLike = Mapping[str, Value] | Iterable[tuple[str, Value]]
 _D = TypeVar("_D")
 
 _NAME = re.compile(r"[0-9a-z_.-]+")
-# Visible ASCII, space and obs-text (RFC 9110 §5.5). gRPC asks for printable ASCII, but we must be able to pass on any
+# Visible ASCII, space and obs-text (RFC 9110 §5.5). gRPC asks for printable ASCII, but we must be able to forward any
 # value that an HTTP peer may send us. No control characters, so no CR, LF or NUL.
 _TEXT = re.compile("[\x20-\x7e\x80-\xff]*")
 _UNSAFE_IN_MESSAGE = re.compile(rb"[^\x20-\x24\x26-\x7e]|\A | \Z")

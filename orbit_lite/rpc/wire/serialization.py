@@ -2,7 +2,7 @@
 
 betterproto classes go through the library's codec. Other classes convert themselves by `SerializeToString` and
 `FromString`, like those of google.protobuf. The class `bytes` stands for messages of any type that stay encoded: nodes
-use it to pass messages on.
+use it to forward messages.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ from orbit_lite.errors import ParseError, quote
 
 __all__ = ["decode_timeout", "encode_timeout", "round_timeout"]
 
-#: Longest timeout in seconds, ten years. Longer ones are cut to this.
+#: Longest timeout in seconds, ten years. Longer ones are capped at this.
 LONGEST = 10 * 365 * 86_400.0
 
 _PER_SECOND = {"n": 1_000_000_000, "u": 1_000_000, "m": 1_000, "S": 1}

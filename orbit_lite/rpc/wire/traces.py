@@ -16,7 +16,7 @@ _SIZE = 29
 
 
 def traceparent_of(fields: Mapping[str, str]) -> str:
-    """Return the value of traceparent, if need be made from grpc-trace-bin; "" if there is neither."""
+    """Return the value of traceparent, or else one derived from grpc-trace-bin; "" if there is neither."""
     if text := fields.get("traceparent"):
         return text
     if not (binary := fields.get("grpc-trace-bin")):

@@ -118,5 +118,5 @@ def _is_unavailable(error: OrbitError, policy: RetryPolicy) -> bool:
 
 
 def _is_hopeless(error: OrbitError) -> bool:
-    """Return whether the error says, against its class, that no retry helps: a message too large, a closed channel."""
+    """Return whether the error says, despite its class, that no retry helps: a message too large, a closed channel."""
     return type(error).retryable and not error.retryable

@@ -12,11 +12,11 @@ from orbit_lite.rpc.config import BreakerConfig
 
 __all__ = ["Backend", "Link", "Locality"]
 
-#: An endpoint is slow if its latency is so many times that of another.
+#: An endpoint is slow if its latency is this many times that of another.
 SLOW = 5.0
 #: Weight of a new sample in the moving average of latencies.
 _SMOOTHING = 0.3
-#: A latency is believed for so many times itself, within these bounds in seconds. Then the endpoint gets a call again.
+#: A latency is valid for this multiple of itself, within these bounds in seconds. Then the endpoint gets a call again.
 _MEMORY, _SHORTEST_MEMORY, _LONGEST_MEMORY = 50.0, 1.0, 30.0
 #: Weights outside these bounds come from a broken report.
 _LIGHTEST, _HEAVIEST = 1e-12, 1e15
@@ -37,7 +37,7 @@ class Link(Protocol):
     def open_calls(self) -> int: ...
 
     def share(self, now: float) -> float:
-        """Return the part of its usual calls that the endpoint should get; 0 = it refuses them."""
+        """Return the fraction of its usual calls that the endpoint should get; 0 = it refuses them."""
 
 
 class Backend:
@@ -97,7 +97,7 @@ class Backend:
             self._weight, self._reported_at = weight, now
 
     def disconnected(self) -> None:
-        """Note the end of a connection. Another process may answer next, so its reports begin anew."""
+        """Note the end of a connection. Another process may answer next, so its reports start over."""
         if self.is_ready:
             self.is_ready, self.awaited_until = False, inf
         self._reported_at = -inf

@@ -106,7 +106,7 @@ class BalancedCall(Generic[Q, R]):
                 if self._request is None or (delay := self._course.failed(error, channel)) is None:
                     self._request = None
                     raise
-                with suppress(OrbitError):  # interceptors pass the error on
+                with suppress(OrbitError):  # interceptors re-raise the error
                     await self._leave(error)
                 await asyncio.sleep(delay)
                 await self._send_stream()

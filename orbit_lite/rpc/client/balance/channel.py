@@ -144,7 +144,7 @@ class BalancedChannel:
         self._group.eject(picked.endpoint)
 
     async def close(self) -> None:
-        """Take no more calls. Running calls fail if the pool is the channel's own, and go on otherwise."""
+        """Take no more calls. Running calls fail if the pool is the channel's own, and continue otherwise."""
         await (self.pool if self._owns_pool else self._group).close()
 
     async def __aenter__(self) -> Self:

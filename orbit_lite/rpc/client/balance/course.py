@@ -112,7 +112,7 @@ class Course:
         return delay
 
     def _complete(self, error: OrbitError) -> OrbitError:
-        """Make an attempt's error speak for the whole call: an earlier attempt may have run."""
+        """Make an attempt's error describe the whole call: an earlier attempt may have run."""
         if error.executed is not Executed.NO:
             self._may_have_run = True
         elif self._may_have_run:
@@ -120,7 +120,7 @@ class Course:
         return error.at(method=self.plan.path, attempt=len(self._tried) if len(self._tried) > 1 else None)
 
     async def hedge(self, rule: Hedging, attempt: Callable[[PooledChannel], Awaitable[T]]) -> T:
-        """Do as `run`, but begin further attempts while earlier ones run. The first result cancels the others."""
+        """Work like `run`, but begin further attempts while earlier ones run. The first result cancels the others."""
 
         async def once() -> T:
             return await attempt(await self.pick())

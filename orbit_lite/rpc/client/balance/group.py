@@ -34,7 +34,7 @@ __all__ = ["EndpointGroup"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
-#: Seconds after which a waiting call looks again: a breaker admits its probe without any event.
+#: Seconds after which a waiting call checks again: a breaker admits its probe without any event.
 _RECHECK = 1.0
 #: Most problems that an error names.
 _SHOWN = 3
@@ -79,7 +79,7 @@ class EndpointGroup:
     # ------------------------------------------------------------ picking
 
     def pick_now(self, now: float, tried: Container[Member] = ()) -> Member | None:
-        """Return the member for a call. If it is None or not ready, go on with `wait`."""
+        """Return the member for a call. If it is None or not ready, continue with `wait`."""
         if now >= self._sweep_at:
             self._sweep(now)
         member = self._balancer.pick(now, tried)
@@ -154,7 +154,7 @@ class EndpointGroup:
     # ------------------------------------------------------------ members
 
     def _update(self) -> None:
-        """Make the members those that the sources have found. Running calls of the others go on."""
+        """Set the members to those that the sources have found. Running calls to removed members continue."""
         sources = () if self._is_closed else self._sources
         zones = {endpoint: zone for source in sources for endpoint, zone in (source.found or {}).items()}
         old, self.members = self.members, {}
@@ -173,7 +173,7 @@ class EndpointGroup:
         self.wake()
 
     def wake(self) -> None:
-        """Let the waiting calls look again."""
+        """Let the waiting calls check again."""
         self._news.set()
         self._news.clear()
 

@@ -26,7 +26,7 @@ __all__ = ["Member"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
-#: Least seconds between two dials that fail. The pool's backoff applies as well.
+#: Minimum seconds between two dials that fail. The pool's backoff applies as well.
 _PAUSE = 0.05
 
 
@@ -48,7 +48,7 @@ class Member(Backend):
         super().__init__(pooled, pooled.admission.config)
         self.pooled = pooled
         self.channel = PooledChannel(pooled)
-        #: Why it was last found down or unhealthy, and when; "" since it is ready.
+        #: Why it was last found down or unhealthy, and when; "" once it is ready.
         self.problem = ""
         self.failed_at = -inf
         self._group = group

@@ -18,7 +18,7 @@ __all__ = ["Policy", "make_policy"]
 
 B = TypeVar("B", bound=Backend)
 
-#: No weight counts for less than this part of the mean, so that every endpoint goes on reporting.
+#: Minimum weight as a fraction of the mean, so that every endpoint keeps reporting.
 _LEAST_WEIGHT = 0.01
 
 
@@ -65,8 +65,8 @@ class PickFirst(Policy[B]):
 class LeastRequest(Policy[B]):
     """Of a few endpoints, the one with the fewest calls in flight wins (gRFC A48).
 
-    Three things differ from the gRFC. The first candidate takes turns, so idle endpoints get equal shares. It is never
-    drawn as its own rival. And between endpoints of very different latency the expected wait decides, since a caller
+    Three things differ from the gRFC. The first candidate rotates, so idle endpoints get equal shares. It is never
+    compared with itself. And between endpoints of very different latency the expected wait decides, since a caller
     with few calls in flight could not notice a slow endpoint otherwise.
     """
 

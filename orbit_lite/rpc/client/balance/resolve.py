@@ -31,14 +31,14 @@ log = logging.getLogger("orbit_lite.rpc")
 
 #: Most addresses that one resolver may give.
 MAX_ADDRESSES = 10_000
-#: Least seconds between two polls, however many connections fail.
+#: Minimum seconds between two polls, however many connections fail.
 COOLDOWN = 1.0
 #: Delays before a resolver that failed is called again.
 AFTER_FAILURE = Backoff(0.2, 10.0)
 
 
 class Address(NamedTuple):
-    """An endpoint, or a `dns:///` name, with the zone in which it is."""
+    """An endpoint, or a `dns:///` name, with its zone."""
 
     url: str | Endpoint
     zone: str | None = None

@@ -31,7 +31,7 @@ __all__ = ["read_service_config"]
 
 T = TypeVar("T")
 
-#: Larger values of maxAttempts and choiceCount are cut to these.
+#: Larger values of maxAttempts and choiceCount are capped at these.
 _MOST_ATTEMPTS, _MOST_CHOICES = 5, 10
 _UINT32 = (1 << 32) - 1
 _DURATION = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?s")

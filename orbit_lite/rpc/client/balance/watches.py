@@ -40,7 +40,7 @@ class _Health(betterproto.Message):
 
 
 async def watch_health(channel: PooledChannel, service: str, tell: Callable[[str], None]) -> None:
-    """Tell each change until cancelled: why the endpoint is unhealthy, or "". One without the service is healthy."""
+    """Report each change until cancelled: why the endpoint is unhealthy, or "". No health service means healthy."""
 
     def take(news: _Health | str) -> None:
         if isinstance(news, str):
@@ -53,7 +53,7 @@ async def watch_health(channel: PooledChannel, service: str, tell: Callable[[str
 
 
 async def watch_load(channel: PooledChannel, period: float, tell: Callable[[LoadReport], None]) -> None:
-    """Tell each load report until cancelled. period: the seconds between two that the client asks for."""
+    """Deliver each load report until cancelled. period: the requested seconds between reports."""
 
     def take(news: LoadReport | str) -> None:
         if isinstance(news, str):
@@ -67,7 +67,7 @@ async def watch_load(channel: PooledChannel, period: float, tell: Callable[[Load
 async def _watch(
     channel: PooledChannel, path: str, request: object, reply_type: type[R], take: Callable[[R | str], None]
 ) -> None:
-    """Pass on each reply, and the reason for each end of the stream. Return if the server lacks the method."""
+    """Forward each reply, and the reason for each end of the stream. Return if the server lacks the method."""
     failures = 0
     while True:
         try:
