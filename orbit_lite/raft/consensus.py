@@ -49,7 +49,7 @@ class RaftConsensus:
     the same on each founder, and empty for a node whose store already belongs to a cluster. A store that is not empty
     decides who is in the cluster.
     store: SqliteLogStore, or MemoryLogStore for tests; the caller closes it. machines: the replicated state machines,
-    by name. join: this node is no founder, and waits until `add_node` on the leader adds it.
+    by name. join: this node is not a founder, and waits until `add_node` on the leader adds it.
     """
 
     def __init__(
@@ -218,7 +218,7 @@ class RaftConsensus:
         return self.is_running and self.core.role is Role.LEADER
 
     def get_leader(self) -> NodeId | None:
-        """Return the node that this one takes for the leader, or None."""
+        """Return the node that this one considers the leader, or None."""
         return self.core.leader if self.is_running else None
 
     def get_current_term(self) -> int:
@@ -268,7 +268,7 @@ class RaftConsensus:
         self._observers.on_failed.append(callback)
 
     def tell(self, note: Callable[[str], None]) -> None:
-        """Let `note` have each change of role, leader, term and members in words, at once. It must not block."""
+        """Pass `note` a description of each change of role, leader, term or members, at once. It must not block."""
         self._observers.note = note
 
     # ------------------------------------------------------------ proposals and reads
@@ -381,7 +381,7 @@ class RaftConsensus:
         """
         driver = self._running()
         if isinstance(request, AppendEntriesRequest) and request.entries:
-            driver.replica.check_room()  # the leader takes an error for a lost request, and tries again
+            driver.replica.check_room()  # the leader treats an error as a lost request, and retries
         answer = driver.exchange.expect()
         driver.core.receive(request, token=answer, now=driver.now(), transfer=transfer)
         if isinstance(request, AppendEntriesRequest):
@@ -414,7 +414,7 @@ class RaftConsensus:
 
     @property
     def peers(self) -> Peers:
-        """The nodes that this one believes. Raises StoreFailed or the like when this node has left consensus."""
+        """The nodes that this one trusts. Raises StoreFailed or the like when this node has left consensus."""
         return self._running().peers
 
     def introduction(self) -> Introduction:
@@ -422,7 +422,7 @@ class RaftConsensus:
         return replace(self.peers.introduction(), lacks=self.lacks)
 
     def admit(self, node_id: NodeId, store: str) -> None:
-        """Return if this node believes the other one: it is a member, or members vouch for it.
+        """Return if this node trusts the other one: it is a member, or members vouch for it.
 
         Raises ClusterMismatch for a stranger, WipedNode, and as `handle` does.
         """

@@ -120,7 +120,7 @@ class Driver:
         for node_id, address in founders.items():
             await self.peers.locate(node_id, address)
         if not self.core.configuration.members:
-            self.peers.ask_around()  # learn whom to believe before the leader calls
+            self.peers.ask_around()  # learn whom to trust before the leader calls
         self.wake()
 
     # ------------------------------------------------------------ the end
@@ -281,7 +281,7 @@ class Driver:
             self._take_turn()
 
     def follow_write(self, index: int) -> None:
-        """Show the write of a new entry in the present trace, if there is one."""
+        """Show the write of a new entry in the current trace, if there is one."""
         if (since := moment()) is not None:
             self._moments[index] = since
 

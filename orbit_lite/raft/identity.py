@@ -1,11 +1,11 @@
-"""Which nodes to believe: only members, and only with the store that they had when they made their promises.
+"""Which nodes to trust: only members, and only with the store that they had when they made their promises.
 
 The metadata of each request names the cluster, node and store of its sender, and the receiver's as the sender knows
 them. The receiver checks that before it decodes the request, so a stranger costs next to nothing and changes nothing.
-An answer counts only on a connection on which the peer has introduced itself.
+An answer is valid only on a connection on which the peer has introduced itself.
 
-A store has an id, drawn when it is created, and a life, drawn at each start: a growing number and a random part.
-Members remember durably which store each of them last had. So they recognise
+A store has an id, generated when it is created, and a life, generated at each start: a growing number and a random
+part. Members remember durably which store each of them last had. So they recognise
 
 - a node that lost its store: the id differs;
 - a node that runs on an older copy of its store, such as a restored disk image: its life is earlier than the one that
@@ -15,7 +15,7 @@ Members remember durably which store each of them last had. So they recognise
 Both have forgotten votes and entries that others rely on. They are refused until they are removed from the cluster and
 added again. A crash alone never looks like that: confirmed entries are durable, and so is the life.
 
-An Orbit-RS node sends none of this and acknowledges entries without storing them: it never counts.
+An Orbit-RS node sends none of this and acknowledges entries without storing them: it is never trusted.
 
 This protects the cluster from misconfigured nodes and lost disks, and from everybody who does not know the members'
 names and stores. Only certificates protect it from an attacker who does.
@@ -106,7 +106,7 @@ def store_name(store_id: str, life: str) -> str:
 
 
 def without_future(store: str) -> str:
-    """Return the name to remember for a store that turned out to be an older copy: no life of it counts any more."""
+    """Return the name to remember for a store that turned out to be an older copy: all its lives are invalid."""
     return store_name(_parts(store)[0], f"{_NO_LIFE}-")
 
 

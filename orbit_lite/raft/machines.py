@@ -101,7 +101,7 @@ class Frozen:
                     is_empty = False
                     yield _head(name, len(piece))
                     yield piece
-            except Exception as error:  # any failure: this replica cannot go on
+            except Exception as error:  # any failure: this replica cannot continue
                 raise InternalError(f"state machine {name!r} failed to snapshot at {self.index}: {error!r}") from error
             if is_empty:
                 yield _head(name, 0)
@@ -194,7 +194,7 @@ class Machines:
         def run() -> bytes:
             try:
                 result = machine.apply(index, command.data)
-            except Exception as error:  # any failure: this replica cannot go on
+            except Exception as error:  # any failure: this replica cannot continue
                 raise InternalError(f"state machine {name!r} failed at entry {index}: {error!r}") from error
             if not isinstance(result, bytes):
                 raise InternalError(f"state machine {name!r} gave {type(result).__name__} for entry {index}, not bytes")
@@ -226,7 +226,7 @@ class Machines:
             if name in self.used and not isinstance(machine, LargeStateMachine):
                 try:
                     states[name] = machine.snapshot()
-                except Exception as error:  # any failure: this replica cannot go on
+                except Exception as error:  # any failure: this replica cannot continue
                     raise InternalError(f"state machine {name!r} failed to snapshot: {error!r}") from error
         return Frozen(self.index, self.term, configuration, states, dict(self._last))
 
@@ -235,7 +235,7 @@ class Machines:
         for name in tuple(self._last):  # it may grow meanwhile
             try:
                 self.large[name].sync()
-            except Exception as error:  # any failure: this replica cannot go on
+            except Exception as error:  # any failure: this replica cannot continue
                 raise InternalError(f"state machine {name!r} failed to write its file: {error!r}") from error
 
     def load(self, meta: SnapshotMeta, parts: Iterable[bytes]) -> Loaded:
@@ -259,7 +259,7 @@ class Machines:
         return Loaded(meta, sessions, states, last)
 
     def lacking(self, loaded: Loaded) -> dict[str, LargeStateMachine]:
-        """Return the large machines whose files lack entries that the snapshot covers: the log has them no more."""
+        """Return the large machines whose files lack entries that the snapshot covers: the log no longer has them."""
         large = self.large
         return {name: large[name] for name, last in loaded.last.items() if large[name].applied_index < last}
 
@@ -271,7 +271,7 @@ class Machines:
             if not isinstance(machine, LargeStateMachine):
                 try:
                     machine.restore(state)
-                except Exception as error:  # any failure: this replica cannot go on
+                except Exception as error:  # any failure: this replica cannot continue
                     raise InternalError(
                         f"state machine {name!r} failed to restore snapshot {index}: {error!r}"
                     ) from error

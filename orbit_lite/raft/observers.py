@@ -36,7 +36,7 @@ class Observers:
         self.on_leader_lost: list[Callable[[NodeId], Awaitable[None] | None]] = []
         self.on_term_changed: list[Callable[[int], Awaitable[None] | None]] = []
         self.on_failed: list[Callable[[OrbitError], Awaitable[None] | None]] = []
-        #: Gets each change in words, at once.
+        #: Receives a description of each change, at once.
         self.note: Callable[[str], None] = lambda _: None
         self._waiting: deque[tuple[Sequence[Callable[[Any], Awaitable[None] | None]], object]] = deque()
         self._news = asyncio.Event()
@@ -106,7 +106,7 @@ class Changes:
         self._next_fault = float("-inf")
 
     def look(self, failure: OrbitError | None) -> None:
-        """Report what has changed since the last look. failure: the node has left consensus, and so knows no leader."""
+        """Report what has changed since the last call. failure: the node has left consensus, and so knows no leader."""
         core = self._core
         if core.fault != self._fault:
             self._log_fault(core.fault)
@@ -152,7 +152,7 @@ class Changes:
 
 
 def _standing(core: RaftCore, leader: NodeId | None) -> str:
-    """Return what a node does in its term, in words."""
+    """Describe what a node does in its term."""
     if core.role is Role.LEADER:
         return f"leads in term {core.term}"
     if core.role is not Role.FOLLOWER:

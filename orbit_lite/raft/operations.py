@@ -14,7 +14,7 @@ from orbit_lite.raft.requests import PAUSE, Requests
 
 __all__ = ["Operations"]
 
-#: Seconds between two questions whether a node has its state.
+#: Seconds between checks of whether a node has its state.
 _GLANCE = 0.5
 
 

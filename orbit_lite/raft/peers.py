@@ -1,4 +1,4 @@
-"""The other nodes: their addresses, their stores, and which of them this node believes."""
+"""The other nodes: their addresses, their stores, and which of them this node trusts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ __all__ = ["Peers"]
 
 
 class Peers:
-    """Tells the transport the members' addresses, remembers their stores, and decides which nodes to believe."""
+    """Tells the transport the members' addresses, remembers their stores, and decides which nodes to trust."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class Peers:
         return Introduction(self._cluster_id, name, mine, core.configuration.founding, position, members, self._kinds)
 
     def admit(self, node_id: NodeId, store: str) -> None:
-        """Return if this node believes the other one. Otherwise ask the members about it, and raise ClusterMismatch."""
+        """Return if this node trusts the other one. Otherwise ask the members about it, and raise ClusterMismatch."""
         if self._core.is_member(node_id) or self._vouching.counts(node_id, store):
             return
         refusal = self._vouching.refusal(node_id, self._node_id)
@@ -96,7 +96,7 @@ class Peers:
             self._spawn(self._ask_around())
 
     def believe(self, said: Introduction) -> None:
-        """Believe a node that the operator named when it says who is in the cluster."""
+        """Trust the member list from a node that the operator named."""
         now = asyncio.get_running_loop().time()
         self._vouching.end((said,), self._store.peers(), self._core.configuration.founding, now)
 
@@ -110,7 +110,7 @@ class Peers:
     async def check_kind(self, kind: str) -> None:
         """Return once it is known that all members can apply entries of this kind.
 
-        A member that is down counts with what it said last. Raises MachineMissing when one cannot apply them,
+        For a member that is down, its last answer applies. Raises MachineMissing when one cannot apply them,
         ProposalDropped when one does not answer and has said nothing to this node before.
         """
         survey = self._surveys.get(kind)
@@ -161,8 +161,8 @@ class Peers:
     async def meet(self, node_id: NodeId, store: str) -> None:
         """Remember the store of a member that calls for the first time, or for the first time since it was restarted.
 
-        The member is asked at its own address, so no other node can take its name. If its address is unknown, its word
-        is taken. If its store is known, only the store's life is new, and this call does not wait: it must not delay an
+        The member is asked at its own address, so no other node can take its name. If its address is unknown, it is
+        trusted. If its store is known, only the store's life is new, and this call does not wait: it must not delay an
         election. Raises ClusterMismatch, WipedNode, and a NetworkError when the member cannot be asked.
         """
         if not self._core.is_member(node_id):

@@ -1,4 +1,4 @@
-"""The state of a large machine in pieces: on its way to another member, and in a file."""
+"""The state of a large machine in pieces: in transit to another member, and in a file."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ END: Final = _SIZE.pack(_NO_SIZE)
 class StatePiece:
     """One message of the answer to a member that lacks a state.
 
-    index: what the whole state stands for; 0: the member is still at work. The last message has no data, but the
+    index: the last entry in the state; 0: the member is still working. The last message has no data, but the
     checksum: the blake2b hash (32 bytes, hexadecimal) of all pieces, each with `head_of` before it.
     """
 
@@ -37,7 +37,7 @@ def close(pieces: Iterator[bytes]) -> None:
 
 
 def head_of(piece: bytes) -> bytes:
-    """Return what stands before the piece in a file."""
+    """Return the piece's header in a file."""
     return _SIZE.pack(len(piece))
 
 

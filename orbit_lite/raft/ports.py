@@ -47,9 +47,9 @@ class StateMachine(Protocol):
     """Replicated state. It must be deterministic: equal commands in equal order give equal states and results."""
 
     def apply(self, index: int, data: bytes) -> bytes:
-        """Apply one committed command. The result goes to the proposer, and is kept in case the proposal is repeated.
+        """Apply one committed command. The result goes to the proposer, and is kept in case the proposal is retried.
 
-        Return a result that says so for an invalid command. An exception stops the node, because replicas that fail
+        Report an invalid command in the result. An exception stops the node, because replicas that fail
         differently have different states.
         """
         ...
@@ -73,7 +73,7 @@ class LargeStateMachine(Protocol):
 
     Snapshots of the log do not contain its state: the log and the file are enough together. A node whose file is
     missing, damaged or too old gets the state from another member. So a machine that finds its file damaged at the
-    start moves it away, and begins empty.
+    start moves it aside, and starts empty.
 
     It has no client sessions. Commands that must take effect once need ids, which the machine keeps with its state.
     """
@@ -109,8 +109,8 @@ class LargeStateMachine(Protocol):
     def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
         """Replace the whole state with the pieces of a `snapshot` at `index`, completely or not at all.
 
-        Called in another thread while nothing is applied. Let exceptions from `pieces` pass: they mean that the rest
-        does not come, and another attempt follows. Until then the state is the old one, or empty with index 0.
+        Called in another thread while nothing is applied. Let exceptions from `pieces` propagate: they mean that the
+        rest will not arrive, and another attempt follows. Until then the state is the old one, or empty with index 0.
         """
         ...
 

@@ -109,7 +109,7 @@ class Replica:
     def check_room(self) -> None:
         """Raise ProposalDropped when too many entries in memory wait for a restore.
 
-        The entries up to a state that has arrived do not count: it can only be restored once the log has them.
+        The entries up to a received state do not count: it can only be restored once the log has them.
         """
         if not self.is_behind:
             return
@@ -183,7 +183,7 @@ class Replica:
     async def _write(self, frozen: Frozen) -> None:
         """Move the snapshot into the store part by part, so that log entries are written and applied in between.
 
-        The log is cut after that, so the large machines must have what it drops in their files.
+        The log is compacted after that, so the large machines must have the dropped entries in their files.
         """
         core = self._core
         try:

@@ -1,4 +1,4 @@
-"""Proposals and reads of a node's users, retried until a leader takes them or their time is up."""
+"""Proposals and reads of a node's users, retried until a leader takes them or they time out."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Gives the states of large machines to members that lack them, and gets them from members.
+"""Sends the states of large machines to members that lack them, and fetches them from members.
 
 Snapshots of the log do not contain these states, see `LargeStateMachine`. So a node that joins, falls behind the log or
 loses a machine's file asks one member after the other until it has the whole state. The pieces go to a temporary file
@@ -35,9 +35,9 @@ _MOST_AT_ONCE = 4
 _MOST_BYTES = 3 * 1024 * 1024
 #: Seconds without a piece after which another member is asked.
 _PATIENCE = 30.0
-#: Seconds between two signs of life while a machine copies its state, which takes minutes for a very large one.
+#: Seconds between two keep-alives while a machine copies its state, which takes minutes for a very large one.
 _SIGN = 5.0
-#: Seconds until all members are asked again, and between two looks at our log.
+#: Seconds until all members are asked again, and between two checks of our log.
 _PAUSE, _GLANCE = 1.0, 0.02
 
 
@@ -129,7 +129,7 @@ class StateFetcher:
         self._core.hesitate(loop.time(), is_reluctant=False)
 
     async def _receive(self, name: str, last: int) -> tuple[int, IO[bytes]]:
-        """Return the state in a file, and the index that it stands for."""
+        """Return the state in a file, and the index that it covers."""
         while True:
             reasons = []
             for transport, peer in self._sources(name, last):
@@ -172,7 +172,7 @@ async def _received(pieces: AsyncGenerator[StatePiece, None], last: int) -> tupl
                 if piece is None:
                     raise ParseError("the state ended early")
                 if not piece.index:
-                    continue  # the member is still at work
+                    continue  # the member is still working
                 if piece.index < last or index not in (0, piece.index):
                     raise ParseError(f"a piece of the state at {piece.index}: one at {index or last} was expected")
                 index = piece.index
@@ -195,7 +195,7 @@ def _restore(name: str, machine: LargeStateMachine, index: int, file: IO[bytes])
     try:
         machine.restore_pieces(index, pieces_in(file))
         machine.sync()  # the other members may leave
-    except Exception as error:  # any failure: this replica cannot go on
+    except Exception as error:  # any failure: this replica cannot continue
         raise InternalError(f"state machine {name!r} failed to restore its state at {index}: {error!r}") from error
     if machine.applied_index != index:
         raise InternalError(f"state machine {name!r} is at {machine.applied_index} after its state at {index}")

@@ -1,7 +1,7 @@
 """Members that our configuration does not name yet: known members vouch for them.
 
-A follower that was cut off may have a configuration without today's leader, and a joining node has none at all. Both
-ask the nodes that they know for the members, and believe the answers until they have the configuration itself.
+A follower that was cut off may have a configuration without the current leader, and a joining node has none at all.
+Both ask the nodes that they know for the members, and trust the answers until they have the configuration itself.
 Strangers cannot make a node ask often, and a question names nobody, so strangers cannot keep a member out.
 """
 
@@ -19,7 +19,7 @@ __all__ = ["Vouching"]
 #: Seconds from the end of one round of questions to the start of the next.
 _PAUSE = 1.0
 
-#: Most members to believe in at a time.
+#: Most members to trust at a time.
 _MOST = 1000
 
 
@@ -55,7 +55,7 @@ class Vouching:
         return True
 
     def end(self, answers: Iterable[Introduction], known: Mapping[NodeId, str], founding: str, now: float) -> None:
-        """Believe in the members that the answers name. known: stores of members. founding: our cluster's."""
+        """Trust the members that the answers name. known: stores of members. founding: our cluster's."""
         self._is_asking = False
         self._next = now + _PAUSE
         self.has_asked = True

@@ -22,11 +22,11 @@ class RaftConfig(Config):
     """Timings and limits. The defaults suit a Python event loop; `orbit_rs()` returns the timings of Orbit-RS."""
 
     election_timeout_min: float = seconds(1.0, 0.001, 3600.0, also=("ORBIT_ELECTION_TIMEOUT_MIN",))
-    """Shortest time without a message of the leader after which a node campaigns. All timings must be the same on all
+    """Shortest time without a message from the leader after which a node campaigns. All timings must be the same on all
     nodes. etcd has 1 s, Orbit-RS 150 ms."""
 
     election_timeout_max: float = seconds(2.0, 0.001, 3600.0, also=("ORBIT_ELECTION_TIMEOUT_MAX",))
-    """Longest such time: each wait is drawn at random between both (Raft §5.2). Orbit-RS has 300 ms."""
+    """Longest election timeout: each one is random between the two bounds (Raft §5.2). Orbit-RS has 300 ms."""
 
     heartbeat_interval: float = seconds(0.15, 0.001, 3600.0)
     """Time between two heartbeats of the leader. Several must fit into `election_timeout_min`, so that a lost one
@@ -43,46 +43,46 @@ class RaftConfig(Config):
     `check_quorum`."""
 
     max_clock_drift: float = number(0.1, 0.0, 0.99)
-    """Share by which the speeds of two clocks may differ; it shortens the lease."""
+    """Fraction by which the rates of two clocks may differ; it shortens the lease."""
 
     max_append_bytes: int = size(1 * MIB, 1, _LARGEST)
-    """Most payload of one AppendEntries; a larger entry travels alone."""
+    """Maximum payload of one AppendEntries; a larger entry travels alone."""
 
     max_append_entries: int = whole(1024, 1, 1 << 31)
-    """Most entries of one AppendEntries."""
+    """Maximum entries in one AppendEntries."""
 
     max_inflight_appends: int = whole(64, 1, 1 << 31)
-    """Most AppendEntries on the way to one follower."""
+    """Maximum AppendEntries in flight to one follower."""
 
     max_inflight_bytes: int = size(8 * MIB, 1, 1 << 40)
-    """Most payload on the way to one follower."""
+    """Maximum payload in flight to one follower."""
 
     max_entry_bytes: int = size(3 * MIB // 2, 1, _LARGEST)
-    """Most bytes of data in one proposal."""
+    """Maximum bytes of data in one proposal."""
 
     max_uncommitted_bytes: int = size(64 * MIB, 1, 1 << 40)
-    """Most uncommitted data in the leader's log; further proposals are dropped."""
+    """Maximum uncommitted data in the leader's log; further proposals are dropped."""
 
     max_uncommitted_entries: int = whole(100_000, 1, 1 << 31)
-    """Most uncommitted entries in the leader's log; further proposals are dropped."""
+    """Maximum uncommitted entries in the leader's log; further proposals are dropped."""
 
     snapshot_entries: int = whole(10_000, 1, 1 << 62)
     """Applied entries between two snapshots."""
 
     snapshot_bytes: int = size(16 * MIB, 1, 1 << 40)
-    """Most bytes of applied entries between two snapshots: the log is in memory until then."""
+    """Maximum bytes of applied entries between two snapshots: the log is in memory until then."""
 
     snapshot_trailing_entries: int = whole(10_000, 0, 1 << 62)
-    """Most entries that stay in the log after a snapshot, for followers that are a little behind."""
+    """Maximum entries that stay in the log after a snapshot, for followers that are a little behind."""
 
     snapshot_trailing_bytes: int = size(8 * MIB, 0, 1 << 40)
-    """Most bytes of these entries."""
+    """Maximum bytes of these entries."""
 
     snapshot_chunk_bytes: int = size(256 * KIB, 1, 4 * MIB - 64 * KIB)
-    """Most bytes of a snapshot in one message."""
+    """Maximum bytes of a snapshot in one message."""
 
     max_sessions: int = whole(10_000, 1, 1 << 31)
-    """Most client sessions to remember. A further one replaces the session that has been idle longest."""
+    """Maximum client sessions to remember. A new one replaces the session that has been idle longest."""
 
     def _check_together(self) -> None:
         least = f"election_timeout_min={self.election_timeout_min} s"

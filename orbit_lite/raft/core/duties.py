@@ -81,7 +81,7 @@ class Duties:
         self._answers.append((max(write, self._ballot_write), answer))
 
     def withdraw(self, term: int) -> None:
-        """Refuse what earlier leaders asked of the log, in the new term, unless it is durable already.
+        """Refuse earlier leaders' log requests, in the new term, unless they are durable already.
 
         A later leader may overwrite those entries before they are durable.
         """

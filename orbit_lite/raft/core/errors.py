@@ -23,7 +23,7 @@ __all__ = [
 ]
 
 
-#: Trailing metadata of NotLeader: the node that the sender takes for the leader.
+#: Trailing metadata of NotLeader: the node that the sender considers the leader.
 LEADER = "orbit-raft-leader"
 #: Trailing metadata of WipedNode: which side has lost its store, "sender" or "receiver" of the request.
 WIPED = "orbit-raft-wiped"
@@ -62,7 +62,7 @@ class ProposalDropped(OverloadedError):
 class ProposalLost(ClusterError):
     """The leader changed before the proposal was committed: it may or may not be in the log.
 
-    With a client session (client and sequence number) the same proposal can be repeated and takes effect once.
+    With a client session (client and sequence number) the same proposal can be retried and takes effect once.
     """
 
     code = Status.ABORTED
@@ -107,7 +107,7 @@ class TransferFailed(ClusterError):
 
 
 class ClusterMismatch(ClusterError):
-    """The peer belongs to another cluster, or is no member of this one; nothing that it says counts."""
+    """The peer belongs to another cluster, or is not a member of this one; its messages are ignored."""
 
     code = Status.FAILED_PRECONDITION
     orb_code = "ORB-3006"
@@ -122,7 +122,7 @@ class FoundedApart(ClusterMismatch):
 
 
 class JoinRefused(ClusterError):
-    """The cluster refuses this node as it is; the message says why. Asking again does not help."""
+    """The cluster refuses this node as it is; the message says why. Retrying does not help."""
 
     orb_code = "ORB-3013"
 

@@ -1,7 +1,7 @@
 """How a node answers requests of other nodes (Raft §5.1-5.4, §7; thesis 3.10, 4.2.3, 9.6).
 
 The term comes first: a request of an earlier term is refused with the current term; a later term makes this node a
-follower. A malformed request is refused before any of it is believed.
+follower. A malformed request is refused before any of it is trusted.
 """
 
 from __future__ import annotations

@@ -52,13 +52,13 @@ __all__ = [
 
 _NOOP = LiteCommand(LiteKind.NOOP, "", 0, b"")
 
-#: Bytes for all of a command but its data. RaftConfig leaves 64 KiB of an AppendEntries for everything but data.
+#: Bytes for a command without its data. RaftConfig leaves 64 KiB of an AppendEntries for everything but data.
 _NAMES_LIMIT = 32 * 1024
 
 #: Share of the heartbeat interval after which idle followers are told of a commit: soon enough for callers that wait
 #: there for their own proposals, late enough to report many commits at once.
 _COMMIT_NOTICE = 1 / 15
-#: Share of the heartbeat interval for which new entries wait at most until the ones before them are committed.
+#: Longest wait of new entries for earlier ones to commit, as a fraction of the heartbeat interval.
 _TOGETHER = 1 / 5
 
 
@@ -100,7 +100,7 @@ def tick(raft: RaftState) -> None:
 
 
 def suspended(raft: RaftState) -> None:
-    """Give followers an election timeout to answer before their silence counts, because this process stood still."""
+    """Give followers an election timeout to answer before their silence counts, because this process was paused."""
     if raft.leadership is not None:
         raft.leadership.grace = raft.now
         raft.next_deadline = raft.leadership.heartbeat_due = raft.now
@@ -136,8 +136,8 @@ def begin_rounds_and_replicate(raft: RaftState) -> None:
     """Turn everything that came since the last call into requests, so that many proposals share an AppendEntries.
 
     Entries wait until the ones before them are committed, but not for long. So under load they share messages and
-    writes, and the followers learn of each commit with the next entries. Where messages take long, several are on their
-    way. A leader that removes itself sends all at once: with the next commit it may be gone.
+    writes, and the followers learn of each commit with the next entries. On slow links, several are in flight. A leader
+    that removes itself sends all at once: with the next commit it may be gone.
     """
     if (leadership := raft.leadership) is None:
         return
@@ -300,7 +300,7 @@ def _tell_commit(raft: RaftState, leadership: Leadership) -> None:
 
 
 def responded(raft: RaftState, sent: Outgoing, response: Response) -> None:
-    """Take a follower's answer of the current term."""
+    """Handle a follower's answer of the current term."""
     leadership = raft.leadership
     if leadership is None or (progress := leadership.progress.get(sent.to)) is None:
         return

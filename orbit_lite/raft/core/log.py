@@ -167,7 +167,7 @@ class RaftLog:
         return self._sizes[position - 1] if position > 0 else self._base_size
 
     def first_within(self, max_bytes: int, last: int) -> int:
-        """Return the smallest index from which on the entries up to `last` have at most `max_bytes`."""
+        """Return the smallest index from which the entries up to `last` have at most `max_bytes`."""
         least = self._size_at(last) - max_bytes
         if self._base_size >= least:
             return self.first_index

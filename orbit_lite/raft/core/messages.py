@@ -218,7 +218,7 @@ class ReadIndexRequest:
 
 @dataclass(frozen=True, slots=True)
 class ReadIndexResponse:
-    """index: None when the node is not the leader, or no longer. leader: the node that it takes for the leader."""
+    """index: None when the node is not the leader, or no longer. leader: the node that it considers the leader."""
 
     term: int
     index: int | None

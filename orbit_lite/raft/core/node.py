@@ -1,7 +1,7 @@
 """The Raft core: it takes messages and time, and returns what to do (Ongaro and Ousterhout, extended version; thesis
 2014).
 
-It never waits, reads a clock, draws random numbers or opens files, so a seed repeats a run exactly.
+It never waits, reads a clock, generates random numbers or opens files, so a seed repeats a run exactly.
 Its driver runs this loop:
 
     core.receive(request, token=…, now=…)       # or another input
@@ -165,10 +165,10 @@ class RaftCore(RaftState):
         elif self.duties.is_ballot_durable or self.is_disk_stuck():
             candidate.campaign(self)
         else:
-            self.next_deadline = now + self.config.heartbeat_interval  # our disk is slow, not the others: look again
+            self.next_deadline = now + self.config.heartbeat_interval  # our disk is slow, not the others: check again
 
     def receive(self, request: Request, *, token: object, now: float, transfer: bool = False) -> None:
-        """Take a peer's request. A Ready returns its answer with the token, now or later, exactly once.
+        """Handle a peer's request. A Ready returns its answer with the token, now or later, exactly once.
 
         transfer: the flag that came with a VoteRequest, see `Outgoing`.
         """
@@ -188,7 +188,7 @@ class RaftCore(RaftState):
                 follower.read_index(self, request, token)
 
     def receive_response(self, sent: Outgoing, response: Response, now: float) -> None:
-        """Take the answer to a request from a Ready; answers may be late, repeated and in any order."""
+        """Handle the answer to a request from a Ready; answers may be late, repeated and in any order."""
         self._set_clock(now)
         match response:
             case AppendEntriesResponse(follower_id=speaker) | InstallSnapshotResponse(follower_id=speaker):
@@ -222,7 +222,7 @@ class RaftCore(RaftState):
             leader.unreachable(self, sent)
 
     def hesitate(self, now: float, *, is_reluctant: bool) -> None:
-        """Let others lead if they can, because this node cannot apply entries; or no longer. A leader goes on."""
+        """Set whether this node lets others lead, because it cannot apply entries. A current leader stays."""
         self._set_clock(now)
         self.is_reluctant = is_reluctant
         if self.role is Role.FOLLOWER:

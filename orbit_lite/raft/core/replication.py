@@ -73,7 +73,7 @@ def _send_chunk(raft: RaftState, progress: Progress) -> None:
 def appended(
     raft: RaftState, progress: Progress, request: AppendEntriesRequest, response: AppendEntriesResponse
 ) -> bool:
-    """Take an answer of the current term. Return whether the follower holds more of our log than we knew."""
+    """Handle an answer of the current term. Return whether the follower holds more of our log than we knew."""
     log = raft.log
     prev_log_index = request.prev_log_index
     if not response.success:
@@ -95,7 +95,7 @@ def appended(
 def installed(
     raft: RaftState, progress: Progress, request: InstallSnapshotRequest, response: InstallSnapshotResponse
 ) -> bool:
-    """Take the answer to a chunk, in the current term. Return whether the follower now holds more of our log."""
+    """Handle the answer to a chunk, in the current term. Return whether the follower now holds more of our log."""
     snapshot = progress.snapshot
     if snapshot is None or request.meta != snapshot:
         return False

@@ -43,7 +43,7 @@ LARGEST_INDEX = 1 << 63
 #: How many election timeouts a slow write is remembered for: an idle cluster must not wait for a disk that recovered.
 _DISK_KNOWN_FOR = 10
 
-#: How many times longer a node waits before it campaigns that would rather not lead.
+#: Factor by which a node that would rather not lead waits longer before it campaigns.
 _RELUCTANCE = 4
 
 
@@ -75,7 +75,7 @@ class Leadership:
     has_lease: bool = True  # False after TimeoutNow: voters may then elect another leader during the lease
     heartbeat_due: float = 0.0
     must_replicate: bool = True  # whether some follower may need entries
-    released: int = 0  # entries up to here are on their way
+    released: int = 0  # entries up to here are in flight
     release_due: float = 0.0  # the next ones leave at this time, or when the ones before are committed
 
 
@@ -177,7 +177,7 @@ class RaftState:
         return self.log.configuration
 
     def is_member(self, node_id: NodeId) -> bool:
-        """Whether to believe a node: it is in the configuration in force or, until that is committed, in the one
+        """Whether to trust a node: it is in the configuration in force or, until that is committed, in the one
         before."""
         log = self.log
         if node_id in log.configuration.voters or node_id in log.configuration.learners:
@@ -314,7 +314,7 @@ class RaftState:
         return term <= min(self.term + MOST_TERMS_AHEAD, _LARGEST_TERM)
 
     def heed_term(self, term: int, speaker: NodeId) -> None:
-        """Follow a speaker that is in a later term (§5.1), unless no election can have led there."""
+        """Follow a peer that is in a later term (§5.1), unless no election can have led there."""
         if self.may_follow_into(term):
             if term > self.term:
                 self.become_follower(term, None)
