@@ -232,7 +232,7 @@ def states_for_backup(store: LogStore, snapshot: SnapshotMeta | None, machines: 
 
 
 def _needed(store: LogStore, snapshot: SnapshotMeta | None) -> Mapping[str, int]:
-    """Return the last entry of each large machine that the log does not have from its first entry on."""
+    """Return the last entry of each large machine whose first entries are no longer in the log."""
     return {} if snapshot is None else large_machines_in(parts_of(store, snapshot), snapshot.size)
 
 
@@ -277,7 +277,7 @@ def import_snapshot(
 
 
 def restore_machines(directory: str | os.PathLike[str], machines: StateMachines) -> None:
-    """Give the large machines the states from the backup of which the store was made. Later calls have no effect.
+    """Give the large machines the states from the backup that the store was made from. Later calls have no effect.
 
     Raises StoreCorrupt, StoreFailed; ConfigurationError when a machine is missing. Call it again after an error.
     """

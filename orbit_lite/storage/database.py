@@ -73,7 +73,7 @@ __all__ = [
 DATABASE: Final = "raft.db"
 MARK: Final = "mark"
 LOCK: Final = "lock"
-#: A copy of the backup of which the store was made, until the large machines have their states from it.
+#: A copy of the backup from which the store was made, until the large machines have their states from it.
 STATES: Final = "restored"
 
 #: "ORBT" in SQLite's header, for `file` and for people who open the wrong file.
@@ -331,7 +331,7 @@ class Database:
 
     @contextmanager
     def preparation(self) -> Iterator[sqlite3.Connection]:
-        """Write rows that count only once a later `transaction` refers to them. Raises as `transaction` does."""
+        """Write rows that take effect only once a later `transaction` refers to them. Raises as `transaction` does."""
         with self.lock:
             self.settle()
             try:
@@ -346,7 +346,7 @@ class Database:
                 raise
 
     def _checkpoint(self, mode: str) -> None:
-        """Move the -wal file's content into the database durably; the next write starts the file anew."""
+        """Move the -wal file's content into the database durably; the next write restarts the file."""
         [(is_busy, _, _)] = self.connection.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
         if is_busy:  # cannot happen while this connection has the exclusive lock
             raise sqlite3.OperationalError("the write-ahead log could not be moved into the database")
@@ -368,7 +368,7 @@ class Database:
         raise StoreFailed(reason) from error
 
     def close(self) -> None:
-        """Settle, then release the files and the lock. Again has no effect. Raises StoreFailed if settling fails."""
+        """Settle, then release the files and the lock. Idempotent. Raises StoreFailed if settling fails."""
         if not self._is_closed:
             try:
                 self.close_files()

@@ -78,8 +78,8 @@ def make_directory(path: Path, *, mode: int = 0o777) -> None:
 def replacing(path: Path) -> Iterator[IO[bytes]]:
     """Open a new file that gets the name `path` once it is durable, unless this raises. Raises OSError.
 
-    Only its owner may read it, because it holds the content of a store, or a key. Its name until then is new, so nobody
-    can prepare it, and several processes can replace the same file.
+    Only its owner may read it, because it holds the content of a store, or a key. Its temporary name is unique, so
+    nobody can pre-create it, and several processes can replace the same file.
     """
     draft = path.with_name(f"{path.name}.{secrets.token_hex(4)}.new")
     try:

@@ -234,7 +234,7 @@ def create_store(
 ) -> None:
     """Create a store that begins with `stored`, completely or not at all. data: the bytes of its snapshot.
 
-    prepare: writes other files into the folder, before the store is there.
+    prepare: writes other files into the folder, before the store exists.
 
     Raises ConfigurationError when there is a store already, StoreLocked, StoreFailed, InternalError.
     """

@@ -1,7 +1,7 @@
 """The last resort: one node continues alone after a majority of its cluster is lost for good.
 
 Raft cannot promise anything here. Entries that this node never received are lost, even if they were acknowledged to
-clients. Entries that it received but did not know to be committed count from now on, even if other nodes replaced them.
+clients. Entries that it received but did not know to be committed become committed, even if other nodes replaced them.
 So the report first says what is at stake, and nothing changes until the caller asks for it.
 
 The result is a new cluster with its own id. Its history contradicts that of the old cluster's other nodes, and the id

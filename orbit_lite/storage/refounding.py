@@ -34,7 +34,7 @@ def begun_anew(stored: Stored, configuration: Configuration) -> Stored:
     """Return the same state as the beginning of a cluster with this membership.
 
     Old memberships become entries without effect. A new last entry puts the new membership in force, one term above all
-    known ones. Everything counts as committed. Votes, incoming snapshots and leaps of terms are left out.
+    known ones. Everything counts as committed. Votes, incoming snapshots and term jumps are left out.
     Raises ConfigurationError when the configuration has no voter.
     """
     if not configuration.voters:

@@ -1,6 +1,6 @@
 """Snapshots as rows: pieces of at most 256 KiB, each with a checksum of its position and bytes.
 
-A snapshot counts when the state refers to its number. Rows with other numbers are left from interrupted writes.
+A snapshot is valid when the state refers to its number. Rows with other numbers are left from interrupted writes.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Takes a store back from a term that no election can have led to.
+"""Lowers a store's term if no election can have reached it.
 
-Terms only grow, and they end. A node refuses to follow a term that is far ahead, but earlier versions did not: one
-message could take a whole cluster to the last term, in which nobody can be elected. The logs are still sound then. So
-the nodes may restart slightly above the last term that had a leader, if all of them are stopped first: a running node
-remembers votes that the others have forgotten.
+Terms only grow, and they have a maximum. A node refuses to follow a term that is far ahead, but earlier versions did
+not: one message could take a whole cluster to the last term, in which nobody can be elected. The logs are still sound
+then. So the nodes may restart slightly above the last term that had a leader, if all of them are stopped first: a
+running node remembers votes that the others have forgotten.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ class TermReport:
 
 
 def lower_term(directory: str | os.PathLike[str]) -> TermReport:
-    """Take a store back from a term that no election can have led to. All nodes of the cluster must be stopped.
+    """Lower a store's term if no election can have reached it. All nodes of the cluster must be stopped.
 
-    Raises ConfigurationError when the term is in order, or when the log has such terms: then somebody led in them.
+    Raises ConfigurationError when the term is plausible, or when the log has such terms: then somebody led in them.
     Raises StoreLocked while a node has the store open, StoreCorrupt, StoreFailed. After an error the store is
     unchanged.
     """
