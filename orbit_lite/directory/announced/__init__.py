@@ -1,1 +1,1 @@
-"""The directory of a cluster without consensus: each node believes what the other nodes' addresses answer."""
+"""The directory of a cluster without consensus: each node trusts the answers from the other nodes' addresses."""

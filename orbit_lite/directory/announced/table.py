@@ -1,13 +1,13 @@
 """The members of the cluster, as far as this node knows.
 
-This node asks each address, and believes only its answers: an announcement alone proves nothing. An answer is believed
+This node asks each address, and trusts only its answers: an announcement alone proves nothing. An answer is trusted
 for a lease, and only the newest one of a node counts:
 
 - An address speaks for the process behind it, so a node that answers there now replaces the one that answered before.
   Incarnations tell two starts of a node apart, but not which one is later: clocks can be set back.
 - Within an incarnation a node goes from ACTIVE to DRAINING to STOPPED and never back, so reordered answers do no harm.
-- A node hosts actors while it is ACTIVE and its lease runs. A failed call to it changes nothing: a short interruption
-  must not move actors, because two nodes might then run the same one.
+- A node hosts actors while it is ACTIVE and its lease is valid. A failed call to it changes nothing: a short
+  interruption must not move actors, because two nodes might then run the same one.
 
 The table has no clock: `observe`, `failed`, `advance` and `views` pass the time, in seconds of one monotonic clock.
 Call one of them as often as expired leases should be noticed.
@@ -67,7 +67,7 @@ class _Member:
 class MemberTable:
     """What this node knows about itself and all others.
 
-    lease_duration: seconds for which an answer is believed. seeds: addresses of nodes that have announced nothing yet,
+    lease_duration: seconds for which an answer is trusted. seeds: addresses of nodes that have announced nothing yet,
     or never will, such as those of Orbit-RS. on_change: called when anything in `views` but the time changes.
     """
 
@@ -106,7 +106,7 @@ class MemberTable:
     # ------------------------------------------------------------ what is told
 
     def set_self(self, info: NodeInfo, *, incarnation: int = 0) -> None:
-        """Set our own node's description, which is always believed."""
+        """Set our own node's description, which is always trusted."""
         if info.id != self.node_id:
             raise ConfigurationError(f"node {self.node_id} cannot speak for {info.id}")
         self._self = info, incarnation
@@ -117,7 +117,7 @@ class MemberTable:
         self._seeds = dict(seeds)
 
     def observe(self, info: NodeInfo, *, incarnation: int, now: float) -> Observation:
-        """Take the answer of a node's address. Raises OverloadedError when there is no room for it."""
+        """Record the answer from a node's address. Raises OverloadedError when there is no room for it."""
         self.advance(now)
         if info.id == self.node_id:
             return Observation.SELF if self._self is None or self._self[1] == incarnation else Observation.TWIN
@@ -214,7 +214,7 @@ class MemberTable:
     # ------------------------------------------------------------ what is asked
 
     def hosts_of(self, addressable_type: str) -> tuple[NodeId, ...]:
-        """Return the ACTIVE nodes with a running lease that announce the type, sorted, ourselves included."""
+        """Return the ACTIVE nodes with a valid lease that announce the type, sorted, ourselves included."""
         hosts = self._hosts.get(addressable_type)
         if hosts is None:
             if addressable_type not in self._hosting:
@@ -224,7 +224,7 @@ class MemberTable:
         return hosts
 
     def is_current(self, info: NodeInfo, incarnation: int, *, now: float) -> bool:
-        """Whether this is what the table knows about the node, and believes now."""
+        """Whether this is what the table knows about the node, and trusts now."""
         self.advance(now)
         member = self._members.get(info.id)
         return (

@@ -1,8 +1,8 @@
 """The node's side of the replicated directory: it keeps the node registered, finds other nodes, and places actors.
 
-A known address or home is answered from the local replica without a message, where that is safe. That an actor has no
-home is only answered after a linearizable read, and once all possible hosts have said what they host. A home that has
-moved since is safe: its former node learns from `epoch_of` that it may no longer act.
+A known address or home is answered from the local replica without a message, where that is safe. The directory reports
+that an actor has no home only after a linearizable read, and once all possible hosts have said what they host. A home
+that has moved since is safe: its former node learns from `epoch_of` that it may no longer act.
 """
 
 from __future__ import annotations
@@ -59,9 +59,9 @@ _log = logging.getLogger("orbit_lite.directory")
 
 #: Seconds for which the list of members is reused, so that callers in a loop cost little.
 LISTING = 1.0
-#: Seconds before a question is retried whose outcome is unknown.
+#: Seconds before a request with an unknown outcome is retried.
 _PAUSE = 0.05
-#: Most seconds before a caller that waits for a node looks again, even without news.
+#: Most seconds before a caller that waits for a node checks again, even without news.
 _LOOK_AGAIN = 1.0
 #: Most places to try for an actor when candidates turn out to be gone.
 _ATTEMPTS = 3
@@ -106,7 +106,7 @@ class ReplicatedDirectory:
         placement: chooses a host for an actor, and pins actors to nodes.
         seeds: addresses of nodes that do not register, such as those of Orbit-RS.
         expected_nodes: see `ColdStart`.
-        request_timeout: seconds for one question to the cluster.
+        request_timeout: seconds for one request to the cluster.
         on_lease_lost: called when this node must stop acting in its actors' names, with the seconds that are left until
             others may act in them: `grace`, or less when it is called late.
 
@@ -184,7 +184,7 @@ class ReplicatedDirectory:
             self._spawn(self._cold_start.begin_at(registration.has_begun), "directory cold start")
 
     async def stop(self, timeout: float = 2.0) -> None:
-        """Report that this node hosts nothing any more, in at most `timeout` seconds, and end. Again has no effect."""
+        """Report that this node hosts nothing any more, in at most `timeout` seconds, and end. Idempotent."""
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
@@ -451,7 +451,7 @@ class ReplicatedDirectory:
     # ------------------------------------------------------------ the log
 
     async def _ask(self, command: Command, timeout: float | None = None) -> Reply:
-        """Send a command to the cluster and return its reply. All commands but `Tick` are safe to repeat."""
+        """Send a command to the cluster and return its reply. All commands but `Tick` are safe to retry."""
         limit = self._request_timeout if timeout is None else timeout
         data = encode_command(command)
         deadline = asyncio.get_running_loop().time() + limit

@@ -153,7 +153,7 @@ class DirectoryMachine:
         return self._hosts.get(addressable_type, ())
 
     def listen(self, listener: Callable[[Change], None]) -> Callable[[], None]:
-        """Call the listener with each change, and return a function that ends that. The listener must not raise."""
+        """Call the listener with each change, and return a function that removes it. The listener must not raise."""
         self._listeners.append(listener)
         return lambda: self._listeners.remove(listener)
 
@@ -328,7 +328,7 @@ class DirectoryMachine:
 
 
 def _slack(lease_ms: int) -> int:
-    """Return how much later than it says such a lease ends, in milliseconds. No tick adds more while it lasts."""
+    """Return how far such a lease outlasts its stated end, in milliseconds. No tick adds more while it lasts."""
     return min(LONGEST_TICK_MS, lease_ms // 4)
 
 

@@ -1,6 +1,6 @@
 """A node's registration in the replicated directory, and its lease.
 
-The node registers again and again. Each time it may act in its actors' names for a lease, which it measures with its
+The node re-registers periodically. Each time it may act in its actors' names for a lease, which it measures with its
 own clock and ends earlier than the cluster does. A node that lost its lease begins a new life, like a restarted one:
 its actors get a home with a new epoch, here or elsewhere, so their two lives cannot be confused.
 """
@@ -197,7 +197,7 @@ class Registration:
         return self.lease.permit() is not None
 
     def follow(self, change: Change) -> None:
-        """Take a change of the directory's machine."""
+        """Handle a change of the directory's machine."""
         match change:
             case NodeChange(node_id=node_id) if self.info is None or node_id != self.info.id:
                 return
