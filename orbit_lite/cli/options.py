@@ -41,7 +41,7 @@ else:
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 _T = TypeVar("_T")
 
-#: Those of `KeyKind`, which takes long to import.
+#: The values of `KeyKind`, which is slow to import.
 _KINDS = ("string", "int32", "int64", "none")
 _DURATION = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h)?", re.ASCII)
 _SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, None: 1.0}

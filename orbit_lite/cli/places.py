@@ -1,7 +1,7 @@
 """Which node a verb asks, and with which credentials.
 
-Every verb that asks a node has --endpoint and --cluster-file. Without them, it asks the node of this machine: that at
-port 50051, or else the one that founded or joined a cluster last. The credentials of such a cluster are found by the
+Every verb that asks a node has --endpoint and --cluster-file. Without them, it asks the node of this machine: the one
+at port 50051, or else the one that founded or joined a cluster last. The credentials of such a cluster are found by the
 node's address.
 """
 
@@ -23,9 +23,9 @@ DEFAULT_ENDPOINT = "http://localhost:50051"
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
-#: Where the value of --cluster-file is within click's context.
+#: The key of --cluster-file's value in click's context.
 _KEY = "orbit_lite.cluster_file"
-#: Where the first place is that the verb has asked.
+#: The key of the first place that the verb asked.
 _FIRST = "orbit_lite.first_place"
 
 
@@ -75,7 +75,7 @@ def _remember(context: click.Context, _: click.Parameter, value: Path | None) ->
 
 
 def has_cluster_file() -> bool:
-    """Return whether the present command was given --cluster-file, so that its node needs credentials."""
+    """Return whether the current command was given --cluster-file, so that its node needs credentials."""
     return click.get_current_context().meta.get(_KEY) is not None
 
 

@@ -29,7 +29,7 @@ _PLUGIN = "protoc-gen-python_betterproto"
 #: The module that runs protoc, and those that the plugin needs.
 _MODULES = ("grpc_tools", "betterproto", "black", "isort", "jinja2")
 _BASE = re.compile(r"^(class \w+)\(betterproto\.(Message|ServiceStub)\):$", re.MULTILINE)
-#: The loop in generated stubs that passes on replies. Closing its generator would leave the inner one, which holds the
+#: The loop in generated stubs that forwards replies. Closing its generator would leave the inner one, which holds the
 #: call open, to the garbage collector.
 _REPLIES = re.compile(
     r"^        async for response in (self\._(?:unary|stream)_stream\(\n(?: {12}.+\n)+ {8}\)):\n {12}yield response$",

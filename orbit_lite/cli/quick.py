@@ -14,7 +14,7 @@ __all__ = ["is_serving"]
 _PLAIN = re.compile(r"(?:http://)?([A-Za-z0-9._-]+):([0-9]{1,5})/?", re.ASCII)
 #: HealthCheckResponse{status: SERVING}, with gRPC's prefix: not compressed, two bytes.
 _SERVING = b"\0\0\0\0\x02\x08\x01"
-#: Seconds for the whole question. A server that is slower is asked in the usual way.
+#: Seconds for the whole check. A slower server is checked with the full client.
 _PATIENCE = 1.0
 
 

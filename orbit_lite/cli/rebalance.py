@@ -82,7 +82,7 @@ def _summary(planned: int, moved: int, *, dry_run: bool, is_complete: bool) -> s
 async def _ask_all(
     endpoint: str, rate: int, include: Sequence[str], timeout: float
 ) -> tuple[dict[str, Progress], dict[str, str]]:
-    """Return how far each node came, and why nodes failed."""
+    """Return each node's progress, and why nodes failed."""
     import asyncio
 
     from orbit_lite.services.admin.rebalancing import request_rebalance

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 __all__ = ["serve", "serve_node"]
 
-_INVITED = 600.0  # seconds for which the token works that a node gets on the machine of its cluster
+_INVITED = 600.0  # lifetime in seconds of the token for a node that joins a cluster on its own machine
 _ORPHAN_GRACE = 5.0  # seconds for the node to stop after its parent has ended
 
 

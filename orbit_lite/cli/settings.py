@@ -24,7 +24,7 @@ __all__ = ["config", "load", "node_options"]
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
-#: What a program that is only a node does unless told otherwise. An OrbitNode in a user's program opens no such port.
+#: Defaults of a standalone node. An OrbitNode in a user's program opens no such port.
 _DEFAULTS = {"protocols.http.port": "auto"}
 
 _OPTIONS = (

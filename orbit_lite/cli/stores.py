@@ -321,7 +321,7 @@ def _recover(folder: Path, node_id: NodeId, cluster_id: str | None, *, is_confir
     former = found.configuration
     if former is not None and former.member(node_id) is None:
         raise ConfigurationError(f"{node_id} is no member of the store's cluster: {_names(former.members)}")
-    # With part of the store's id: two nodes recovered from one cluster must not take each other for peers.
+    # With part of the store's id: two nodes recovered from one cluster must not treat each other as peers.
     name = cluster_id or f"{former.cluster_id if former else 'default'}-{found.store_id[:6]}"
     load_config(environ={}, overrides={"cluster_id": name}, search=())  # check that a node can start with this name
     alone = Configuration(name, (Member(node_id),), secrets.token_hex(16))

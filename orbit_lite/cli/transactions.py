@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 __all__ = ["tx"]
 
-#: Actors that a line of the list names.
+#: Number of actors that one line of the list shows.
 _NAMED = 3
 
 

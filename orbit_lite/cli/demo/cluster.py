@@ -31,10 +31,10 @@ __all__ = ["Cluster", "NodeProcess"]
 
 _Result = TypeVar("_Result")
 
-_START_LIMIT = 60.0  # seconds for a node to start, and for the nodes to come together, on a busy machine
+_START_LIMIT = 60.0  # seconds for a node to start, and for the nodes to form a cluster, on a busy machine
 _ASK_AGAIN = 0.05  # seconds
 _ASK_LIMIT = 1.0  # seconds for a node to say who leads
-#: Shorter than usual: when a node's lease has ended, its accounts come up elsewhere. A new leader must be there before.
+#: Shorter than usual: when a node's lease has ended, its accounts come up elsewhere. A new leader must exist by then.
 _TIMES = {
     "ORBIT_LEASE_DURATION": "3s",
     "ORBIT_ANNOUNCE_INTERVAL": "1s",
@@ -239,7 +239,7 @@ class Cluster:
         return next((node for node in reversed(self.nodes) if node is not leader), leader)
 
     async def guard(self, work: Coroutine[Any, Any, _Result]) -> _Result:
-        """Return what the work returns. Raises ClusterError as soon as a node ends that the demo has not killed."""
+        """Return what the work returns. Raises ClusterError as soon as a node exits unexpectedly."""
         doing = asyncio.create_task(work)
         watching = asyncio.create_task(self._loss())
         try:

@@ -166,7 +166,7 @@ def _tell_how_to_ask(node: NodeProcess, accounts: Sequence[str], file: Path | No
 
 
 def _let_sigterm_cancel() -> None:
-    """Let SIGTERM cancel the present task, so that it stops its nodes before this process ends."""
+    """Let SIGTERM cancel the current task, so that it stops its nodes before this process ends."""
     task = asyncio.current_task()
     if task is not None:
         with suppress(NotImplementedError):  # Windows has no such handlers; there the nodes stop when stdin closes

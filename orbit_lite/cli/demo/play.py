@@ -29,7 +29,7 @@ _LIMIT = 60.0  # seconds for a transfer, and for the count: a killed node costs 
 class Kill:
     """A node that was killed while transfers ran.
 
-    ended: transfers that had ended by then. seconds: until those had ended that were running.
+    ended: transfers that had ended by then. seconds: until the running ones had ended.
     """
 
     node: str
@@ -40,11 +40,11 @@ class Kill:
 
 @dataclass
 class Result:
-    """What has happened.
+    """The outcome of the demo.
 
-    ended: number of transfers that have ended. refused: those that the bank refused, and why. failed: those without a
-    known end, and why. balances: cents in each account at the end. rates: transfers a second before the first kill, and
-    after the recovery from the last. slowest, seconds: of the slowest transfer, and of all together.
+    ended: number of transfers that have ended. refused: those that the bank refused, and why. failed: those with an
+    unknown outcome, and why. balances: cents in each account at the end. rates: transfers a second before the first
+    kill, and after the recovery from the last. slowest, seconds: of the slowest transfer, and of all together.
     """
 
     ended: int = 0
@@ -107,7 +107,7 @@ class Traffic:
         self._client = client
         self._cluster = cluster
         self._progress = progress
-        self._prefix = secrets.token_hex(4)  # an id counts once in the life of a cluster
+        self._prefix = secrets.token_hex(4)  # an id applies once in the life of a cluster
         self._running: set[asyncio.Task[None]] = set()
         self._marks: dict[int, asyncio.Event] = {}
 
@@ -183,6 +183,6 @@ class Traffic:
         self.result.kills.append(Kill(node.name, is_leader, ended, await recovery))
 
     async def _reach(self, count: int) -> None:
-        """Wait until so many transfers have ended."""
+        """Wait until this many transfers have ended."""
         if self.result.ended < count:
             await self._marks.setdefault(count, asyncio.Event()).wait()

@@ -30,7 +30,7 @@ class Report:
 
     @cached_property
     def right_balances(self) -> dict[str, int]:
-        """The balances if somebody plays the file on paper, from top to bottom."""
+        """The balances that result from applying the file's rows in order."""
         cents = dict.fromkeys(self.sheet.accounts, self.opening)
         for row in self.sheet.transfers:
             if row.amount <= cents[row.sender]:

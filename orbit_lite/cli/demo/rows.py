@@ -44,7 +44,7 @@ class Transfer:
 
 @dataclass(frozen=True, slots=True)
 class Rejection:
-    """A row that is no transfer, on lines first..last. text: its beginning, printable on one line."""
+    """A row that is not a transfer, on lines first..last. text: its beginning, printable on one line."""
 
     first: int
     last: int

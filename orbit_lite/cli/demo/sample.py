@@ -1,7 +1,6 @@
 """The transfers that run if the user gives no file: the same on every run and Python.
 
-Most rows are ordinary, and some transfer more than the account holds. The rest is bad, in one row for each way to be
-bad.
+Most rows are ordinary, and some transfer more than the account holds. The rest are invalid, one for each kind of error.
 """
 
 from __future__ import annotations
@@ -56,7 +55,7 @@ _NOTES = (
     "zero\u200bwidth",
 )
 
-#: (index of the row before which it is inserted, the row): one for each way to be bad.
+#: (index of the row before which it is inserted, the row): one for each kind of error.
 _BAD_ROWS: tuple[tuple[int, bytes], ...] = (
     (100, b"Ada Arden,Ren\xe9e Arden,10.00,Latin-1 instead of UTF-8"),
     (266, "Ada Arden,Søren Arden,12.345,a tenth of a cent".encode()),

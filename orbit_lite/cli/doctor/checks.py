@@ -1,7 +1,7 @@
 """What the measurements of a cluster mean: a verdict, the evidence, and what to do.
 
 Pure: `command` asks the nodes, and this module judges the answers. Each check is a function that yields what it found.
-A check that finds nothing bad yields one finding that is fine, so that people see what was looked at.
+A check that finds nothing bad yields one finding that is fine, so that people see what was checked.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from orbit_lite.services import Contact, Examination, RaftReport
 
 __all__ = ["Finding", "Patient", "Verdict", "examine"]
 
-#: Seconds by which clocks may differ: tokens, certificates and the times of recorded calls allow for so much.
+#: Seconds by which clocks may differ: tokens, certificates and the times of recorded calls allow for this much.
 _CLOCKS = 0.5
 #: Seconds that a write to disk may take. etcd's documentation asks for 10 ms; each change waits for two of them.
 _SLOW_DISK = 0.025
-#: Free bytes below which a disk is soon full, and below which it is as good as full.
+#: Free bytes below which a disk will soon be full, and below which it is effectively full.
 _LITTLE_ROOM = 1 << 30
 _NO_ROOM = 100 << 20
 #: Seconds by which an event loop may be late.
 _LATE = 0.1
-#: Seconds without an answer to the leader after which a member counts as away.
+#: Seconds without an answer to the leader after which a member counts as down.
 _SILENCE = 2.0
 #: A leader must reach its followers several times within an election timeout.
 _ROUNDS = 5
@@ -47,7 +47,7 @@ _ORDER = {Verdict.BAD: 0, Verdict.ADVICE: 1, Verdict.FINE: 2}
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """check: what was looked at. fix: what to do, often a command; empty if there is nothing to do."""
+    """check: what was checked. fix: what to do, often a command; empty if there is nothing to do."""
 
     check: str
     verdict: Verdict
@@ -78,7 +78,7 @@ class _Cluster:
     raft: RaftReport | None = field(init=False)
 
     def __post_init__(self) -> None:
-        """Believe the member that knows the most, and not one that was removed."""
+        """Trust the member that knows the most, and not one that was removed."""
         reports = [patient.raft for patient in self.patients if patient.raft is not None and not _is_removed(patient)]
         best = max(reports, key=lambda report: (report.role == "leader", report.term, report.commit), default=None)
         object.__setattr__(self, "raft", best)
@@ -226,7 +226,7 @@ def _members(cluster: _Cluster) -> _Found:
 
 
 def _revival(error: str) -> str:
-    """Return how a member comes back that cannot be reached for this reason."""
+    """Return how to bring back a member that is unreachable for this reason."""
     if "port is open" in error:
         return "its process hangs, perhaps in a method that blocks: end it by `kill -9`, and start it again"
     if "no answer" in error:
@@ -345,7 +345,7 @@ def _disks(cluster: _Cluster) -> _Found:
                 "is the disk mounted read-only, or broken? `dmesg` on that machine tells",
             )
         if found.sync is not None and found.sync > _SLOW_DISK:
-            # Slower than a heartbeat may take, and the node is taken for dead.
+            # If this is slower than a heartbeat may be, the node is presumed dead.
             verdict = Verdict.BAD if found.sync > (found.election_timeout or 1.0) / _ROUNDS else Verdict.ADVICE
             yield (
                 verdict,

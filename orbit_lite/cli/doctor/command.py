@@ -1,4 +1,4 @@
-"""Asks all members of a cluster how they are, and prints what is wrong."""
+"""Asks all members of a cluster for their health, and prints what is wrong."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
 
 
 async def _examine(channel: Channel, timeout: float) -> Examination:
-    """Let a node measure itself. One of an older version only says who it is."""
+    """Let a node measure itself. An older version only identifies itself."""
     from orbit_lite.rpc import Unimplemented
     from orbit_lite.services import AdminClient, DiagnosisClient, Examination
 
