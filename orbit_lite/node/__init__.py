@@ -1,4 +1,4 @@
-"""Puts all parts together: a node, its settings, its start and its end; and the client of a cluster."""
+"""Assembles all parts into a node, with its settings, startup and shutdown, and provides the cluster client."""
 
 from orbit_lite.actors.messages import message_codecs
 from orbit_lite.converters.protobuf import ProtobufCodec

@@ -55,7 +55,7 @@ def is_loopback(bind: str) -> bool:
 
 
 def standing_of(config: NodeConfig, *, has_log: bool, has_file: bool) -> Standing:
-    """Return where a node has its certificates from. Raises ConfigurationError for one that others could misuse.
+    """Return the source of a node's certificates. Raises ConfigurationError if others could misuse the node.
 
     has_log: it has taken part in consensus before. has_file: its folder has a cluster file.
     """
@@ -91,13 +91,13 @@ def standing_of(config: NodeConfig, *, has_log: bool, has_file: bool) -> Standin
 
 
 def _had_cluster(folder: Path) -> bool:
-    """Return whether the node was a member of a cluster before, and did not only try to join one."""
+    """Return whether the node was a member of a cluster before, rather than just trying to join."""
     kept = kept_identity(folder)
     return raft_directory(folder).exists() and (kept is None or kept.is_member)
 
 
 def with_cluster_file(config: NodeConfig) -> NodeConfig:
-    """Return the configuration with what its cluster file says: the node's name, its cluster, and the other nodes."""
+    """Return the configuration merged with its cluster file: the node's name, its cluster, and the other nodes."""
     if config.cluster_file is None:
         return config
     file = ClusterFile.read(config.cluster_file)
@@ -109,7 +109,7 @@ def with_cluster_file(config: NodeConfig) -> NodeConfig:
 class Certificates:
     """The certificates of a node. files: None = it has none.
 
-    record: what the cluster knows about certificates, if it makes them itself.
+    record: the cluster's certificate record, if it issues them itself.
     """
 
     def __init__(self, config: NodeConfig, node_id: NodeId) -> None:
@@ -119,7 +119,7 @@ class Certificates:
         self._config = config
         self._identity = Identity.of_node(config.cluster_id, node_id, *INVITED["voter"])
         folder = config.data_dir or Path()
-        #: The node's cluster file, and the authority of the cluster, which only voters have.
+        #: The node's cluster file, and the cluster's CA, which only voters have.
         self.file, self.authority_file = folder / CLUSTER_FILE, folder / "authority.pem"
         self.standing = standing_of(
             config,
@@ -128,9 +128,9 @@ class Certificates:
         )
 
     def _is_replaced_by_token(self) -> bool:
-        """Return whether a token gives a new certificate, because the node's own no longer counts.
+        """Return whether a token must provide a new certificate, because the node's own is no longer valid.
 
-        While the node was away, it has expired, or the cluster has got the authority that the token names.
+        While the node was down, the certificate expired or the cluster switched to the CA that the token names.
         """
         if (token := self._config.token) is None:
             return False
@@ -145,7 +145,7 @@ class Certificates:
 
     @property
     def has_authority(self) -> bool:
-        """Whether the cluster makes its own certificates."""
+        """Whether the cluster issues its own certificates."""
         return self.standing not in (Standing.NONE, Standing.OWN)
 
     @property
@@ -160,7 +160,7 @@ class Certificates:
 
     @property
     def hosts(self) -> tuple[str, ...]:
-        """The names and addresses under which others reach the node."""
+        """The names and addresses at which others reach the node."""
         url = self._config.advertised_url(port=1, hostname=socket.gethostname())
         return (Endpoint.parse(url).host or "localhost",)
 
@@ -193,7 +193,7 @@ class Certificates:
         return self.file.exists() and ClusterFile.read(self.file).expires > time.time()
 
     def _founds_anew(self) -> bool:
-        """Return whether the node begins a new cluster with its old authority, after a loss of the others."""
+        """Return whether the node founds a new cluster with its old CA, after losing the other nodes."""
         if self.standing is not Standing.MEMBER or not self.authority_file.exists():
             return False
         return ClusterFile.read(self.file).identity.cluster != self._config.cluster_id
@@ -206,7 +206,7 @@ class Certificates:
         authority.issue(self._identity, serial=draw_serial(), now=now, life=life, hosts=self.hosts).write(self.file)
 
     def _renew_expired(self) -> None:
-        """Renew a certificate that has expired while the node was off. If all nodes were, nobody else could do it."""
+        """Renew a certificate that expired while the node was down. If all nodes were down, no other could renew it."""
         file, now = ClusterFile.read(self.file), int(time.time())
         if file.expires > now:
             return

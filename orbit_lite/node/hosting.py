@@ -1,4 +1,4 @@
-"""What an event loop needs to run actors: the actor system, the ways to other nodes, and the services for calls.
+"""What an event loop needs to run actors: the actor system, the routes to other nodes, and the services for calls.
 
 A node has one `Hosting` for each of its shards.
 """
@@ -122,11 +122,11 @@ class Hosting:
 
     @property
     def in_flight(self) -> int:
-        """Invocations and unary calls that run now."""
+        """Invocations and unary calls in progress."""
         return self.actors.in_flight + self._connections.in_flight
 
     def make_server(self, services: Iterable[Any]) -> Server:
-        """Return the server of this event loop, which checks who calls. The caller starts and closes it."""
+        """Return the server of this event loop, which checks its callers. The caller starts and closes it."""
         ratio = self._config.trace_ratio
         tracing = None if ratio is None else CallTracing(ratio, decided_by=CLUSTER_METADATA)
         self._server = Server(services, config=self._config.server, guard=self._refuse_strangers, tracing=tracing)

@@ -9,7 +9,7 @@ from orbit_lite.errors import IoError
 
 __all__ = ["listen", "listen_near"]
 
-#: Ports that `listen_near` tries, from the wanted one on, before it takes any.
+#: Number of ports that `listen_near` tries, starting at the requested one, before it takes any free port.
 _NEAR = 20
 
 
@@ -30,7 +30,7 @@ def listen_near(host: str, port: int) -> socket.socket:
 def listen(host: str, port: int, *, option: str = "--grpc-port") -> socket.socket:
     """Return a bound socket, so that we know the port before we serve on it. Raises IoError.
 
-    option: of the command line, which sets the port.
+    option: the command-line option that sets the port.
     """
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)

@@ -1,4 +1,4 @@
-"""OrbitNode: makes all parts one running member of a cluster.
+"""OrbitNode: combines all parts into one running member of a cluster.
 
 `OrbitNode._list_parts` lists the parts in the order in which they start; they drain and close in the opposite order.
 This module only connects the parts; all decisions are in the parts themselves.
@@ -76,15 +76,15 @@ _log = logging.getLogger(__name__)
 _ActorClass = TypeVar("_ActorClass", bound=type)
 
 _KEY_ALPHABET = string.ascii_letters + string.digits
-_KEY_LENGTH = 16  # as Orbit-RS draws them
+_KEY_LENGTH = 16  # as Orbit-RS generates them
 
 
 class OrbitNode(ActorAccess):
     """A member of a cluster: hosts actors, serves peers and clients, takes part in transactions.
 
-    config: all settings; keyword arguments replace single fields of it, as in `OrbitNode(port=0)`.
-    `await start()` (or `async with`), and use `actor(type, key)` to reach any actor of the cluster. `serve_forever` is
-    for a program that is nothing but a node.
+    config: all settings; keyword arguments override individual fields, as in `OrbitNode(port=0)`. `await start()` (or
+    `async with`), and use `actor(type, key)` to reach any actor of the cluster. `serve_forever` is for a program that
+    is nothing but a node.
     """
 
     def __init__(
@@ -99,7 +99,7 @@ class OrbitNode(ActorAccess):
         """actors: classes to host, as `register` takes them.
 
         machines: by name, the state machines that the cluster replicates besides its directory, with `raft=True`.
-        authenticate: returns the identity of a client that shows a token, or None; it must not wait for anything.
+        authenticate: returns the identity of a client that presents a token, or None; it must not block.
         """
         known = {field.name for field in dataclasses.fields(NodeConfig)}
         for name in overrides.keys() - known:
@@ -114,7 +114,7 @@ class OrbitNode(ActorAccess):
         self.incarnation = (time.time_ns() // 1_000_000 << 10) + secrets.randbits(10)
         self.started_at = time.monotonic()
         self.certificates = Certificates(config, self.node_id)
-        #: The number of event loops that run the node's actors, and what runs all but this one.
+        #: The number of event loops that run the node's actors, and the object that runs all but this one.
         self.shards = shard_count(config.shards)
         supervisor = self.supervisor = self._make_supervisor(authenticate) if self.shards > 1 else None
         self.registry = ActorRegistry(None if supervisor is None else supervisor.register)
@@ -214,7 +214,7 @@ class OrbitNode(ActorAccess):
     def register(self, cls: _ActorClass, /, **given: Any) -> _ActorClass:
         """Host an actor class that `@actor` decorates; usable as a decorator itself. Peers learn of it at once.
 
-        given: what each instance is made with, as in `register(Account, mailer=mailer)`. On a node with shards,
+        given: each instance's constructor arguments, as in `register(Account, mailer=mailer)`. On a node with shards,
         the class and each value that is not plain data must be defined at the top level of a module.
         """
         self.registry.register(cls, **given)
@@ -242,7 +242,7 @@ class OrbitNode(ActorAccess):
 
     @property
     def info(self) -> NodeInfo:
-        """The node's present description of itself."""
+        """The node's current description of itself."""
         tags = {**shard_tags(self._hosting.ports), **({"zone": self.config.zone} if self.config.zone else {})}
         capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
@@ -258,9 +258,9 @@ class OrbitNode(ActorAccess):
         return self._cluster.two_phase
 
     def enlist(self, target: AddressableReference, operation: str, data: Json = None) -> None:
-        """Include a database or an actor of another cluster in the transaction whose function runs now.
+        """Include a database or an actor of another cluster in the current transaction.
 
-        It carries out the operation when the function has returned, together with all other changes or not at all. See
+        It applies the operation after the transaction's function returns, atomically with all other changes. See
         `two_phase.add` for databases. Raises ConfigurationError unless `transact` of this node runs the function.
         """
         run = current_run.get()
@@ -272,7 +272,7 @@ class OrbitNode(ActorAccess):
 
     @property
     def in_flight(self) -> int:
-        """Invocations and unary calls that run now."""
+        """Invocations and unary calls in progress."""
         return self._hosting.in_flight
 
     def announcement(self) -> Announcement:
@@ -280,14 +280,14 @@ class OrbitNode(ActorAccess):
         return Announcement(self.info, self.config.cluster_id, self.incarnation)
 
     async def take_in(self, announcement: Announcement, *, host: str = "") -> None:
-        """Take in a node that announces itself. Raises OrbitError when it cannot be a member."""
+        """Admit a node that announces itself. Raises OrbitError when it cannot be a member."""
         await self._cluster.membership.take_in(announcement, host=host)
 
     async def invite(self, role: str = "voter", *, seconds: float = 86_400.0, once: bool = False) -> str:
-        """Return the text by which another machine joins the cluster: `OrbitNode(join=[text])`, or `--join` of `serve`.
+        """Return a string that lets another machine join: `OrbitNode(join=[text])`, or `--join` of `serve`.
 
-        role: voter, node, client or operator. seconds: for which it works. once: for one machine only.
-        Raises ConfigurationError if the cluster has no certificates, and does not need it.
+        role: voter, node, client or operator. seconds: how long it is valid. once: for one machine only. Raises
+        ConfigurationError if the cluster has no certificates, and so needs no invitation.
         """
         if self._certification is None:
             raise ConfigurationError("this cluster has no certificates: join by the address of a node alone")
@@ -318,11 +318,11 @@ class OrbitNode(ActorAccess):
         return dataclasses.replace(facts, is_late=self._visibility.recent.is_late, shards=shards)
 
     def samples(self) -> Iterator[Sample]:
-        """Yield what all parts of the node have counted since its start, and figures of its process."""
+        """Yield the metrics of all parts since the node started, and those of its process."""
         return self._of_all_shards(chain(process_samples(), self._parts.samples()))
 
     def actor_samples(self) -> Iterator[Sample]:
-        """Yield at least what the actors have counted, which costs less than `samples`."""
+        """Yield at least the actors' metrics; cheaper than `samples`."""
         return self._of_all_shards(self.actors.samples())
 
     def _of_all_shards(self, own: Iterator[Sample]) -> Iterator[Sample]:
@@ -333,9 +333,9 @@ class OrbitNode(ActorAccess):
     async def start(self) -> None:
         """Bind the port, serve, and join the members that the seeds know. Return when the node is ready for calls.
 
-        Without consensus, the node waits at most 3 s for silent seeds, and asks them again later. With consensus, the
-        first calls wait until the cluster has a leader. See `wait_for_members`.
-        Raises IoError when the address cannot be bound, ConfigurationError for actor modules that cannot be loaded.
+        Without consensus, the node waits at most 3 s for silent seeds, and retries them later. With consensus, the
+        first calls wait until the cluster has a leader. See `wait_for_members`. Raises IoError when the address cannot
+        be bound, ConfigurationError for actor modules that cannot be loaded.
         """
         if self.state is not NodeState.NEW:
             raise ConfigurationError(
@@ -354,7 +354,7 @@ class OrbitNode(ActorAccess):
         _log.info("node %s serves at %s", self.node_id, self._url, extra={"node": str(self.node_id)})
 
     async def _serve(self) -> None:
-        self.actors.hold()  # else actors would run here before the other nodes have ended them
+        self.actors.hold()  # else actors would run here before the other nodes have stopped them
         services = self._parts.services
         if self.config.reflection:
             services += reflection_services(_service_names(services))
@@ -376,7 +376,7 @@ class OrbitNode(ActorAccess):
         self.state = NodeState.ACTIVE
 
     def _open(self) -> None:
-        """Let calls in, and say that the node is ready: all other parts have started."""
+        """Accept calls and report that the node is ready: all other parts have started."""
         self._is_open = True
         self.actors.let_in()
         self._health.start(_service_names(self._parts.services))
@@ -384,10 +384,10 @@ class OrbitNode(ActorAccess):
     # ------------------------------------------------------------ drain and stop
 
     async def drain(self, timeout: float | None = None, *, asked_by_call: bool = False) -> DrainReport:
-        """Take no new work and finish running work; see `Parts`. A second call waits for the end of the first.
+        """Take no new work and finish running work; see `Parts`. A second call waits for the first to finish.
 
-        timeout: seconds; None = the configuration's. asked_by_call: an RPC of this node calls this, and must not wait
-        for itself. So the server goes on until `stop`.
+        timeout: seconds; None = the configured value. asked_by_call: an RPC of this node calls this, and must not wait
+        for itself. The server then keeps running until `stop`.
         """
         if self.state not in (NodeState.ACTIVE, NodeState.DRAINING):
             return DrainReport()
@@ -415,7 +415,7 @@ class OrbitNode(ActorAccess):
         return None if self.server is None else await self.server.drain(limit)
 
     async def stop(self) -> None:
-        """End now, and cancel running work. For a graceful end, call `drain` first. A second call has no effect."""
+        """Stop now, and cancel running work. To stop gracefully, call `drain` first. A second call has no effect."""
         if self._stopping is None:
             self._stopping = asyncio.create_task(self._close(), name="stop")
         await asyncio.shield(self._stopping)
@@ -425,7 +425,7 @@ class OrbitNode(ActorAccess):
         self._stop_requested.set()
 
     def refuse_to_run(self, reason: OrbitError) -> None:
-        """End a node whose configuration keeps it out of its cluster: `serve_forever` raises the reason."""
+        """Stop a node whose configuration keeps it out of its cluster: `serve_forever` raises the reason."""
         self._refusal = reason
         self.request_stop()
 
@@ -463,7 +463,7 @@ class OrbitNode(ActorAccess):
     ) -> None:
         """Serve until SIGTERM, ctrl-C or an operator stops the node. A signal drains it first; a second stops at once.
 
-        reload: reads the configuration anew on SIGHUP; log level and seed nodes are applied. on_ready: called once the
+        reload: rereads the configuration on SIGHUP; log level and seed nodes are applied. on_ready: called once the
         node serves and handles signals. Where the platform or the thread has no signal handlers, cancel this call to
         stop the node.
         """
@@ -483,7 +483,7 @@ class OrbitNode(ActorAccess):
 
     def apply(self, new: NodeConfig) -> Reload:
         """Apply the settings that can change while the node runs. Return all changes, and which need a restart."""
-        old = self.config  # of which the node has filled in a part
+        old = self.config  # partly filled in by the node
         said = with_raft(with_cluster_file(dataclasses.replace(new, data_dir=new.data_dir or old.data_dir)))
         # `join` has no effect on a node that has a cluster, and `orbit-lite serve` may have added a token to it.
         changes = reloadable(old, dataclasses.replace(said, node_id=said.node_id or old.node_id, join=old.join))

@@ -1,7 +1,7 @@
-"""The parts of a node, in one order for its whole life.
+"""The parts of a node, in one fixed order from startup to shutdown.
 
 A node starts its parts from the first to the last, and drains and closes them from the last to the first. So each part
-can rely on all parts before it, and the node refuses new work before it ends any part that does the work.
+can rely on all parts before it, and the node refuses new work before it stops any part that does the work.
 """
 
 from __future__ import annotations
@@ -36,8 +36,9 @@ class Part:
     """One part of a node. A step that is None does nothing.
 
     name: in logs and reports. services: the part's gRPC services. start: raises OrbitError if the node cannot run.
-    drain: takes no new work and finishes the old in the given seconds. share: the largest share of the remaining time
-    that `drain` gets. close: ends everything at once, even if the part has never started. samples: the part's counts.
+    drain: takes no new work and finishes running work within the given seconds. share: the largest share of the
+    remaining time that `drain` gets. close: stops everything at once, even if the part has never started. samples: the
+    part's metrics.
     """
 
     name: str = field(kw_only=False)
@@ -69,7 +70,7 @@ class DrainReport:
 
     @property
     def completed(self) -> bool:
-        """True when every step ended by itself and no call was cut."""
+        """True when every step ended by itself and no call was cancelled."""
         return not self.cancelled_calls and all(step.completed for step in self.steps)
 
 
@@ -85,7 +86,7 @@ class Parts:
         return [service for part in self._parts for service in part.services]
 
     def samples(self) -> Iterator[Sample]:
-        """Yield what all parts have counted, without those that cannot read it: a part whose disk has failed, say."""
+        """Yield the metrics of all parts. Skip a part that cannot read them, say because its disk has failed."""
         for part in self._parts:
             if part.samples is not None:
                 with suppress(OrbitError):
@@ -98,7 +99,7 @@ class Parts:
                 await _do(part.start)
 
     async def drain(self, limit: float, *, without: Container[str] = ()) -> DrainReport:
-        """Drain each part, in `limit` seconds altogether. If a part fails, report it and go on with the next.
+        """Drain each part, within `limit` seconds in total. If a part fails, report it and continue with the next.
 
         without: names of parts that are not drained.
         """

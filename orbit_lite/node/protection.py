@@ -24,7 +24,7 @@ from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["Protection"]
 
-#: Seconds between two looks at the files.
+#: Seconds between two checks of the files.
 _INTERVAL = 5.0
 
 #: Enough for orchestrators and load balancers.
@@ -104,9 +104,9 @@ class Protection:
             self._guard.check_sender(sender, message, self._partners)
 
     async def start(self) -> None:
-        """Get certificates, and take new ones from now on.
+        """Obtain certificates, and pick up new ones from now on.
 
-        Raises ConfigurationError if the present files cannot be used, and as `Certificates.obtain`.
+        Raises ConfigurationError if the current files cannot be used, and the errors of `Certificates.obtain`.
         """
         if self.credentials is not None:
             await self._certificates.obtain()
@@ -166,7 +166,7 @@ class Protection:
             self._pool.drop(is_refused)
 
     def _end_expired(self, now: float) -> None:
-        """Close connections whose certificate has expired, unless the peer has got a new one that is not revoked."""
+        """Close connections whose certificate has expired, unless the peer has a new one that is not revoked."""
         record = self._certificates.record
 
         def has_expired(peer: Peer) -> bool:
@@ -178,9 +178,9 @@ class Protection:
             self._server.drop(has_expired)
 
     def _end_outdated(self, gone: frozenset[object]) -> None:
-        """End connections whose peers have certificates of these authorities, which are trusted no longer.
+        """Close connections whose peers have certificates from these CAs, which are no longer trusted.
 
-        Their calls have time to end: the peer may have a new certificate by now, and only the connection is old.
+        Their calls get time to finish: the peer may have a new certificate by now, and only the connection is old.
         """
         if self._server is not None and gone:
             self._server.drop(lambda peer: (peer.certificate or {}).get("issuer") in gone, self._patience)

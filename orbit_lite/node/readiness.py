@@ -18,10 +18,9 @@ __all__ = ["ConsensusFacts", "Facts", "Verdict", "judge"]
 class ConsensusFacts:
     """A node's state in its cluster's consensus.
 
-    failure: why it no longer takes part; "" = it still does. is_member: the
-    cluster's configuration names it. was_member: it did before. waits: why it has not joined its cluster yet. lacks:
-    why it does not have the cluster's state yet.
-    has_leader: some node leads, so a majority is there.
+    failure: why it no longer takes part; "" = it still does. is_member: the cluster's configuration names it.
+    was_member: it did before. waits: why it has not joined its cluster yet. lacks: why it does not have the cluster's
+    state yet. has_leader: some node leads, so a quorum exists.
     """
 
     failure: str = ""
@@ -34,12 +33,12 @@ class ConsensusFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """The present facts about a node.
+    """The current facts about a node.
 
-    refusal: why no member of the cluster takes it in; "" = one does, or there is none. consensus: None for a node
-    without consensus. is_late: the event loop has been late for some time. superseded: why it no longer hosts actors;
-    "" = it still does. has_lease: its directory lets it run actors now. records: why it cannot use the records of
-    durable actors; "" = it can.
+    refusal: why no member of the cluster admits it; "" = one does, or there is none. consensus: None for a node without
+    consensus. is_late: the event loop has lagged for some time. superseded: why it no longer hosts actors; "" = it
+    still does. has_lease: its directory lets it run actors now. records: why it cannot use the records of durable
+    actors; "" = it can.
     """
 
     is_starting: bool = False
@@ -82,7 +81,7 @@ def judge(facts: Facts) -> Verdict:
     problems += facts.shards
     consensus = facts.consensus or ConsensusFacts()
     if consensus.failure:
-        # Then no other fact about consensus counts, and only a restart brings the node back into it.
+        # Then no other fact about consensus matters, and only a restart brings the node back into it.
         problem = f"the node takes no part in consensus any more: {consensus.failure}. Remove the cause and restart it"
         return Verdict((*problems, problem), is_live=False)
     if facts.superseded:

@@ -64,7 +64,7 @@ class Routes:
         self._sharded: dict[NodeId, _Sharded] = {}
 
     def start(self) -> None:
-        """Begin to follow the members' tags."""
+        """Start following the members' tags."""
         self._probes.spawn(self._follow(), "follow the shards of members")
 
     async def close(self) -> None:
@@ -87,7 +87,7 @@ class Routes:
             await self._directory.next_change()
 
     async def _forget(self, ports: Sequence[ShardPort]) -> None:
-        """Drop endpoints that nobody has any more. A node may take new ports at each start, and they would pile up."""
+        """Drop endpoints that are no longer used. A node may take new ports at each start, and they would pile up."""
         await asyncio.sleep(_LINGER)
         used = {view.node.url for view in self._directory.members()}
         used.update(port.url for known in self._sharded.values() for port in known.ports)
@@ -121,7 +121,7 @@ class Routes:
         return self._narrow(await self._directory.resolve_addressable(addressable), addressable)
 
     def _narrow(self, home: NodeId, reference: AddressableReference) -> NodeId:
-        """Return the actor's shard on its node, or shard 0 if that has to pass the call on."""
+        """Return the actor's shard on its node, or shard 0 if that shard must forward the call."""
         if self._own and home == self._node_id:
             return self._own[shard_of(reference, len(self._own))]
         if (node := self._sharded.get(home)) is None or not (index := shard_of(reference, len(node.ports) + 1)):

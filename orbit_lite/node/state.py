@@ -1,4 +1,4 @@
-"""The states of a node, and the status that it tells others."""
+"""The states of a node, and the status that it reports to others."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ __all__ = ["STATUS", "NodeState"]
 
 
 class NodeState(enum.Enum):
-    """States of a node. It passes them in this order, and never goes back."""
+    """States of a node. It goes through them in this order, and never goes back."""
 
     NEW = "new"
     STARTING = "starting"
@@ -19,7 +19,7 @@ class NodeState(enum.Enum):
     STOPPED = "stopped"
 
 
-#: The status that a node tells others in each state.
+#: The status that a node reports to others in each state.
 STATUS = {
     NodeState.NEW: NodeStatus.STOPPED,
     NodeState.STARTING: NodeStatus.STOPPED,

@@ -17,7 +17,7 @@ _Result = TypeVar("_Result")
 
 
 class TracedActorSystem(ActorSystem):
-    """Makes a span for each call of an actor that is part of a trace. Calls of the node's own program may begin one."""
+    """Creates a span for each actor call that is part of a trace. Calls from the node's own program may start one."""
 
     def __init__(self, tracing: Tracing, *arguments: Any, **options: Any) -> None:
         self._tracing = tracing
@@ -46,12 +46,12 @@ class TracedActorSystem(ActorSystem):
         return work if moment() is None else in_span(request.reference, request.method, work)
 
     def handle_at_once(self, *call: Any, **options: Any) -> Any:
-        """Begin to serve a call; PassingHandler. A call that is part of a trace goes the plain way, which has spans."""
+        """Start serving a call; PassingHandler. A traced call takes the regular path, which creates spans."""
         return super().handle_at_once(*call, **options) if moment() is None else None
 
 
 def traced(system: type[ActorSystem], ratio: float | None) -> Callable[..., ActorSystem]:
-    """Return what makes such an actor system with spans; the class itself if `ratio` is None."""
+    """Return a factory for such an actor system with spans; the class itself if `ratio` is None."""
     if ratio is None:
         return system
     return partial(type(system.__name__, (TracedActorSystem, system), {}), Tracing(ratio))

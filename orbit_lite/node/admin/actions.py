@@ -18,7 +18,7 @@ __all__ = ["perform"]
 _log = logging.getLogger("orbit_lite.node")
 
 _TIMEOUT = 10.0  # seconds
-#: Most parked calls that one request retries.
+#: Maximum number of parked calls that one request retries.
 _MOST_RETRIED = 100
 
 

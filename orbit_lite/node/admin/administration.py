@@ -1,7 +1,7 @@
 """A running node's answers to operators and peers: its side of the NodeAdmin service.
 
-What the log holds, this node knows itself, also while the cluster has no majority. Where an actor is active, and what
-transactions hold, it asks the other nodes.
+The node reads replicated state from its own log, even while the cluster has no quorum. It asks the other nodes where an
+actor is active and what transactions hold.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Administration"]
 
-#: Actors that are listed if the caller does not say how many, and the most that one answer holds.
+#: Default and maximum number of actors in one listing.
 DEFAULT_LIMIT = 100
 LARGEST_LIMIT = 10_000
 #: Seconds in which other nodes must answer.
@@ -205,7 +205,7 @@ class Administration:
             yield from self._node.two_phase.views()
 
     async def _resolved(self, limit: int) -> tuple[TransactionView, ...]:
-        """Return what operators have decided, the last decision first."""
+        """Return what operators have decided, the latest decision first."""
         last = list((await self._resolutions()).values())[-limit:]
         return tuple([view for one in reversed(last) for view in await self._ended(one.id, one)])
 
@@ -254,7 +254,7 @@ class Administration:
         return report
 
     async def announce(self, announcement: Announcement) -> Announcement:
-        """Take a node in, and return who we are; see `services.admin`."""
+        """Admit a node and return our own announcement; see `services.admin`."""
         node = self._node
         check_name(announcement.node.id)
         if announcement.cluster_id != node.config.cluster_id:

@@ -1,4 +1,4 @@
-"""What has changed in the cluster lately, in words: who leads, who came, who is gone."""
+"""Describes recent changes in the cluster: new leaders, and nodes that joined or left."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ class Standing:
 
 
 class Chronicle:
-    """Keeps the last events. `note` finds them, by comparing what is with what was.
+    """Keeps the last events. `note` detects them by comparing the current state with the previous one.
 
-    A node that is not ready, as when it starts, does not know how the other members are. So they count only while it is
-    ready.
+    A node that is not ready, as when it starts, does not know the state of the other members. So their changes count
+    only while it is ready.
     """
 
     def __init__(self) -> None:
@@ -57,7 +57,7 @@ class Chronicle:
         return tuple(reversed(self._events))
 
     def note(self, at: float, now: Standing) -> None:
-        """Compare the cluster with how it was the last time."""
+        """Compare the cluster with its previous state."""
         before, self._last = self._last, now
         changes = [*_leadership(before, now)]
         if not now.problems:
@@ -65,7 +65,7 @@ class Chronicle:
                 # A leader dies before the next one leads.
                 changes = [*_membership(self._members, now.members), *changes]
             self._members = now.members
-        elif self._members and not before.problems and not changes:  # else the loss of the leader has said it
+        elif self._members and not before.problems and not changes:  # else the leader-loss event covers it
             changes.append((now.problems[0], "bad"))
         self._events.extend(Event(at, text, mood) for text, mood in changes)
 

@@ -29,9 +29,9 @@ __all__ = ["Examiner"]
 _PATIENCE = 2.0
 #: Calls to each member; the fastest one counts.
 _CALLS = 3
-#: Members that one node calls: all nodes do so at the same time.
+#: Maximum number of members that one node calls, since all nodes call at the same time.
 _MOST_CONTACTS = 20
-#: Writes to the disk, and how much each writes; the median counts.
+#: Number and size of the test writes; the median is reported.
 _WRITES = 7
 _WRITE = b"\0" * 4096
 #: How often and for how long the event loop is watched, in seconds.
@@ -73,7 +73,7 @@ class Examiner:
         return self.recorder.events
 
     async def examine(self, *, thoroughly: bool) -> Examination:
-        """Return what the node is. Callers who want measurements at the same time share them."""
+        """Return a description of the node. Concurrent callers share one set of measurements."""
         if not thoroughly:
             return self._examination()
         if self._measuring is None:
@@ -85,7 +85,7 @@ class Examiner:
         self._measuring = None
 
     async def close(self) -> None:
-        """Stop measuring, and keep no more events."""
+        """Stop measuring and recording events."""
         self.recorder.close()
         tasks = [task for task in (self._measuring, self._writing) if task is not None]
         for task in tasks:
@@ -120,7 +120,7 @@ class Examiner:
         return self._examination(loop_lag=lag, sync=sync, free_bytes=free, contacts=tuple(contacts), etcd=tuple(etcd))
 
     async def _measure_disk(self) -> tuple[float | None, int | None]:
-        """See `_try_disk`. A disk that hangs has taken all our patience, and its thread waits on: we need no second."""
+        """See `_try_disk`. A hung disk reports the full timeout. Its thread stays blocked, so start no second one."""
         if (folder := self._node.config.data_dir) is None:
             return None, None
         if self._writing is None or self._writing.done():
@@ -168,7 +168,7 @@ class Examiner:
 
 
 async def _loop_lag() -> float:
-    """Return by how many seconds the event loop was late at worst."""
+    """Return the worst lag of the event loop, in seconds."""
     loop, worst = asyncio.get_running_loop(), 0.0
     for _ in range(_STEPS):
         due = loop.time() + _STEP
@@ -178,7 +178,7 @@ async def _loop_lag() -> float:
 
 
 def _try_disk(folder: Path) -> tuple[float | None, int | None]:
-    """Return how long a small write takes until it is on disk, and how many bytes are free. None: it does not work."""
+    """Return how long a small write takes to reach the disk, and how many bytes are free. None: the test failed."""
     try:
         free = shutil.disk_usage(folder).free
     except OSError:
@@ -192,5 +192,5 @@ def _try_disk(folder: Path) -> tuple[float | None, int | None]:
                 os.fsync(file.fileno())
                 times.append(time.perf_counter() - began)
         return statistics.median(times), free
-    except OSError:  # above all because the disk is full
+    except OSError:  # usually because the disk is full
         return None, free

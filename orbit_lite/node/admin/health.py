@@ -38,7 +38,7 @@ class NodeHealth:
         self.refresh()
 
     def start(self, services: Iterable[str]) -> None:
-        """Answer for these services, too, and begin to tell watchers of every change."""
+        """Add these services, and start notifying watchers of every change."""
         self._services = ("", READINESS, *services)
         self._told = None
         self.refresh()
@@ -50,7 +50,7 @@ class NodeHealth:
         return judge(self._facts())
 
     def refresh(self) -> None:
-        """Update the state if the verdict has changed. Until then, statuses that the program has set stay."""
+        """Update the state if the verdict has changed. Until then, keep the statuses that the program set."""
         facts = self._facts()
         verdict = judge(facts)
         if verdict == self._told:

@@ -33,8 +33,8 @@ class Member:
     """What the watching node knows about one member.
 
     seconds: by Unix time of the watching node. last: end of the last of them, by the member's own clock. activity: its
-    last answer; None: there was none. errors: the last that it has logged. missed: times in a row that it did not
-    answer. is_silent: it seems to be down.
+    latest answer; None: there was none. errors: its latest logged errors. missed: consecutive unanswered polls.
+    is_silent: it seems to be down.
     """
 
     view: NodeView
@@ -48,7 +48,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterState:
-    """All that an overview shows. now: Unix time. voters, leader, term: of consensus; None, 0: there is none."""
+    """All that an overview shows. now: Unix time. voters, leader, term: Raft state; None or 0 if there is none."""
 
     cluster_id: str
     now: float
@@ -64,7 +64,7 @@ class ClusterState:
 
 
 def overview(state: ClusterState) -> dict[str, Json]:
-    """Return the state as the page and `top` want it. Durations are milliseconds, moments are Unix time."""
+    """Return the state as the page and `top` expect it. Durations are milliseconds, timestamps are Unix time."""
     last = int(state.now) - 1  # by now, all nodes have counted it
     span = range(last - KEPT_SECONDS + 1, last + 1)
     members = sorted(state.members, key=lambda member: short_name(member.view.node.id))  # the same on all pages
@@ -89,7 +89,7 @@ def overview(state: ClusterState) -> dict[str, Json]:
 
 
 def short_name(node_id: NodeId) -> str:
-    """Return a node's name as people say it: without the namespace, if it is the usual one."""
+    """Return a node's display name, which omits the default namespace."""
     return quote(node_id.key if node_id.namespace == "default" else f"{node_id.namespace}:{node_id.key}", _LONGEST_NAME)
 
 

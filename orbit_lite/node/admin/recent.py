@@ -1,6 +1,6 @@
-"""What this node has seen in the last minutes: its calls, and what changed in the cluster. It looks once a second.
+"""Keeps the last minutes of this node's calls and of changes in the cluster. It samples once a second.
 
-This runs on every node, since a page that somebody opens later shows the time before, too.
+This runs on every node, so that a page opened later can show the history, too.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["Recent"]
 
-#: Timers may ring so many seconds too early.
+#: Timers may fire this many seconds early.
 _EARLY = 0.02
-#: A busy moment is no problem. An event loop that is so many seconds late, so many times in a row, is one.
+#: A brief spike is harmless. A lag of this many seconds, this many times in a row, is a problem.
 _LATE = 1.0
 _LATE_IN_A_ROW = 3
 
 
 class Recent:
-    """Notes the past of one node. samples, standing: return the present."""
+    """Records one node's history. samples, standing: return the current values."""
 
     def __init__(self, samples: Callable[[], Iterable[Sample]], standing: Callable[[], Standing]) -> None:
         self.activity = Activity()
@@ -37,20 +37,20 @@ class Recent:
 
     @property
     def lag(self) -> float:
-        """By how many seconds the event loop has been late each time lately."""
+        """The sustained recent lag of the event loop, in seconds."""
         return min(self._delays)
 
     @property
     def is_late(self) -> bool:
-        """Whether callers should rather go to another node."""
+        """Whether callers should prefer another node."""
         return self.lag >= _LATE
 
     def samples(self) -> Iterator[Sample]:
-        """Yield how late the event loop was the last time."""
+        """Yield the latest lag of the event loop."""
         yield Sample("orbit_loop_lag_seconds", self._delays[-1])
 
     def start(self) -> None:
-        """Begin to look."""
+        """Start sampling."""
         self._task = asyncio.get_running_loop().create_task(self._look(), name="recent activity")
         self._task.add_done_callback(report_failure)
 
@@ -66,7 +66,7 @@ class Recent:
             self._delays.append(max(0.0, loop.time() - due))
 
     async def close(self) -> None:
-        """Stop looking."""
+        """Stop sampling."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()

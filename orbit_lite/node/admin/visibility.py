@@ -1,4 +1,4 @@
-"""All that a node shows of itself and its cluster: what it did lately, and the admin port."""
+"""Exposes a node and its cluster to operators: recent activity and the admin port."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _MOST_METHODS = 50
 _MOST_RECORDED = 8
 _MOST_ERRORS = 5
 _PATIENCE = 0.5  # seconds
-#: Begins the log lines of errors in the flight recorder.
+#: Prefix of error log lines in the flight recorder.
 _ERROR = "error: "
 
 
@@ -76,7 +76,7 @@ class Visibility:
     ) -> None:
         self.recent = Recent(node.actor_samples, self._standing)
         self.directory, self.pool = node.directory, node.pool
-        #: Of the admin page; empty: there is none.
+        #: URL of the admin page; empty: there is none.
         self.url = ""
         self._node = node
         self._records = records
@@ -93,13 +93,13 @@ class Visibility:
 
     @property
     def past(self) -> Part:
-        """The part that notes what happens, from when the node is in its cluster."""
+        """The part that records history once the node has joined its cluster."""
         recent = self.recent
         services = [ActivityService(self)]
         return Part("activity", services=services, start=recent.start, close=recent.close, samples=recent.samples)
 
     async def _open(self) -> None:
-        """Open the admin port, if the node is to have one. Raises IoError."""
+        """Open the admin port, if one is configured. Raises IoError."""
         host, port = self._node.config.http_bind, self._node.config.http_port
         if port is None:
             return
@@ -169,7 +169,7 @@ class Visibility:
     # ------------------------------------------------------------ for the admin service
 
     async def look(self, after: int = 0) -> tuple[int, str]:
-        """Return a look at the whole cluster; see `ClusterWatch.look`."""
+        """Return a snapshot of the whole cluster; see `ClusterWatch.look`."""
         return await self._watch.look(after)
 
     def activity(self, after: int) -> NodeActivity:
@@ -217,9 +217,9 @@ class Visibility:
             cluster_id=node.config.cluster_id, now=now, members=members, events=self.recent.chronicle.events
         )
         if has_log and not node.consensus.is_running:
-            return state  # its disk may have failed, which holds the rest
+            return state  # the rest is on its disk, which may have failed
         calls = []
-        with suppress(OrbitError, TimeoutError):  # the page must go on, and say that the database is down
+        with suppress(OrbitError, TimeoutError):  # the page must keep working and show that the database is down
             async with asyncio.timeout(_PATIENCE):
                 calls = await self._records.recorded(_MOST_RECORDED)
         recorded, parked = self._records.count_recorded()

@@ -18,13 +18,13 @@ from orbit_lite.telemetry.activity import KEPT_SECONDS
 
 __all__ = ["ClusterWatch"]
 
-#: Seconds after the beginning of a second, when all nodes have counted the last one.
+#: Offset into each second, by which all nodes have counted the previous second.
 _LATER = 0.2
 #: Seconds in which a node must answer.
 _PATIENCE = 0.7
-#: Looks without anybody who waits for the next, after which the watch ends.
+#: The watch stops after this many polls without a viewer.
 _IDLE_LOOKS = 5
-#: Seconds after the last look, when the directory itself knows who is down: its leases are shorter.
+#: This many seconds after the last poll, the directory itself knows who is down: its leases are shorter.
 _MEMORY = 30.0
 
 
@@ -54,13 +54,13 @@ class ClusterWatch:
 
     @property
     def silent(self) -> frozenset[NodeId]:
-        """The members that did not answer at the last look; empty some time after it."""
+        """The members that did not answer the last poll; empty some time after it."""
         if time.monotonic() - self._looked > _MEMORY:
             return frozenset()
         return frozenset(node_id for node_id, member in self._members.items() if member.is_silent)
 
     async def look(self, after: int = 0) -> tuple[int, str]:
-        """Return what the cluster looks like, as JSON, and the number of this look. Wait for one after number `after`.
+        """Return a JSON snapshot of the cluster and its sequence number. Wait for one newer than `after`.
 
         Raises ClusterError when the node stops.
         """
@@ -69,7 +69,7 @@ class ClusterWatch:
                 raise ClusterError("the node stops")
             if self._task is not None and self._task.done():
                 ended, self._task = self._task, None
-                ended.result()  # raises what has ended it
+                ended.result()  # raises the error that ended it
             if self._task is None:
                 self._latest = ""
                 self._task = asyncio.create_task(self._look_on(), name="watch cluster")
@@ -91,7 +91,7 @@ class ClusterWatch:
             self._tell()
 
     def _tell(self) -> None:
-        """Wake all who wait for the next look."""
+        """Wake all viewers that wait for the next poll."""
         seen, self._seen = self._seen, asyncio.Event()
         seen.set()
 
@@ -112,7 +112,7 @@ class ClusterWatch:
         return known
 
     async def _ask(self, member: Member) -> None:
-        """Get what the member did since the last time, and count by this node's clock."""
+        """Fetch the member's activity since the last poll, and align it with this node's clock."""
         try:
             if member.view.is_self:
                 activity = self._node.activity(member.last)
@@ -139,7 +139,7 @@ class ClusterWatch:
         member.activity, member.is_silent, member.missed = activity, False, 0
 
     async def close(self) -> None:
-        """Stop, and tell all who wait."""
+        """Stop, and notify all waiters."""
         self._is_closed = True
         self._tell()
         if self._task is not None:

@@ -44,8 +44,8 @@ _log = logging.getLogger("orbit_lite.node.client")
 
 _Result = TypeVar("_Result")
 
-#: Seconds of silence before a node has to answer a ping, and to answer it. So a frozen node is noticed before a call's
-#: time is over, and another one can take the call.
+#: Idle seconds before a node is pinged, and the ping's timeout. This detects a frozen node before a call times out, so
+#: another node can take the call.
 _SILENCE, _ANSWER = 10.0, 5.0
 _DEFAULT = "http://localhost:50051"
 
@@ -82,17 +82,18 @@ class OrbitClient(ActorAccess):
     `OrbitClient()` finds nodes and credentials as the command line does: by ORBIT_ENDPOINT and ORBIT_CLUSTER_FILE, or
     those of the cluster that `orbit-lite serve` runs on this machine.
 
-    server_urls: the nodes to call first; None = those in the cluster file. If a call surely did not run, the client
-    tries another of them as long as the call has time, so you can restart a cluster node by node. The nodes may pass on
-    the first call of an actor; later calls go to its home directly, if the client can reach it.
-    It may be any target of a BalancedChannel, such as `dns:///orbit:50051`; see there for policy, zone, service_config.
-    cluster_file: credentials for a cluster with certificates; `orbit-lite cert export` writes it.
-    ssl, token: without such a file, the context for all but `http://` URLs, and what the client shows as its identity.
-    namespace: the cluster's namespace. request_timeout: seconds for a call. connection_timeout: seconds for a dial, and
-    until calls fail because none of several nodes can be reached.
-    wrap_arguments: send `{"value", "type_name"}` objects to Orbit-RS nodes, as their actors expect; False: bare values.
-
-    trace_ratio: share of the calls that begin a trace, from 0 to 1; None = no traces, even if the program has one.
+    - server_urls: the nodes to call first; None = those in the cluster file. If a call definitely did not run, the
+      client tries another node until the deadline, so you can restart a cluster node by node. The nodes may forward the
+      first call to an actor; later calls go to its home directly, if the client can reach it. Any BalancedChannel
+      target works, such as `dns:///orbit:50051`; see that class for policy, zone, service_config.
+    - cluster_file: credentials for a cluster with certificates; `orbit-lite cert export` writes it.
+    - ssl, token: without such a file, the context for all but `http://` URLs, and the token that identifies the client.
+    - namespace: the cluster's namespace.
+    - request_timeout: seconds for a call.
+    - connection_timeout: seconds for a dial, and until calls fail because none of several nodes can be reached.
+    - wrap_arguments: send `{"value", "type_name"}` objects to Orbit-RS nodes, as their actors expect; False: bare
+      values.
+    - trace_ratio: fraction of calls that start a trace, from 0 to 1; None = no traces, even if the program has one.
 
     Use as an async context manager, or call `close`.
     """
@@ -287,7 +288,7 @@ class OrbitClient(ActorAccess):
                 way = await failover.after(way, error, deadline)
 
     async def close(self) -> None:
-        """End the connections. Calls in flight fail with an error that says whether they may have run."""
+        """Close the connections. Calls in flight fail with an error that says whether they may have run."""
         if self._renewal is not None:
             await self._renewal.close()
         await self._probes.close()

@@ -1,7 +1,7 @@
-"""Where a client has found its actors. Without I/O.
+"""Caches the homes of the actors that a client has called. Does no I/O.
 
-Only entrances, the nodes in the client's configuration, can name homes. A node that was itself learned from another one
-is not believed, so that nobody can send a client from one made-up address to the next.
+Only entrances, the nodes in the client's configuration, can name homes. The client does not trust a node that it
+learned from another one, so nobody can redirect it from one forged address to the next.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from orbit_lite.rpc.endpoint import Endpoint
 
 __all__ = ["KnownHomes", "Way"]
 
-#: Most actors whose homes are remembered, and most learned nodes.
+#: Maximum number of cached homes, and of learned nodes.
 MAX_HOMES = 10_000
 MAX_LEARNED = 1_000
 
@@ -36,16 +36,16 @@ class Way(Generic[P]):
 
 
 class KnownHomes(Generic[P]):
-    """entrance: returns the way to an endpoint if that is an entrance."""
+    """entrance: returns the route to an endpoint if that is an entrance."""
 
     def __init__(self, entrance: Callable[[Endpoint], Way[P] | None]) -> None:
         self.of_actor: dict[Hashable, Way[P]] = {}
-        #: By the URL under which an entrance named them.
+        #: Keyed by the URL that an entrance gave for them.
         self.learned: dict[str, Way[P]] = {}
         self._entrance = entrance
 
     def passed_on(self, key: Hashable, way: Way[P], url: str) -> Endpoint | None:
-        """Note that the node passed the call on to `url`. Return the endpoint if it is new and may be learned."""
+        """Record that the node forwarded the call to `url`. Return the endpoint if it is new and may be learned."""
         self.of_actor.pop(key, None)
         if not way.is_entrance:
             return None
@@ -69,8 +69,8 @@ class KnownHomes(Generic[P]):
 
 
 def _endpoint(url: str, said_by: Endpoint) -> Endpoint | None:
-    """Return the endpoint of a home if the client may go there because that node said so: never to the client's own
-    machine, nor without the TLS that the client uses."""
+    """Return the endpoint of a home if the client may follow that node's redirect: never to the client's own machine,
+    nor without the TLS that the client uses."""
     try:
         endpoint = Endpoint.parse(url)
     except ParseError:

@@ -1,4 +1,4 @@
-"""Choose the node for each attempt of a client's call: the actor's home if it is known, else as the balancer picks."""
+"""Choose the node for each attempt of a client's call: the actor's home if it is known, else the balancer's pick."""
 
 from __future__ import annotations
 
@@ -44,17 +44,17 @@ _log = logging.getLogger("orbit_lite.node.client")
 
 #: Attempts to reach an actor's home directly, and the pauses after them.
 _MEETINGS, _PAUSE = 6, Backoff(growth=2.0)
-#: Pauses before a call goes to a node again where it has failed.
+#: Backoff before a call is retried on a node where it failed.
 _AGAIN = Backoff(0.05, 2.0, growth=2.0, low=0.5, high=1.0)
-#: Least seconds for which a home that failed is not called directly.
+#: Minimum seconds before a failed home is called directly again.
 _AWAY = 0.5
 
 
 class Nodes:
     """The nodes that a client knows.
 
-    entrances: several, or the URL of the only one, which needs no balancer. peer: returns what calls a node's actors.
-    patience: seconds until calls fail because none of several entrances can be reached.
+    entrances: several, or the URL of the only one, which needs no balancer. peer: returns the client for a node's
+    actors. patience: seconds until calls fail because none of several entrances can be reached.
     """
 
     def __init__(
@@ -103,7 +103,7 @@ class Nodes:
         return self._ways.get(member) or self._add(member)
 
     def avoid(self, way: Way[ShardedPeer], seconds: float) -> None:
-        """Prefer other nodes for at least so long."""
+        """Prefer other nodes for at least this long."""
         way.away_until = max(way.away_until, monotonic() + max(seconds, _AWAY))
         if self.only is None:
             self._group.eject(way.endpoint, seconds)
@@ -124,14 +124,14 @@ class Nodes:
             self._spawn(self._retire(way.peer), f"leave {way.endpoint}")
 
     async def _retire(self, peer: ShardedPeer) -> None:
-        """End the stream of a node that is no entrance any more, when its calls have had their time."""
+        """Close the stream to a node that is no longer an entrance, after giving its calls time to finish."""
         try:
             await asyncio.sleep(self.pool.config.request_timeout)
         finally:
             await peer.close()
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        # In a context of its own: the task must not inherit the deadline of the present call.
+        # Use a separate context: the task must not inherit the deadline of the current call.
         task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -139,16 +139,16 @@ class Nodes:
     # ------------------------------------------------------------ homes
 
     def passed_on(self, key: Hashable, way: Way[ShardedPeer], node_id: str, url: str) -> None:
-        """Note that a node has passed a call on to the actor's home."""
+        """Record that a node forwarded a call to the actor's home."""
         if (endpoint := self.homes.passed_on(key, way, url)) is not None:
             home = self.homes.learn(url, endpoint, self._peer(self.pool.channel(endpoint.url, retry=False)))
             self._spawn(self._meet(url, home, node_id), f"meet {endpoint}")
 
     async def _meet(self, url: str, home: Way[ShardedPeer], node_id: str) -> None:
-        """Let calls go directly to an actor's home, once it has said that it is the node that was named.
+        """Send calls directly to an actor's home once it has confirmed its identity.
 
-        From here, another node may answer at that address, or none. After some attempts the client forgets the address
-        until it is named again. Meanwhile calls go through the entrances.
+        From the client's network, that address may lead to another node, or to none. After some attempts the client
+        forgets the address until it is named again. Meanwhile calls go through the entrances.
         """
         for attempt in range(_MEETINGS):
             if await self._is_there(home.endpoint, node_id):
@@ -170,7 +170,7 @@ class Nodes:
         return found == node_id
 
     async def close(self) -> None:
-        """End the background work and the streams. The pool stays open."""
+        """Stop the background work and close the streams. The pool stays open."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -180,7 +180,7 @@ class Nodes:
 
 
 class Failover:
-    """The further attempts of one call. key: its actor, or None. sent: when the first attempt began."""
+    """The retries of one call. key: its actor, or None. sent: when the first attempt began."""
 
     def __init__(self, nodes: Nodes, key: Hashable, sent: float) -> None:
         self._nodes = nodes
@@ -192,10 +192,10 @@ class Failover:
     async def after(
         self, way: Way[ShardedPeer], error: OrbitError, deadline: float, doubt: OrbitError | None = None
     ) -> Way[ShardedPeer]:
-        """Return the node for the next attempt, once it is time for that. Raises the error if there is none.
+        """Return the node for the next attempt, after any backoff. Raises the error if there is none.
 
-        doubt: an error after which the call may have run, and may be repeated all the same. It is raised instead of one
-        that only says that the last attempt did not run.
+        doubt: an error after which the call may have run, but may still be retried. It is raised instead of one that
+        only says that the last attempt did not run.
         """
         has_run = error.executed is not Executed.NO
         deadline = _within_scope(deadline)
@@ -219,7 +219,7 @@ class Failover:
         return self._nodes.known(self._key, monotonic()) or await self._nodes.pick(deadline, self._tried)
 
     async def _pause(self, error: OrbitError, deadline: float) -> bool:
-        """Wait before the call goes to a node again. Return False at once if the deadline or retryPolicy forbids it."""
+        """Back off before retrying on a node. Return False at once if the deadline or retryPolicy forbids it."""
         self._pauses += 1
         rule = None if self._nodes.rules is None else self._nodes.rules.retry
         if rule is not None and (self._pauses >= rule.attempts or error.code not in rule.codes):
@@ -235,7 +235,7 @@ class Failover:
         nodes = self._nodes
         if not error.retryable or not isinstance(error, NetworkError | TimeoutError | ClusterError):
             return False
-        if isinstance(error, LoadShed):  # the home stays known: other nodes would only pass the call on to it
+        if isinstance(error, LoadShed):  # the home stays known: other nodes would only forward the call to it
             return True
         if nodes.homes.of_actor.get(self._key) is way:
             del nodes.homes.of_actor[self._key]

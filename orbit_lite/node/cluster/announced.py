@@ -1,8 +1,8 @@
-"""A node's place in a cluster without consensus, where nodes announce themselves and names decide where actors live.
+"""Membership in a cluster without consensus, where nodes announce themselves and names decide where actors live.
 
-When a node joins or leaves, some actors move. As long as both nodes can talk, an actor ends on the old node before it
-starts on the new one: a node that joins lets calls in when all others have answered, and they answer when they have
-ended the actors that move to it. A node that leaves ends its actors before it tells the others.
+When a node joins or leaves, some actors move. As long as both nodes can communicate, an actor stops on the old node
+before it starts on the new one. A joining node accepts calls once all others have answered, and they answer once they
+have stopped the actors that move to it. A leaving node stops its actors before it notifies the others.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ __all__ = ["AnnouncedMembership"]
 
 _log = logging.getLogger("orbit_lite.node.announced")
 
-#: Seconds that a stopping node spends on telling its peers.
+#: Seconds that a stopping node spends notifying its peers.
 _FAREWELL = 0.5
-#: Seconds that a starting node waits for its seeds, and that its peers wait until actors that move to it have ended.
+#: Seconds that a starting node waits for its seeds, and that its peers wait for actors that move to it to stop.
 _JOIN = 3.0
 _MOVE = 1.0
-#: Seconds that actors have to end on a draining node before they may live elsewhere.
+#: Seconds that actors get to stop on a draining node before they may live elsewhere.
 _LEAVE = 0.5
 
 
@@ -81,7 +81,7 @@ class AnnouncedMembership:
         self.directory.table.set_self(self._node.info, incarnation=self._node.incarnation)
 
     def tell(self) -> None:
-        """Tell the other nodes at once that this one hosts other types than before."""
+        """Notify the other nodes at once that this node's actor types have changed."""
         self._describe()
         self._announcer.announce_soon()
 
@@ -90,7 +90,8 @@ class AnnouncedMembership:
         actors = self._node.actors
         try:
             if sum(view.is_active for view in self.directory.members()) > 1:
-                # The other nodes run our actors as soon as we tell them, so the actors end first. Calls wait meanwhile.
+                # The other nodes run our actors as soon as we tell them, so the actors stop first. Calls wait
+                # meanwhile.
                 actors.hold()
                 await actors.leave(min(limit, _LEAVE))
             self._describe()
@@ -110,7 +111,7 @@ class AnnouncedMembership:
     # ------------------------------------------------------------ other nodes
 
     async def take_in(self, announcement: Announcement, *, host: str) -> None:
-        """Take in a node that announces itself, and end the actors that now belong to it. See `Announcer.hear`."""
+        """Admit a node that announces itself, and stop the actors that now belong to it. See `Announcer.hear`."""
         await self._announcer.hear(announcement, host=host)
         if self._moves:
             await asyncio.wait(self._moves, timeout=_MOVE)
@@ -119,7 +120,7 @@ class AnnouncedMembership:
         self._node.peers.forget(node_id)
 
     def _make_way(self, node: NodeInfo) -> None:
-        """End the actors that belong to other nodes, now that this node has joined or hosts other types."""
+        """Stop the actors that belong to other nodes, now that this node has joined or changed its types."""
         move = asyncio.get_running_loop().create_task(self._node.actors.move_out(), name=f"make way for {node.id}")
         self._moves.add(move)
         move.add_done_callback(self._moved)

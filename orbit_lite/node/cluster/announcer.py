@@ -1,13 +1,13 @@
 """Tells the other nodes who we are, and learns who they are.
 
-A node believes only what an address answers. It repeatedly tells each peer who it is, and puts the answer into the
+A node trusts only the answers to its own calls. It repeatedly tells each peer who it is, and puts the answer into the
 table of members. An incoming announcement only says where to ask: the address in it must answer as the same node of the
-same cluster, in the same start. Nobody can take a name from a running node: as long as the address that has the name
-answers, we refuse the other one.
+same cluster, in the same incarnation. Nobody can take a name from a running node: as long as the address that has the
+name answers, we refuse the other one.
 
 Every peer has a task of its own, so a slow or dead peer delays no other. We learn further nodes from each peer
-(`ListNodes`), so one seed is enough to join. We never give up a seed. We give up a learned address when it never
-answers, or when its member has been forgotten.
+(`ListNodes`), so one seed is enough to join. We never drop a seed. We drop a learned address when it never answers, or
+when its member has been forgotten.
 """
 
 from __future__ import annotations
@@ -35,17 +35,17 @@ _log = logging.getLogger("orbit_lite.node.announce")
 #: Announcements after which we ask a peer again for the nodes that it knows.
 _ASK_EVERY = 10
 
-#: Most learned addresses that have not answered yet; we learn more when these have answered.
+#: Maximum number of learned addresses that have not answered yet; we learn more when these have answered.
 _MOST_UNPROVEN = 64
-#: Attempts after which we give such an address up.
+#: Attempts after which we drop such an address.
 _ATTEMPTS = 3
 
-#: Announcements from one host that we check at a time, and all that may run or wait. The limits are per host, so that
-#: one host cannot keep others from joining.
+#: Limits on announcements from one host: concurrent checks, and running plus queued checks. The limits are per host, so
+#: that one host cannot keep others from joining.
 _CHECKS_AT_ONCE = 8
 _MOST_CHECKS = 64
 
-#: Seconds for the answer to an announcement, and for the question who a node is, which the other side asks meanwhile.
+#: Timeouts in seconds for an announcement, and for the identity check that the receiver makes meanwhile.
 _ANNOUNCEMENT = 5.0
 _QUESTION = 1.5
 
@@ -53,10 +53,9 @@ _QUESTION = 1.5
 class Announcer:
     """One announcing task per peer endpoint.
 
-    describe: returns the node's present Announcement. interval: seconds between two announcements to one peer, jittered
-    by a tenth. changed: called with each node that joins, or that hosts other types than before. gone: called with each
-    node that we give up.
-    Call `start`, then `announce_now` whenever the status changes, then `close`.
+    describe: returns the node's current Announcement. interval: seconds between two announcements to one peer, jittered
+    by a tenth. changed: called with each node that joins, or whose actor types change. gone: called with each node that
+    we drop. Call `start`, then `announce_now` whenever the status changes, then `close`.
     """
 
     def __init__(
@@ -82,9 +81,9 @@ class Announcer:
     # ------------------------------------------------------------ peers
 
     async def start(self, seeds: Iterable[str], *, timeout: float) -> None:
-        """Begin to announce, and return when we have told all nodes that the seeds know.
+        """Start announcing, and return when we have notified all nodes that the seeds know.
 
-        timeout: return after so many seconds in any case; seeds that did not answer are asked again later.
+        timeout: return after this many seconds in any case; seeds that did not answer are retried later.
         """
         for endpoint in seeds:
             self.add(endpoint, is_seed=True)
@@ -102,14 +101,14 @@ class Announcer:
             known.is_seed = known.is_seed or is_seed
             return
         peer = self._peers[endpoint] = _Peer(endpoint, is_seed=is_seed)
-        # In a context of its own: we often learn a peer within a call, and the task must not inherit its deadline.
+        # Use a separate context: we often learn a peer within a call, and the task must not inherit its deadline.
         peer.task = asyncio.get_running_loop().create_task(
             self._run(peer), name=f"announce {endpoint}", context=contextvars.Context()
         )
         peer.task.add_done_callback(report_failure)
 
     def _learn(self, infos: Iterable[NodeInfo]) -> None:
-        """Add the addresses of nodes that a peer knows. Believe nothing else: each node says itself what it is."""
+        """Add the addresses of nodes that a peer knows. Trust nothing else: each node describes itself."""
         unproven = sum(peer.node_id is None and not peer.is_seed for peer in self._peers.values())
         for info in infos:
             if unproven >= _MOST_UNPROVEN:
@@ -146,7 +145,7 @@ class Announcer:
 
     @property
     def refusal(self) -> str:
-        """Why no member takes this node in; empty if one does, or if none has answered yet."""
+        """Why no member admits this node; empty if one does, or if none has answered yet."""
         if any(peer.node_id is not None for peer in self._peers.values()):
             return ""
         return next((peer.refusal for peer in self._peers.values() if peer.refusal), "")
@@ -224,9 +223,9 @@ class Announcer:
     # ------------------------------------------------------------ who somebody is
 
     async def hear(self, announcement: Announcement, *, host: str = "") -> None:
-        """Take in a node that has announced itself, once its address has answered. host: the caller's host.
+        """Admit a node that has announced itself, once its address has answered. host: the caller's host.
 
-        Raises ClusterError when the node is not what it says, OverloadedError when too many nodes come at once.
+        Raises ClusterError when the node is not who it claims to be, OverloadedError when too many nodes come at once.
         """
         node, incarnation = announcement.node, announcement.incarnation
         own = self._describe()
@@ -242,7 +241,7 @@ class Announcer:
             answer = await self._identify(node.url)
             if answer is None:
                 if node.status is NodeStatus.STOPPED:
-                    return  # it says goodbye, and has closed its port already
+                    return  # it is leaving, and has closed its port already
                 raise ClusterError(
                     f"node {node.id} cannot be reached at {node.url}, the address that it announces: "
                     "advertise one that other nodes can call"
@@ -284,7 +283,7 @@ class Announcer:
         return answer
 
     async def _believe(self, endpoint: str, answer: Announcement) -> None:
-        """Take in the node that answered at the endpoint. Raises ClusterError if another node has its name."""
+        """Admit the node that answered at the endpoint. Raises ClusterError if another node has its name."""
         node, own = answer.node, self._describe()
         if answer.cluster_id != own.cluster_id:
             raise ClusterError(f"{quote(endpoint)} belongs to cluster {quote(answer.cluster_id)!r}")
@@ -312,7 +311,7 @@ class Announcer:
 class _Peer:
     """An endpoint to which this node announces itself.
 
-    node_id: the node that answered there last; failures: their number since then. refusal: why it does not take us in.
+    node_id: the node that answered there last; failures: failed attempts since then. refusal: why it refuses us.
     """
 
     __slots__ = ("endpoint", "failures", "has_news", "is_seed", "is_told", "node_id", "refusal", "task")

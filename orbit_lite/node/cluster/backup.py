@@ -20,7 +20,7 @@ async def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGene
     """Yield the bytes of a backup of everything that the node has applied, in pieces.
 
     The backup goes to a temporary file first, so that a slow receiver does not block the store. That file is not beside
-    the store, because the store's disk must not get full. machines: the node's.
+    the store, because the store's disk must not fill up. machines: the node's state machines.
 
     Raises StoreCorrupt, StoreFailed, and ConfigurationError when the store is empty.
     """

@@ -26,7 +26,7 @@ class Certification:
     def __init__(self, node: LocalNode, consensus: RaftConsensus, *, changed: Callable[[], object]) -> None:
         """changed: called in a thread after each change of the node's cluster file.
 
-        Raises IoError, ConfigurationError for a damaged file of the authority."""
+        Raises IoError, ConfigurationError for a damaged CA file."""
         certificates, self._consensus = node.certificates, consensus
         self._node = node
         self.registrar = Registrar(
@@ -56,7 +56,7 @@ class Certification:
         )
 
     def _start(self) -> None:
-        """Raises IoError, ConfigurationError for a damaged file of the authority."""
+        """Raises IoError, ConfigurationError for a damaged CA file."""
         self.registrar.open()
         self._upkeep.start()
 

@@ -4,7 +4,7 @@
 - its directory: a `Membership`
 - where the records of durable actors are: a `Storage`
 
-No other code asks what was chosen.
+No other code checks these choices.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ __all__ = ["Cluster"]
 class Cluster:
     """The cluster, as one node sees it.
 
-    foundation: parts that start before the node's actors, and end after them. presence: parts that start when it
+    foundation: parts that start before the node's actors, and stop after them. presence: parts that start when it
     serves, and drain before any work ends.
     """
 
@@ -65,7 +65,7 @@ class Cluster:
 
     @property
     def two_phase(self) -> TwoPhaseCommit:
-        """Transactions with those outside the log. Raises ConfigurationError when there is none."""
+        """Transactions with participants outside the log. Raises ConfigurationError when there is none."""
         if self._two_phase is None:
             raise ConfigurationError("transactions with those outside need a log: start the node with data_dir")
         return self._two_phase.driver

@@ -56,7 +56,7 @@ class NodeConsensus:
         self._node = node
         self._config = config
         self._folder = config.data_dir
-        self._is_last = False  # no other node took the leadership over
+        self._is_last = False  # no other node took over as leader
         self.store = SqliteLogStore.open(raft_directory(self._folder))
         try:
             if self.store.is_empty:
@@ -160,7 +160,7 @@ class NodeConsensus:
         """Start consensus.
 
         Raises StoreCorrupt; ClusterMismatch for another node's store; ConfigurationError for a node that has no cluster
-        and has no order to found or join one.
+        and is not configured to found or join one.
         """
         await asyncio.to_thread(restore_machines, self.store.directory, self._machines)
         await self.consensus.start(self.transport)
@@ -169,11 +169,11 @@ class NodeConsensus:
         self._joining.start(self._node.info.url, was_member=kept is not None and kept.is_member)
 
     async def _close(self) -> None:
-        """Hand the leadership over if this node leads, and stop consensus.
+        """Transfer leadership if this node leads, and stop consensus.
 
-        Take each step even if others fail: above all, close the store.
+        Run each step even if others fail: above all, close the store.
         """
-        async with AsyncExitStack() as steps:  # the last one first
+        async with AsyncExitStack() as steps:  # in reverse order
             steps.callback(self.store.close)
             steps.push_async_callback(asyncio.to_thread, self.records.close)
             steps.push_async_callback(self.transport.close)

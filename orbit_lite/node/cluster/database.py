@@ -29,13 +29,13 @@ __all__ = ["PostgresStorage"]
 
 _log = logging.getLogger("orbit_lite.node")
 
-#: Seconds between two attempts to open the store, and between two looks for calls that other nodes have recorded.
+#: Seconds between two attempts to open the store, and between two polls for calls that other nodes have recorded.
 _RETRY = 0.5
 _POLL = 1.0
 
 
 class PostgresStorage:
-    """See `Storage`. Every node writes its own entries, and makes a share of the recorded calls."""
+    """See `Storage`. Every node writes its own entries, and delivers a share of the recorded calls."""
 
     def __init__(self, node: LocalNode, raft: NodeConsensus | None, directory: Directory, url: str) -> None:
         try:
@@ -53,7 +53,7 @@ class PostgresStorage:
             store,
             name=f"{node.node_id}/{node.incarnation}",
             clock=lambda: 0,  # the database has its own
-            # A node without Raft waits until one that has the decision releases the actor.
+            # A node without Raft waits until a node that knows the decision releases the actor.
             is_in_doubt=(lambda _: True) if raft is None else raft.decisions.is_in_doubt,
             catch_up=None if raft is None else raft.consensus.read,
         )
@@ -72,7 +72,7 @@ class PostgresStorage:
 
     @property
     def identity(self) -> str:
-        """What tells these records from those of other clusters; empty until the database has answered."""
+        """Distinguishes these records from those of other clusters; empty until the database has answered."""
         return self._database.identity
 
     def facts(self, facts: Facts) -> Facts:
@@ -80,7 +80,7 @@ class PostgresStorage:
         return replace(facts, records=self._store.problem)
 
     async def propose(self, machine: str, data: bytes, *, timeout: float | None = None) -> bytes:
-        """See `Log`. Refuse where two nodes may run an actor: one of them would answer from an old state."""
+        """See `Log`. Refuse if two nodes may run an actor: one of them would answer from stale state."""
         if isinstance(self._directory, AnnouncedDirectory) and len(self._directory.members()) > 1:
             raise ConfigurationError(
                 "several nodes with durable actors must agree on where each one lives, which seed nodes do not: "

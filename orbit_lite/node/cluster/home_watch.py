@@ -1,4 +1,4 @@
-"""Keeps a node's actors in step with the replicated directory."""
+"""Keeps a node's actors in sync with the replicated directory."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ class Connections(Protocol):
 
 
 class HomeWatch:
-    """Ends actors before they may run elsewhere, and ends streams to nodes that the cluster has given up.
+    """Stops actors before they may run elsewhere, and closes streams to nodes that the cluster has dropped.
 
-    This node's own clock says when its actors must end, because a node that is cut off does not hear of changes. A
-    change in the directory has already happened, so actors that no longer belong here end at once. Call `start`, and
+    This node's own clock decides when its actors must stop, because a partitioned node does not hear of changes. A
+    change in the directory has already happened, so actors that no longer belong here stop at once. Call `start`, and
     `close` when the actors are closed.
     """
 
@@ -41,7 +41,7 @@ class HomeWatch:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def start(self) -> None:
-        """Begin to follow the directory."""
+        """Start following the directory."""
         self._directory.on_lease_lost = self._lease_lost
         self._spawn(self._follow(), "follow the directory")
 

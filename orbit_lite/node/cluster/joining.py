@@ -1,7 +1,7 @@
-"""Lets a node join its cluster at each start: it tells the leader its name and address until the leader has settled it.
+"""Joins a node to its cluster at each start: sends its name and address to the leader until the leader confirms them.
 
-So a new node becomes a member, and a member that comes back at another address is found again. A node that must wait
-says why, in the log and in `orbit-lite raft status`. A node that is refused for good leaves consensus.
+This way a new node becomes a member, and a member that comes back at another address is found again. A node that must
+wait says why, in the log and in `orbit-lite raft status`. A node that is refused permanently leaves consensus.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _PATIENCE = 8
 
 
 class Joining:
-    """Asks until the leader has settled this node's name and address.
+    """Retries until the leader has confirmed this node's name and address.
 
     contacts: addresses to ask, besides the members that the store knows. settled: called in a thread, once this node is
     a member.
@@ -55,7 +55,7 @@ class Joining:
         self._task: asyncio.Task[None] | None = None
 
     def start(self, address: str, *, was_member: bool) -> None:
-        """Begin to ask, once others can reach this node at `address`. was_member: it was a member before."""
+        """Start asking to join, once others can reach this node at `address`. was_member: it was a member before."""
         self._was_member = was_member
         self._consensus.waits = "it has just begun to ask"
         work = self._run(address)
@@ -93,7 +93,7 @@ class Joining:
             await asyncio.sleep(_PAUSE.after(tries, random.random()))
 
     async def _try(self, address: str) -> str:
-        """Try once. Return the reason if it is not settled yet, else an empty text. Raises JoinRefused."""
+        """Try once. Return the reason if the join is not confirmed yet, else an empty string. Raises JoinRefused."""
         consensus = self._consensus
         store = store_name(consensus.store.store_id, consensus.store.life)
         claim = Claim(consensus.cluster_id, consensus.node_id, store, consensus.founding, self._was_member, address)
@@ -111,7 +111,7 @@ class Joining:
         return ""
 
     async def _ask_all(self, claim: Claim) -> str:
-        """Ask one contact after the other, the leader first, until one settles it. Return the reasons if none does.
+        """Ask each contact in turn, the leader first, until one confirms. Return the reasons if none does.
 
         Raises JoinRefused when no contact is left that could let this node in. One refusal is not enough, because it
         may come from a contact that is not a member.
@@ -147,7 +147,7 @@ class Joining:
                 f"{claim.node_id} cannot join itself: name another node, or found a cluster with --new-cluster"
             )
         hopes = [f"{contact}: {reason}" for contact, reason in reasons.items() if reason]
-        # A member can hope for silent nodes, which it has known before. A new node knows only their addresses.
+        # A member can wait for silent nodes, since it knows them. A new node knows only their addresses.
         if refusal is not None and not is_awaited and (self._is_newcomer or not hopes):
             raise refusal
         return "; ".join(hopes) or "no other node is known"

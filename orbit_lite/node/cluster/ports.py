@@ -1,4 +1,4 @@
-"""The interfaces between a node, its kind of directory, and the place of its records. `Cluster` chooses them."""
+"""The interfaces between a node, its kind of directory, and its record storage. `Cluster` chooses them."""
 
 from __future__ import annotations
 
@@ -37,13 +37,13 @@ class LocalNode(Protocol):
     def announcement(self) -> Announcement: ...
 
     def refuse_to_run(self, reason: OrbitError) -> None:
-        """End the node, because its configuration keeps it out of its cluster, and it could never serve anybody."""
+        """Stop the node, because its configuration keeps it out of its cluster, and it could never serve anybody."""
 
 
 class _Component(Protocol):
     @property
     def foundation(self) -> Sequence[Part]:
-        """Parts that start before the node's actors, and end after them."""
+        """Parts that start before the node's actors, and stop after them."""
 
     @property
     def presence(self) -> Sequence[Part]:
@@ -60,10 +60,10 @@ class Membership(_Component, Protocol):
     def directory(self) -> Directory: ...
 
     def tell(self) -> None:
-        """Tell the other nodes that this one hosts other types than before."""
+        """Notify the other nodes that this node's actor types have changed."""
 
     async def take_in(self, announcement: Announcement, *, host: str) -> None:
-        """Take in a node that announces itself from this host. Raises OrbitError when it cannot be a member."""
+        """Admit a node that announces itself from this host. Raises OrbitError when it cannot be a member."""
 
     async def examine(self) -> Sequence[Contact]:
         """Return how this node reaches the servers that keep the directory."""
@@ -73,14 +73,14 @@ class Membership(_Component, Protocol):
 
 
 class Storage(_Component, Protocol):
-    """A place for the records of durable actors, with the parts that write them and make recorded calls."""
+    """Storage for the records of durable actors, with the parts that write them and deliver recorded calls."""
 
     @property
     def records(self) -> Records: ...
 
     @property
     def identity(self) -> str | None:
-        """What tells these records from those of other clusters. Empty: not known yet. None: they are not durable."""
+        """Distinguishes these records from other clusters'. Empty: not known yet. None: they are not durable."""
 
     @property
     def kept(self) -> RecordsAdministration:

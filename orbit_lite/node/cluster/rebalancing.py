@@ -1,8 +1,8 @@
 """Moves actors to nodes that have joined.
 
 There is no coordinator. `Placement` gives each actor the same preferred node wherever it is asked, so each node finds
-its own actors that belong elsewhere, and gives them up as it gives up idle ones. Their next call places them anew. So
-the directory's epochs rule out a double activation, and a crash in the middle leaves nothing to repair.
+its own actors that belong elsewhere, and releases them like idle ones. Their next call places them again. So the
+directory's epochs rule out a double activation, and a crash in the middle leaves nothing to repair.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ __all__ = ["Rebalancer"]
 
 _log = logging.getLogger("orbit_lite.node.rebalancing")
 
-#: Seconds for which a node must be an active member before actors move to it by themselves.
+#: Seconds for which a node must be an active member before actors move to it automatically.
 SETTLING = 30.0
 #: Seconds between two batches of moves.
 _STEP = 0.1
-#: Most actors that are checked in one turn of the event loop, or moved together.
+#: Maximum number of actors that are checked in one turn of the event loop, or moved together.
 _BATCH = 200
 
 
 class Rebalancer:
-    """Rebalances one node: slowly after each change of the members, and when an operator asks."""
+    """Rebalances one node: slowly after each membership change, and when an operator asks."""
 
     def __init__(self, actors: ActorSystem, directory: Directory, config: NodeConfig) -> None:
         self._actors = actors

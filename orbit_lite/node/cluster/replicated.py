@@ -19,15 +19,15 @@ __all__ = ["DIRECTORY_TAG", "GRACE", "ReplicatedMembership", "directories_of"]
 
 #: Tag of the members that keep their directory in etcd: its URL, or empty while they wait to use it.
 DIRECTORY_TAG = "directory"
-#: Last part of a node's lease, in which it ends its actors and runs no call any more.
+#: Final part of a node's lease, in which it stops its actors and runs no more calls.
 GRACE = 0.1
-#: Steps of the cluster's clock within a lease, and the longest of them in seconds.
+#: Ticks of the cluster's clock per lease, and the longest tick in seconds.
 _TICKS = 8
 _LONGEST_TICK = 1.0
 
 
 def directories_of(machine: DirectoryMachine) -> list[tuple[NodeId, str | None]]:
-    """Return the members that run, each with its `DIRECTORY_TAG`; None: it uses this directory."""
+    """Return the running members, each with its `DIRECTORY_TAG`; None: it uses this directory."""
     running = (record.info for record in machine.nodes.values() if record.info.status is not NodeStatus.STOPPED)
     return [(info.id, info.capabilities.tags.get(DIRECTORY_TAG)) for info in running]
 
@@ -58,7 +58,7 @@ class ReplicatedMembership:
         return replace(facts, superseded=str(self.directory.failure or ""), has_lease=self.directory.has_lease)
 
     def tell(self) -> None:
-        """Register this node's present types."""
+        """Register this node's current types."""
         self.directory.announce(self._node.info)
 
     async def examine(self) -> Sequence[Contact]:
@@ -66,7 +66,7 @@ class ReplicatedMembership:
         return ()
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
-        """Replace the seeds, whose addresses count for nodes that do not register."""
+        """Replace the seeds, whose addresses are used for nodes that do not register."""
         self.directory.set_seeds({**self._node.config.partners, **seeds})
 
     async def take_in(self, announcement: Announcement, *, host: str) -> None:
@@ -98,7 +98,7 @@ class ReplicatedMembership:
         self._homes.start()
 
     async def _retreat(self, _: float) -> None:
-        """Tell the cluster to place no more actors here. Those here keep their homes until their calls are done."""
+        """Tell the cluster to place no more actors here. Local ones keep their homes until their calls are done."""
         self.tell()
 
     async def _leave(self, _: float) -> None:

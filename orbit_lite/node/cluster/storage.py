@@ -1,4 +1,4 @@
-"""The places for the records of a node's durable actors that need no server: memory, and the Raft log."""
+"""Storage for the records of durable actors that needs no server: memory, and the Raft log."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class MemoryStorage:
 
 
 class RaftStorage:
-    """See `Storage`. Each member has all records, and the leader makes the recorded calls."""
+    """See `Storage`. Each member has all records, and the leader delivers the recorded calls."""
 
     def __init__(self, node: LocalNode, raft: NodeConsensus) -> None:
         machine = self._machine = raft.records
@@ -99,7 +99,7 @@ class RaftStorage:
 
 
 def delivering(deliveries: Deliveries, node: LocalNode) -> Part:
-    """Return the part of a node that makes recorded calls."""
+    """Return the part of a node that delivers recorded calls."""
 
     async def end(_: float = 0.0) -> None:
         await deliveries.close()

@@ -48,13 +48,13 @@ class NodeTwoPhase:
         return any(view.node.id == node_id and view.is_active for view in self._directory.members())
 
     def _take_part(self, actor: AddressableReference) -> ActorResource | None:
-        """Return what takes part for an actor in transactions from outside; None: nobody hosts its type."""
+        """Return an actor's participant for external transactions; None: nobody hosts its type."""
         if not self._directory.hosts_of(actor.addressable_type):
             return None
         return ActorResource(actor, self._node.actors, self._records)
 
     async def _check_transaction(self, transaction: TransactionId) -> None:
-        """Raise OrbitError for a transaction that would hold an actor for good: its coordinator does not know it."""
+        """Raise OrbitError for a transaction that would hold an actor forever: its coordinator does not know it."""
         coordinator = transaction.coordinator
         await self._directory.resolve_node(coordinator)
         if coordinator in self._raft.directory.nodes or coordinator in self._raft.consensus.get_cluster_nodes():

@@ -1,8 +1,8 @@
-"""Gives votes to nodes that have joined, if that lets the cluster survive the loss of one more node.
+"""Promotes new nodes to voters, if that lets the cluster survive the loss of one more node.
 
-Two voters are no safer than one: the loss of either stops the cluster. So nodes get their votes in pairs, and the
-number of voters grows from one to three, five and seven. A cluster of one goes on when a second node comes and leaves.
-Other nodes stay learners, which also host actors. Operators can give a vote to any member.
+Two voters are no safer than one: the loss of either stops the cluster. So nodes are promoted in pairs, and the number
+of voters grows from one to three, five and seven. A cluster of one keeps running when a second node joins and leaves.
+Other nodes stay learners, which also host actors. Operators can promote any member.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _log = logging.getLogger("orbit_lite.node")
 #: As etcd and Consul advise; a majority of seven survives the loss of three.
 MOST_VOTERS: Final = 7
 
-#: Seconds between two checks of the members, and the longest silence of a node that gets a vote.
+#: Seconds between two checks of the members, and how long a node may be silent and still be promoted.
 _PAUSE = 0.25
 _FRESH = 1.0
 #: Seconds for a change to be committed.
@@ -45,22 +45,22 @@ def next_voter(voters: int, followers: Iterable[FollowerStatus]) -> NodeId | Non
 
 
 class Voters:
-    """Runs on every node and acts on the leader."""
+    """Runs on every node, but acts only on the leader."""
 
     def __init__(self, consensus: RaftConsensus, *, may_vote: Callable[[NodeId], bool]) -> None:
-        """may_vote: whether a node was let in as a voter."""
+        """may_vote: whether a node was admitted as a voter."""
         self._consensus = consensus
         self._may_vote = may_vote
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to give votes, once consensus has started."""
+        """Start promoting learners, once consensus has started."""
         # In an empty context: the task must not inherit the deadline of a running call.
         self._task = asyncio.get_running_loop().create_task(self._run(), name="voters", context=contextvars.Context())
         self._task.add_done_callback(report_failure)
 
     async def close(self) -> None:
-        """Stop giving votes."""
+        """Stop promoting learners."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

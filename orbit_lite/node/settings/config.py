@@ -52,23 +52,23 @@ class NodeConfig(Config):
     """
 
     node_id: NodeId | None = setting(None, NODE_ID, key="server.node_id", fallbacks=("NODE_ID", "POD_NAME"))
-    """Who this node is; None = a random key in the namespace "default", new at every start, or the one in `data_dir`
-    for a node that takes part in consensus."""
+    """This node's id; None = a random key in the namespace "default", new at every start, or the one in `data_dir` for
+    a node that takes part in consensus."""
 
     bind: str = setting("127.0.0.1", TEXT, key="server.bind_address")
     """Host or address to listen on. A node that other machines can reach needs certificates, see `secure`."""
 
     advertise: str | None = setting(None, TEXT, key="server.advertise")
-    """`HOST`, `HOST:PORT` or URL under which others reach this node; None = `bind`, or the machine's name if that
-    means all interfaces."""
+    """`HOST`, `HOST:PORT` or URL at which others reach this node; None = `bind`, or the machine's name if that means
+    all interfaces."""
 
     zone: str | None = setting(None, TEXT, key="server.zone")
     """The availability zone or rack of this node. Balanced calls prefer the same host, then the same zone."""
 
     data_dir: Path | None = setting(None, PATH, key="server.data_dir")
     """Where durable state is kept. A node that has it and names no other node is a cluster of its own, with Raft on. A
-    node that finds its log there goes on with it.
-    None = a folder of the current directory named after the node, if there is any state."""
+    node that finds its log there resumes from it. None = a folder of the current directory named after the node, if
+    there is any state."""
 
     shards: int | str = setting(1, SHARDS, key="server.shards")
     """Event loops that run this node's actors; "auto" = one for each core that the process may use."""
@@ -78,7 +78,7 @@ class NodeConfig(Config):
     use the main one."""
 
     shard_carrier: str = setting("process", choice(CARRIERS), key="server.shard_carrier")
-    """What each further shard runs on: a process, a thread (for free-threaded Python), or an interpreter (Python
+    """What each additional shard runs on: a process, a thread (for free-threaded Python), or an interpreter (Python
     3.14)."""
 
     dev_mode: bool = flag(False, key="server.dev_mode")
@@ -93,14 +93,14 @@ class NodeConfig(Config):
     server: ServerConfig = section(ServerConfig, key="protocols.grpc", prefix="ORBIT_GRPC_")
 
     http_port: int | str | None = setting(None, HTTP_PORT, key="protocols.http.port", variable="ORBIT_HTTP_PORT")
-    """Port of the admin page, of probes and metrics; "auto" = 8080, or the next free one. `orbit-lite serve` takes
-    "auto" unless you say otherwise."""
+    """Port of the admin page, of probes and metrics; "auto" = 8080, or the next free one. `orbit-lite serve` defaults
+    to "auto"."""
 
     http_bind: str = setting("127.0.0.1", TEXT, key="protocols.http.bind_address", variable="ORBIT_HTTP_BIND")
-    """Address to listen on for HTTP. Whoever reaches it sees the cluster, but can change nothing."""
+    """Address to listen on for HTTP. Anyone who reaches it can view the cluster, but can change nothing."""
 
     http_hosts: tuple[str, ...] = setting((), NAMES, key="protocols.http.hosts", variable="ORBIT_HTTP_HOSTS")
-    """Further host names under which browsers may open the admin page. Addresses, localhost and the advertised name
+    """Additional host names at which browsers may open the admin page. Addresses, localhost and the advertised name
     always work."""
 
     actor_modules: tuple[str, ...] = setting((), NAMES, key="actor_system.modules")
@@ -115,28 +115,28 @@ class NodeConfig(Config):
     """Nodes of another cluster are refused."""
 
     seed_nodes: Mapping[NodeId, str] = setting(dict, SEEDS, key="cluster.seed_nodes", reloadable=True)
-    """Nodes that this one contacts first, with their endpoints; one that runs is enough."""
+    """Nodes that this one contacts first, with their endpoints; one running node is enough."""
 
     directory: str | None = setting(None, DIRECTORY, key="cluster.directory")
-    """etcd that keeps the members of the cluster, as `etcd://HOST:PORT,HOST:PORT`; the same on all nodes. None = the
-    Raft log, or announcements without one."""
+    """The etcd that stores cluster membership, as `etcd://HOST:PORT,HOST:PORT`; the same on all nodes. None = the Raft
+    log, or announcements without one."""
 
     partners: Mapping[NodeId, str] = setting(dict, SEEDS, key="cluster.partners")
     """Nodes of other clusters, with their endpoints, that take part in transactions with this one; see `placement`."""
 
     state: str | None = setting(None, DATABASE, key="cluster.state")
     """Database for the state of durable actors, as `postgresql://USER@HOST/DATABASE`; the same on all nodes. Records in
-    the Raft log move there, for good. None = the Raft log, or memory without one."""
+    the Raft log move there permanently. None = the Raft log, or memory without one."""
 
     announce_interval: float = seconds(5.0, 0.1, 3600.0, key="cluster.announce_interval")
     """Time between two announcements to one node."""
 
     lease_duration: float = seconds(15.0, 0.2, 86_400.0, key="cluster.lease_duration")
-    """How long others believe an announcement. At least twice `announce_interval`, so that one may get lost."""
+    """How long an announcement stays valid. At least twice `announce_interval`, so that one may get lost."""
 
     expected_nodes: int = whole(1, 1, 100_000, key="cluster.expected_nodes")
-    """Nodes that start together. In its first 10 s a node places no actor until so many have joined, so that the first
-    node does not get all actors. Members of Raft wait for each other without this, for 2 s. The directory on etcd
+    """Nodes that start together. In its first 10 s a node places no actor until this many have joined, so that the
+    first node does not get all actors. Members of Raft wait for each other without this, for 2 s. The directory on etcd
     ignores it, and waits one lease."""
 
     rebalance_rate: float | None = number(10.0, 0.01, 100_000.0, none="off", key="cluster.rebalance_rate")
@@ -144,15 +144,15 @@ class NodeConfig(Config):
 
     raft: bool = flag(False, key="raft.enabled", also=("ORBIT_RAFT_ENABLED",))
     """Take part in consensus, which replicates the cluster's directory. `new_cluster` and `join` imply it. Without
-    them, the node continues in the cluster of its store, or founds one together with its `seed_nodes`, which must all
-    name the same nodes."""
+    them, the node continues in the cluster recorded in its store, or founds one together with its `seed_nodes`, which
+    must all name the same nodes."""
 
     new_cluster: bool = flag(False, key="raft.new_cluster", variable="ORBIT_RAFT_NEW_CLUSTER")
-    """Found a cluster, with only this node at first. No effect on a node that has a cluster."""
+    """Create a cluster, with only this node at first. No effect on a node that has a cluster."""
 
     join: Sequence[str] = setting((), CONTACTS, key="raft.join", variable="ORBIT_RAFT_JOIN")
-    """Nodes in the cluster to join, as `HOST:PORT`; one that runs is enough. A cluster with certificates wants the line
-    that `orbit-lite invite` prints, `TOKEN@HOST:PORT`. No effect on a node that has a cluster."""
+    """Nodes in the cluster to join, as `HOST:PORT`; one running node is enough. A cluster with certificates requires
+    the line that `orbit-lite invite` prints, `TOKEN@HOST:PORT`. No effect on a node that has a cluster."""
 
     secure: bool | None = setting(None, FLAG, key="security.enabled", variable="ORBIT_SECURE")
     """Whether all connections need certificates; None = as soon as other machines can reach the node, see `bind`."""
@@ -162,7 +162,7 @@ class NodeConfig(Config):
     has a cluster."""
 
     certificate_life: float = seconds(90 * 86_400.0, 60.0, key="security.certificate_life")
-    """Time for which the cluster's authority signs. Nodes renew their certificates at 50 to 80 % of it."""
+    """Lifetime of the certificates that the cluster's CA issues. Nodes renew their certificates at 50 to 80 % of it."""
 
     consensus: RaftConfig = section(RaftConfig, key="raft", prefix="ORBIT_RAFT_")
 
@@ -183,11 +183,11 @@ class NodeConfig(Config):
     """text, json, or auto: text on a terminal and JSON elsewhere."""
 
     trace_ratio: float | None = number(None, 0.0, 1.0, none="off", key="tracing.ratio")
-    """Share of the calls that begin a trace of OpenTelemetry; 0 = only continue those of callers. Needs
+    """Fraction of calls that start an OpenTelemetry trace; 0 = only continue callers' traces. Needs
     opentelemetry-sdk."""
 
     drain_timeout: float = seconds(30.0, 0.0, 86_400.0, key="drain.timeout")
-    """Time in which a stopping node finishes its work in flight."""
+    """Time that a stopping node gets to finish in-flight work."""
 
     allow_remote_drain: bool = flag(False, key="drain.allow_remote", variable="ORBIT_DRAIN_ALLOW_REMOTE")
     """Let other machines ask this node to drain and stop."""
@@ -226,7 +226,7 @@ class NodeConfig(Config):
         return next((token for contact in self.join if (token := getattr(contact, "token", None)) is not None), None)
 
     def advertised_url(self, *, port: int, hostname: str) -> str:
-        """Return the URL under which others reach the node.
+        """Return the URL at which others reach the node.
 
         port: the port that is bound; hostname: the machine's own name.
         """
@@ -238,5 +238,5 @@ CLUSTER_FILE: Final = "cluster.pem"
 
 
 def raft_directory(data_dir: Path) -> Path:
-    """Return the folder in `data_dir` that holds the log of consensus."""
+    """Return the folder in `data_dir` that holds the Raft log."""
     return data_dir / "raft"

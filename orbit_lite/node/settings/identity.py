@@ -1,6 +1,6 @@
 """The name of a node that keeps state, and the folder for that state.
 
-A folder of state belongs to one node for good, because it holds that node's votes and log. A file in it has the node's
+A state folder belongs to one node permanently, because it holds that node's votes and log. A file in it has the node's
 name. So a node without a configured name has the same one at each start, and a wrong name is noticed.
 """
 
@@ -38,7 +38,7 @@ class Identity:
 def with_raft(config: NodeConfig) -> NodeConfig:
     """Return the configuration with Raft on if its data_dir needs that.
 
-    A folder that has a log goes on with it: else the node would serve without the state in it. With an empty folder, a
+    If the folder has a log, Raft stays on: otherwise the node would serve without that state. With an empty folder, a
     node that names no other node is a cluster of its own, unless etcd and a database leave nothing for Raft to keep.
     """
     if config.data_dir is None or config.raft:

@@ -23,7 +23,7 @@ from orbit_lite.node.settings.table import SETTINGS, Setting
 
 __all__ = ["SEARCH_PATH", "LoadedConfig", "Reload", "load_config", "reloadable"]
 
-#: The places of the configuration file if none is named; the first that exists is read.
+#: Where to look for the configuration file if none is named; the first that exists is read.
 SEARCH_PATH: tuple[Path, ...] = (Path("config/orbit-lite.toml"), Path("/etc/orbit/orbit-lite.toml"))
 
 
@@ -152,7 +152,7 @@ def _flatten(table: Mapping[str, object], file: Path, prefix: str = "") -> dict[
 
 
 def _build(found: Mapping[str, tuple[object, str]]) -> NodeConfig:
-    """Make the configuration. If a class refuses a field, its error names the field's key and origin."""
+    """Build the configuration. If a class rejects a field, its error names the field's key and origin."""
     keys = {setting.attribute: setting.key for setting in SETTINGS}
 
     def make(cls: type[Config], prefix: str) -> Any:

@@ -21,7 +21,7 @@ class Setting:
     """One setting.
 
     key: dotted path in the file. attribute: of NodeConfig, `section.field` for the field of a section. env: its
-    variables; the first that is set counts. fallback_env: variables that other programs set; the file overrides them.
+    variables; the first that is set wins. fallback_env: variables that other programs set; the file overrides them.
     reloadable: a running node can take a new value.
     """
 
@@ -34,7 +34,7 @@ class Setting:
 
 
 def _settings(cls: type[Config], key: str, prefix: str, attribute: str, without: tuple[str, ...]) -> Iterator[Setting]:
-    """Yield the settings of a class. key, prefix, attribute: the beginning of its names in all three places."""
+    """Yield the settings of a class. key, prefix, attribute: its name prefixes in all three places."""
     for field in dataclasses.fields(cls):  # type: ignore[arg-type]  # each child is a dataclass
         about, name = field.metadata, field.name
         if name in without:

@@ -1,4 +1,4 @@
-"""Reads and writes the kinds of settings that only a node has: its id, paths, seeds, places of actors, addresses."""
+"""Reads and writes the kinds of settings that only a node has: its id, paths, seeds, actor placement, addresses."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def _read_node_id(value: object) -> NodeId:
 
 
 def derived_seed_id(url: str) -> NodeId:
-    """Return the id of a seed that has not said its own yet: `node-10.0.0.1-50051`, as in Orbit-RS.
+    """Return the id of a seed that has not reported its own yet: `node-10.0.0.1-50051`, as in Orbit-RS.
 
     No node chooses such an id for itself.
     """
@@ -78,9 +78,9 @@ def _read_seeds(value: object) -> dict[NodeId, str]:
 
 
 class Contact(str):  # noqa: SLOT000  # a token is optional
-    """The URL of a node to join. token: what the cluster wants to see, if it has certificates.
+    """The URL of a node to join. token: required if the cluster has certificates.
 
-    It is text without the token, so that no message, log or list of settings shows the token's secret.
+    Its string value omits the token, so that no message, log or list of settings shows the token's secret.
     """
 
     token: JoinToken | None = None
