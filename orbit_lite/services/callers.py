@@ -31,7 +31,7 @@ __all__ = [
     "refuse_remote",
 ]
 
-#: Raises AuthenticationError if the present caller may not call a method of an actor type.
+#: Raises AuthenticationError if the current caller may not call a method of an actor type.
 AllowCall: TypeAlias = Callable[[str, str], None]
 
 #: Metadata with which nodes name their cluster. The server refuses the names of other clusters.
@@ -43,7 +43,7 @@ SHARD_METADATA = "orbit-shard"
 
 
 def addressed_to(shard: NodeId) -> dict[str, str] | None:
-    """Return the metadata by which a request that names no actor finds its shard through the node's main port."""
+    """Return the metadata that routes a request without an actor to its shard through the node's main port."""
     index = split_shard(shard)[1]
     return {SHARD_METADATA: str(index)} if index else None
 
@@ -55,7 +55,7 @@ def check_node(call: CallContext | None) -> None:
 
 
 def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> None:
-    """Raise OrbitError if the present caller may not make this call of an actor."""
+    """Raise OrbitError if the current caller may not make this actor call."""
     if request.call_id[:1] == "@" or request.method[:1] == "$":  # a recorded call, or a transaction from outside
         check_node(current_call())
     if allow is not None:
@@ -87,7 +87,7 @@ def check_name(node_id: NodeId, kind: type[ClusterError] = ClusterError) -> None
 
 
 def caller_metadata() -> tuple[tuple[str, str], ...]:
-    """Return the metadata that names the client whose call is being served, for calls that follow from it."""
+    """Return the metadata that names the client whose call is being served, for downstream calls."""
     call = current_call()
     identity = None if call is None else call.identity
     if not isinstance(identity, Identity) or Role.NODE in identity.roles:
@@ -101,12 +101,12 @@ def _text(identity: Identity) -> str:
 
 
 def refuse_remote(what: str, *, allow: bool) -> None:
-    """Raise PermissionDenied if the present call comes from another machine, unless such calls are allowed.
+    """Raise PermissionDenied if the current call comes from another machine, unless such calls are allowed.
 
     what: completes "only callers on the node's own machine may".
     """
     call = current_call()
     if call is not None and call.identity is not None:
-        return  # the server has asked for the right role
+        return  # the server has already checked the role
     if not allow and (call is None or not call.peer.is_local):
         raise PermissionDenied(f"only callers on the node's own machine may {what}; see drain.allow_remote")

@@ -2,9 +2,9 @@
 
 Both know the overall health under the name "" and any number of services by name. They differ for a name that nobody
 has set: `orbit.shared` answers SERVICE_UNKNOWN; `grpc.health.v1` ends the call with NOT_FOUND, but its Watch answers
-SERVICE_UNKNOWN and goes on, so that a service may appear later. Only `grpc.health.v1` has List.
+SERVICE_UNKNOWN and stays open, so that a service may appear later. Only `grpc.health.v1` has List.
 
-A watcher gets the present state at once and then every change. A watcher that is too slow misses some changes, and gets
+A watcher gets the current state at once and then every change. A watcher that is too slow misses some changes, and gets
 the latest state instead.
 
 Sources: grpc/doc/health-checking.md, gRFC A90.
@@ -27,7 +27,7 @@ from orbit_proto.orbit import shared
 
 __all__ = ["GrpcHealthService", "HealthState", "HealthWatch", "OrbitHealthService", "ServingStatus"]
 
-#: Most services in an answer of List; with more, the call fails (grpc-go has the same limit).
+#: Maximum number of services in a List response; with more, the call fails (grpc-go has the same limit).
 LIST_LIMIT = 100
 
 
@@ -43,8 +43,8 @@ class ServingStatus(enum.IntEnum):
 class HealthState:
     """Status by service name; "" is the process as a whole, SERVING from the start.
 
-    services: names that are SERVING from the start. max_watches, max_watches_per_connection: the most watches at a
-    time; health is open to everyone, so a peer must not be able to open any number. For use from one event loop.
+    services: names that are SERVING from the start. max_watches, max_watches_per_connection: limits on concurrent
+    watches; health is open to everyone, so a peer must not be able to open any number. For use from one event loop.
     """
 
     def __init__(
@@ -83,13 +83,13 @@ class HealthState:
                 watch.push(status)
 
     def drain(self) -> None:
-        """Set all services to NOT_SERVING for good, so that load balancers choose other nodes."""
+        """Set all services to NOT_SERVING permanently, so that load balancers choose other nodes."""
         self._is_draining = True
         for service in list(self._statuses):
             self.set(service, ServingStatus.NOT_SERVING)
 
     def close(self) -> None:
-        """End all present and future watches. They still get all earlier changes."""
+        """End all current and future watches. They still get all earlier changes."""
         self._is_closed = True
         for watch in self._watches:
             watch.end()
@@ -130,7 +130,7 @@ class HealthState:
 
 
 class HealthWatch:
-    """Yields the status of one service, first the present one and then every change. For one task."""
+    """Yields the status of one service, first the current one and then every change. For one task."""
 
     #: Changes that wait for a slow watcher; with one more, only the latest is kept.
     BACKLOG = 16
@@ -222,7 +222,7 @@ class GrpcHealthService(ClosingService, v1.HealthBase):
         return _grpc_response(status)
 
     async def list(self, health_list_request: v1.HealthListRequest) -> v1.HealthListResponse:
-        """Return all names with their statuses. Raises ResourceExhausted when they are too many for one answer."""
+        """Return all names with their statuses. Raises ResourceExhausted when there are too many for one answer."""
         statuses = self.state.statuses
         if len(statuses) > LIST_LIMIT:
             raise ResourceExhausted(f"{len(statuses)} services are more than the {LIST_LIMIT} that List answers with")

@@ -21,7 +21,7 @@ _ORBIT_WATCH = Method(
 
 
 class HealthClient:
-    """Check and Watch over `channel`, by `grpc.health.v1`, or by `orbit.shared` if the peer does not know that.
+    """Check and Watch over `channel`, using `grpc.health.v1`, or `orbit.shared` if the peer lacks the former.
 
     The first call finds out which protocol the peer speaks.
     """
@@ -59,7 +59,7 @@ class HealthClient:
 
         Some peers have no Watch, and Orbit-RS ends it without an error after one message. We then call Check every
         `poll_interval` seconds instead. Raises OrbitError. Close the generator (`contextlib.aclosing`) when you stop
-        before its end.
+        early.
         """
         told = await self.check(service)
         yield told

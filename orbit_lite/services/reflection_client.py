@@ -14,7 +14,7 @@ from orbit_proto.grpc.reflection import v1, v1alpha
 
 __all__ = ["ReflectionClient"]
 
-#: The most that we accept from a peer for one pool: files, and bytes of all files.
+#: Limits on what we accept from a peer for one pool: number of files, and total bytes.
 MOST_FILES = 1000
 MOST_BYTES = 64 << 20
 
@@ -61,7 +61,7 @@ class ReflectionClient:
         """Return a pool with the files that declare the symbols, and all files that these import.
 
         symbols: full names of services, methods (`package.Service/Method` too), messages or enums. Raises NotFound when
-        the server does not know one, SerializationError for descriptors that make no sense or are too many.
+        the server does not know one, SerializationError for invalid or too many descriptors.
         """
 
         async def collect(ask: _Ask) -> DescriptorPool:

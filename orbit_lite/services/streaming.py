@@ -23,7 +23,7 @@ class ClosingService(ServiceBase):
     """Base of services whose streaming methods hold resources: it closes the method's generator whatever ends the call.
 
     betterproto's own loop abandons the generator when sending fails or is cancelled. Its `finally` then runs only when
-    the garbage collector finds it, which can be much later on PyPy. Name this class before the generated one.
+    the garbage collector finds it, which can be much later on PyPy. List this class before the generated one.
     """
 
     async def _call_rpc_handler_server_stream(

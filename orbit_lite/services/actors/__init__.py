@@ -1,1 +1,1 @@
-"""Actor calls between processes: by `orbit.lite.Actors`, or on the stream of Orbit-RS."""
+"""Actor calls between processes: over `orbit.lite.Actors`, or on the stream of Orbit-RS."""

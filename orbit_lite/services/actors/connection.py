@@ -1,16 +1,16 @@
 """`orbit.shared.ConnectionService`: the stream on which clients and nodes invoke actors, server side.
 
 One OpenStream carries any number of invocations at once. Each runs in a task of its own and is answered when it is
-done. So answers leave in any order; the caller matches them by message_id. Three rules keep a stream in bounds:
+done. So answers leave in any order; the caller matches them by message_id. Three rules keep a stream bounded:
 
-- Every invocation holds a place until its answer is with the transport. When all places are taken, we read no further
+- Every invocation holds a slot until its answer reaches the transport. When all slots are taken, we read no further
   message, flow control fills up, and the peer waits: neither requests nor answers pile up.
 - The reader itself sends the answers to all other messages, before it reads on.
-- When the peer vanishes, we cancel its invocations and wait for their end: nobody is left to get their answers.
+- When the peer vanishes, we cancel its invocations and wait for them to finish: nobody is left to get their answers.
 
 The receiver of a message: Orbit-RS clients call every server `(default:server)`, so we ignore unicast targets. The
-handler decides which node hosts the actor, and passes the request on if necessary. The last node of a routed target is
-its goal. If that is another node, the `relay` takes the request there; without a relay, the request is refused.
+handler decides which node hosts the actor, and forwards the request if necessary. The last node of a routed target is
+its destination. If that is another node, the `relay` takes the request there; without a relay, the request is refused.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ log = logging.getLogger("orbit_lite.services")
 
 OPEN_STREAM = "/orbit.shared.ConnectionService/OpenStream"
 
-#: Seconds in which the answers of invocations that a drain cuts off must reach the transport.
+#: Seconds allowed for flushing the answers of invocations that a drain cancels.
 FLUSH_GRACE = 1.0
 
 
@@ -82,10 +82,10 @@ class MessageStream(ReplyStream, Protocol):
 class OrbitConnectionService(ConnectionServiceBase):
     """Routes the invocations of all streams to `handler`.
 
-    node_id: who we are, the source of all answers. relay: carries invocations whose route ends at another node.
-    max_concurrent: invocations of one stream at once, including those whose answers wait to be sent. It limits memory;
+    node_id: our id, the source of all answers. relay: carries invocations whose route ends at another node.
+    max_concurrent: concurrent invocations per stream, including those whose answers wait to be sent. It limits memory;
     mailboxes limit the work. The default is generous, because invocations that wait for each other across nodes hold
-    places meanwhile. allow: raises AuthenticationError if the caller may not call a method of a type.
+    slots meanwhile. allow: raises AuthenticationError if the caller may not call a method of a type.
     """
 
     def __init__(
@@ -118,7 +118,7 @@ class OrbitConnectionService(ConnectionServiceBase):
 
     def __mapping__(self) -> dict[str, Any]:
         # We do not use betterproto's generator method `open_stream`: there each answer would wait in a queue and cost a
-        # switch of tasks, and the generator would notice the end of the call late.
+        # task switch, and the generator would notice the end of the call late.
         mapping = super().__mapping__()
         return mapping | {OPEN_STREAM: mapping[OPEN_STREAM]._replace(func=self.serve_stream)}
 
@@ -141,9 +141,9 @@ class OrbitConnectionService(ConnectionServiceBase):
             log.debug("= actor stream from %s ended", peer)
 
     async def drain(self, timeout: float) -> int:
-        """Refuse new invocations, let running ones finish for `timeout` seconds, cut the rest, and end all streams.
+        """Refuse new invocations, let running ones finish for `timeout` seconds, cancel the rest, and end all streams.
 
-        Invocations that are cut off answer with a TimeoutError. Returns how many there were.
+        Cancelled invocations answer with a TimeoutError. Returns how many there were.
         """
         self.is_draining = True
         cut = await asyncio.gather(*(stream.drain(timeout, self._drained()) for stream in self._streams))
@@ -199,7 +199,7 @@ class _ServerStream:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def drain(self, timeout: float, farewell: DrainingError) -> int:
-        """Finish what runs, then end the stream with `farewell`; see OrbitConnectionService.drain."""
+        """Finish running calls, then end the stream with `farewell`; see OrbitConnectionService.drain."""
         if self.running:
             await asyncio.wait(self.running, timeout=timeout)
         late = set(self.running)
@@ -240,7 +240,7 @@ class _ServerStream:
             self._conclude()
 
     async def _reject(self, proto: MessageProto, error: ConversionError) -> None:
-        """Answer a message that was decoded but makes no sense; the stream goes on."""
+        """Answer a message that was decoded but is invalid; the stream continues."""
         log.debug("< message that cannot be read: %s", error)
         try:
             message_id = int64(fields(proto), "message_id")
@@ -274,7 +274,7 @@ class _ServerStream:
         except asyncio.CancelledError as error:
             if self._over.done():
                 raise
-            # The stream goes on: either the drain's time is over, or the handler raised a CancelledError of its own.
+            # The stream continues: either the drain timed out, or the handler raised a CancelledError of its own.
             content = write_error(TimeoutError("the node stopped before the call had ended") if self._is_cut else error)
         except (KeyboardInterrupt, SystemExit):
             raise
@@ -285,7 +285,7 @@ class _ServerStream:
     def _served(self, task: asyncio.Task[None]) -> None:
         self._places.release()
         self.running.discard(task)
-        if not self._over.done():  # else the client has left these calls
+        if not self._over.done():  # else the client has abandoned these calls
             self._stream.may_be_left = not self.running
         if not task.cancelled() and (error := task.exception()) is not None and isinstance(error, Exception):
             self._end(error)

@@ -1,7 +1,7 @@
-"""How a failed invocation travels on an actor stream: as one line of text, in the words of Orbit-RS.
+"""How a failed invocation travels on an actor stream: as one line of text, in Orbit-RS's wording.
 
-Orbit-RS has no kind of error for a node that is draining or overloaded. Both travel as its "Cluster error: ", with a
-word behind it by which our client recognises them, because their callers may try another node.
+Orbit-RS has no kind of error for a node that is draining or overloaded. Both travel as its "Cluster error: ", followed
+by a word by which our client recognises them, because their callers may try another node.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def write_error(error: BaseException) -> InvocationError:
 
 
 def read_error(reply: InvocationError, *, peer: str, method: str) -> OrbitError:
-    """Return the error that a reply stands for. `executed` says only what the peer's words prove."""
+    """Return the error that a reply stands for. `executed` states only what the peer's text proves."""
     error = from_description(reply.description, peer=peer, method=method)
     for kind, mark in _MARKS.items():
         if error.message.startswith(mark) and error.prefix == kind.prefix:

@@ -1,8 +1,8 @@
-"""Calls the actors behind one endpoint by the protocol that its node speaks.
+"""Calls the actors behind one endpoint in the protocol that its node speaks.
 
 An orbit-lite node serves `orbit.lite.Actors`, where each call is a gRPC call. Any other node answers the first call
-with UNIMPLEMENTED, which proves that nothing ran. So we send it again by Orbit-RS's stream, and all later calls, too.
-When that stream is lost, another node may have the address, so we begin with gRPC calls again.
+with UNIMPLEMENTED, which proves that nothing ran. So we resend it on Orbit-RS's stream, which all later calls use, too.
+When that stream is lost, another node may have the address, so we try gRPC calls again.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class ActorPeer:
     """One node, as callers of its actors see it. Messages are bytes, see `converters.actors`.
 
     name: the node's name in errors; None: the channel's. source, target: our node id and the peer's, where they are
-    known; only the stream carries them. wrap_arguments: wrap those of calls on the stream, as Orbit-RS's actors expect.
+    known; only the stream carries them. wrap_arguments: wrap arguments on the stream, as Orbit-RS's actors expect.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class ActorPeer:
     async def invoke(self, call: bytes, *, timeout: float, metadata: Metadata | None = None) -> bytes:
         """Send an InvokeRequest and return the InvokeResponse.
 
-        timeout: seconds; the deadline of the calling handler counts, too. Raises the node's error, or the reason why
+        timeout: seconds; the deadline of the calling handler applies, too. Raises the node's error, or the reason why
         there is no answer; its `executed` says whether the call may have run.
         """
         if not self._has_stream_only or self._stream.losses != self._losses:
@@ -75,8 +75,8 @@ class ActorPeer:
     ) -> AsyncGenerator[bytes, None]:
         """Send an InvokeRequest and yield each InvokeResponse. Close the generator to end the call early.
 
-        Raises the same errors as `invoke`, and Unimplemented if the node has only Orbit-RS's stream, whose methods give
-        one value.
+        Raises the same errors as `invoke`, and Unimplemented if the node has only Orbit-RS's stream, whose methods
+        return one value.
         """
         calling = self._channel.request(
             STREAM, Cardinality.UNARY_STREAM, bytes, bytes, timeout=timeout, metadata=metadata
@@ -109,7 +109,7 @@ class ActorPeer:
         return write_result(await self._stream.invoke(request, attempts=attempts, timeout=timeout))
 
     async def close(self) -> None:
-        """End the stream, if there is one, and wait for its end. The channel stays open: its owner closes it."""
+        """Close the stream, if any, and wait until it ends. The channel stays open: its owner closes it."""
         await self._stream.close()
 
     def __repr__(self) -> str:

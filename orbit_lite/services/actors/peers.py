@@ -33,8 +33,8 @@ class ChannelSource(Protocol):
 class PeerStreams:
     """The Invoker of a running node.
 
-    node_id: who we are. resolver: knows where the other nodes are; we ask it for each call, to find a node that has
-    moved. config: the node's. name_home: returns the home that a reply names, by who answered and where.
+    node_id: our id. resolver: knows where the other nodes are; we ask it for each call, to find a node that has moved.
+    config: the node's settings. name_home: returns the home that a reply names, given who answered and where.
     """
 
     def __init__(
@@ -86,7 +86,7 @@ class PeerStreams:
     async def pass_on_stream(
         self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
     ) -> AsyncGenerator[bytes, None]:
-        """Do as `pass_on`, for a method that gives many values."""
+        """Like `pass_on`, for a streaming method."""
         _, peer = await self._find(node_id)
         replies = peer.stream(with_forwards(call, attempts), timeout=timeout, metadata=metadata)
         async with aclosing(replies):
@@ -96,9 +96,9 @@ class PeerStreams:
     async def pass_on(
         self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
     ) -> bytes:
-        """Pass on an InvokeRequest, and return the InvokeResponse with the address where the actor lives.
+        """Forward an InvokeRequest, and return the InvokeResponse with the address where the actor lives.
 
-        That is the address that has just answered the call, so a peer cannot send callers to an invented one.
+        That is the address that has just answered the call, so a peer cannot send callers to a forged one.
         """
         endpoint, peer = await self._find(node_id)
         reply = await peer.invoke(with_forwards(call, attempts), timeout=timeout, metadata=metadata)
@@ -151,7 +151,7 @@ class PeerStreams:
         ending.add_done_callback(self._ending.discard)
 
     async def close(self) -> None:
-        """End all streams; calls in flight on them fail with ConnectionLost."""
+        """Close all streams; calls in flight on them fail with ConnectionLost."""
         self._is_closed = True
         for node_id in list(self._peers):
             self._end(node_id)
@@ -162,7 +162,7 @@ class PeerStreams:
 
 
 def _context(*, is_critical: bool = False) -> Metadata | None:
-    """Return the trace and the client of the call that is being served, for calls that follow from it."""
+    """Return the trace and the client of the call that is being served, for downstream calls."""
     pairs = [(name, value) for name, value in current_metadata().items() if name in _TRACE_CONTEXT]
     pairs += caller_metadata()
     if is_critical:

@@ -1,7 +1,7 @@
 """`orbit.lite.Actors`: one gRPC call for each call of an actor, from clients in any language and from other nodes.
 
-A call for an actor of another node is passed on as the bytes that came, and so is its result: we only read the names.
-The method runs in the gRPC handler, so the caller's deadline or cancellation ends it.
+A call for an actor on another node is forwarded as raw bytes, and so is its result: we only read the names. The method
+runs in the gRPC handler, so the caller's deadline or cancellation ends it.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from orbit_proto.orbit import lite
 
 __all__ = ["ActorsService", "for_caller"]
 
-#: Most characters of a call's id: durable actors remember it for minutes.
+#: Maximum length of a call's id: durable actors remember it for minutes.
 _LONGEST_ID = 1_024
 
 
 class Passage(Protocol):
-    """The way to other nodes for calls that stay bytes: PeerStreams."""
+    """Forwards calls to other nodes as raw bytes: PeerStreams."""
 
     async def pass_on(
         self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
@@ -45,13 +45,13 @@ class Passage(Protocol):
 
 
 class _Response(bytes):
-    """An InvokeResponse of another node, passed on unchanged."""
+    """An InvokeResponse from another node, forwarded unchanged."""
 
 
 class ActorsService(lite.ActorsBase):
-    """Gives calls to `handler`.
+    """Dispatches calls to `handler`.
 
-    passage: takes calls to other nodes. allow: raises AuthenticationError if the caller may not call a method of a
+    passage: forwards calls to other nodes. allow: raises AuthenticationError if the caller may not call a method of a
     type.
     """
 
@@ -105,7 +105,7 @@ class ActorsService(lite.ActorsBase):
         return self._handler.handle_at_once(reference, method, arguments, call_id, timeout=timeout, pass_on=pass_on)
 
     async def serve_stream(self, call: ServerCall[bytes, bytes]) -> None:
-        """Send each value of a method that gives many, as fast as the caller takes them. Raises as `invoke`."""
+        """Send each value of a streaming method, as fast as the caller reads them. Raises as `invoke`."""
         data = await call.recv_message()
         if data is None:
             raise Internal("the request has no message")
@@ -130,12 +130,12 @@ class ActorsService(lite.ActorsBase):
             raise for_caller(error)  # noqa: B904  # it is the same error
 
     def _source(self) -> NodeId | None:
-        """Return our own id if the node drains and another of its shards calls: that is work which has begun."""
+        """Return our own id if the node drains and another of its shards calls: that work is already in flight."""
         call = current_call() if self.is_draining else None
         return self.node_id if call is not None and call.peer.host is None else None
 
     def _read(self, data: bytes) -> tuple[InvocationRequest, int, float | None]:
-        """Return the call in an InvokeRequest, how often it was passed on, and the seconds that it has left."""
+        """Return the call in an InvokeRequest, how often it was forwarded, and the seconds that it has left."""
         if self.is_draining and self._source() is None:
             raise DrainingError(f"node {self.node_id} takes no new calls")
         request, attempts = read_call(data)

@@ -1,7 +1,7 @@
 """A node as a client sees it: calls go to the shard that runs their actor.
 
-A client has no directory. It learns that a node has shards from the first reply that names one as the actor's home,
-and then asks the node for the ports of all. It dials them on the host that it uses already, so a node cannot send it to
+A client has no directory. It learns that a node has shards from the first reply that names one as the actor's home, and
+then asks the node for all their ports. It dials them on the host that it uses already, so a node cannot send it to
 another machine.
 """
 
@@ -46,7 +46,7 @@ class ShardedPeer(ActorPeer):
         return shard if shard.port.is_usable() else self
 
     def crossed(self, home: str) -> bool:
-        """Return whether the home that a reply names is a shard of this node. If so, learn the ports of all."""
+        """Return whether the home that a reply names is a shard of this node. If so, learn all shard ports."""
         try:
             if not split_shard(NodeId.parse(home))[1]:
                 return False

@@ -2,18 +2,17 @@
 
 An InvocationStream is one persistent OpenStream to one endpoint. Callers queue their requests and wait for futures. One
 task opens the stream on first use, sends the queue, and hands out the answers by message_id, so a call needs no task of
-its own. The ways of a call:
+its own. The states of a call:
 
     queued ──sent──> pending ──answer──> result or the peer's error
        │                └──stream lost──> ConnectionLost, executed MAYBE (NO where the peer says that it ran nothing)
        └──stream lost, or cannot be opened──> the reason, executed NO
 
-A caller that is cancelled or out of time leaves at any point; a later answer is dropped.
+A caller that is cancelled or times out may leave at any point; a later answer is dropped.
 
 After a loss, the next call opens the stream again; the channel limits how often it dials. Unsent calls fail with the
-stream, because their callers know better where to try again.
-Requests wait in a bounded queue while too many are unanswered or the transport is full; when the queue is full, they
-are refused.
+stream, because their callers know better where to retry. Requests wait in a bounded queue while too many are unanswered
+or the transport is full; when the queue is full, they are refused.
 """
 
 from __future__ import annotations
@@ -88,7 +87,7 @@ class _Call:
         self.attempts = attempts
         self.answer: asyncio.Future[Content] = asyncio.get_running_loop().create_future()
         self.message_id = 0  # on its stream; 0 = it has none yet
-        self.is_sent = False  # the whole request is with the transport
+        self.is_sent = False  # the transport has the whole request
 
     @property
     def method(self) -> str:
@@ -148,7 +147,7 @@ class InvocationStream:
     async def invoke(self, request: InvocationRequest, *, attempts: int = 0, timeout: float) -> JsonText:
         """Send one invocation and wait for its result.
 
-        attempts: how often it was passed on before. timeout: seconds; the deadline of the calling handler counts, too.
+        attempts: how often it was forwarded before. timeout: seconds; the deadline of the calling handler applies, too.
         Raises the peer's error, TimeoutError, ConnectionLost, or the reason why the stream cannot be opened; `executed`
         says whether the call may have run. Raises OverloadedError when too many calls wait.
         """
@@ -200,7 +199,7 @@ class InvocationStream:
         self._queue[call] = None
         self._work.set()
         if self._runner is None:
-            # In a context of its own: the stream must not inherit the first caller's deadline.
+            # Use a separate context: the stream must not inherit the first caller's deadline.
             self._runner = asyncio.get_running_loop().create_task(
                 self._run(), name=f"actor stream to {self.peer}", context=contextvars.Context()
             )
@@ -248,7 +247,7 @@ class InvocationStream:
             self._fail_all(reason)
 
     async def _converse(self) -> OrbitError:
-        """Run one stream from its opening to its end. Return the reason of its end."""
+        """Run one stream from its opening to its end. Return why it ended."""
         request = self._channel.request(OPEN_STREAM.path, OPEN_STREAM, MessageProto, MessageProto)
         async with request as stream:
             await stream.send_request()
@@ -258,7 +257,7 @@ class InvocationStream:
             reader, writer = tasks = asyncio.create_task(self._read(stream)), asyncio.create_task(self._write(stream))
             try:
                 await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-                if not reader.done():  # it may still have to read answers that have come
+                if not reader.done():  # it may still have to read answers that have arrived
                     await asyncio.wait([reader], timeout=READ_GRACE)
                 return (reader if reader.done() else writer).result()
             finally:
@@ -285,7 +284,7 @@ class InvocationStream:
                 await stream.send_message(self._request_of(call))
                 call.is_sent = True
             except (ParseError, SerializationError, ResourceExhausted) as error:
-                # The message cannot be encoded, or is too large: nothing of it was sent, and other calls go on.
+                # The message cannot be encoded, or is too large: nothing of it was sent, and other calls continue.
                 error.executed = Executed.NO
                 call.fail(error.at(peer=self.peer, method=call.method))
             except OrbitError as error:
@@ -351,7 +350,7 @@ class InvocationStream:
 
 
 async def _end(stream: Any) -> OrbitError:
-    """End our side of a stream. Return the reason that counts if the peer gives none."""
+    """End our side of a stream. Return the reason to use if the peer gives none."""
     try:
         await stream.end()
     except OrbitError as error:

@@ -1,6 +1,6 @@
-"""`orbit.lite.Activity`: what a node did in the last seconds, and how its whole cluster is.
+"""`orbit.lite.Activity`: a node's recent activity, and the state of its whole cluster.
 
-Nodes ask each other the first, while somebody watches one of them; `orbit-lite top` asks for the second.
+Nodes poll each other for the first while somebody watches one of them; `orbit-lite top` asks for the second.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ _MOST_DURATIONS = 1_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeActivity:
-    """What a node did in its last seconds, and how it is.
+    """A node's recent activity and current state.
 
     now: its Unix time. methods: what the busiest ones did in the last minute. actors: how many are active, by type.
     problems: why it is not ready. uptime, lag: seconds. page_port: of its admin page; 0: none. certificate_expires:
-    Unix time; 0: it has none. errors: that it has logged lately, with their Unix times.
+    Unix time; 0: it has none. errors: recently logged errors, with their Unix times.
     """
 
     now: float
@@ -44,14 +44,14 @@ class NodeActivity:
 
 
 class Source(Protocol):
-    """The node that tells."""
+    """The node that reports."""
 
     def activity(self, after: int) -> NodeActivity:
         """Return what this node did since this second of its Unix time."""
         ...
 
     async def look(self, after: int = 0) -> tuple[int, str]:
-        """Return the state of the cluster as JSON, with its number, once there is a later one than `after`."""
+        """Return the state of the cluster as JSON, with its number, once there is a newer one than `after`."""
         ...
 
 

@@ -1,4 +1,4 @@
-"""`orbit.lite.Diagnosis`: a node tells what it measures and what it remembers, for operators who look for a cause."""
+"""`orbit.lite.Diagnosis`: a node reports its measurements and recent events, for troubleshooting."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ __all__ = ["Contact", "Diagnosable", "DiagnosisClient", "DiagnosisService", "Exa
 class Contact:
     """How a node reaches a member at the address that the cluster knows. Durations in seconds.
 
-    error: why it does not; "" = it does. answers: the id of who answers there. clock_offset: how far that clock is
-    ahead. version: "" for Orbit-RS.
+    error: why it is unreachable; "" = reachable. answers: the id of the node that answers there. clock_offset: how far
+    that clock is ahead. version: "" for Orbit-RS.
     """
 
     node_id: str
@@ -34,10 +34,10 @@ class Contact:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Examination:
-    """What a node says about itself. Durations in seconds; None: it has nothing of the kind.
+    """What a node says about itself. Durations in seconds; None: not applicable.
 
-    now: Unix time. problems: why it is not ready. loop_lag: how late its event loop was at worst. sync: how long a
-    small write to `data_dir` takes until it is on disk. contacts: other members. etcd: its endpoints.
+    now: Unix time. problems: why it is not ready. loop_lag: its worst event loop lag. sync: how long a small write to
+    `data_dir` takes to reach the disk. contacts: other members. etcd: its endpoints.
     """
 
     node_id: str
@@ -59,7 +59,7 @@ class Diagnosable(Protocol):
     """The node behind the service."""
 
     async def examine(self, *, thoroughly: bool) -> Examination:
-        """Return what the node is. thoroughly: measure it, and call the other members."""
+        """Describe the node. thoroughly: measure it, and call the other members."""
         ...
 
     @property
@@ -76,7 +76,7 @@ class DiagnosisService(lite.DiagnosisBase):
         self._node = node
 
     async def examine(self, examine_request: lite.ExamineRequest) -> lite.ExamineResponse:
-        """Return what the node is, and what it measures."""
+        """Return the node's description and measurements."""
         found = await self._node.examine(thoroughly=examine_request.thoroughly)
         values = {name: getattr(found, name) for name in found.__slots__}
         values["problems"] = list(found.problems)

@@ -16,7 +16,7 @@ __all__ = ["Progress", "RebalancingService", "request_rebalance"]
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """How far one node is with rebalancing.
+    """One node's rebalancing progress.
 
     active: its actors before. planned: how many are to move, by their new node. kept: how many belong elsewhere and are
     not movable, by type. moved: how many have left.
@@ -29,7 +29,7 @@ class Progress:
 
 
 class RebalancingService(ClosingService, lite.RebalancingBase):
-    """rebalance: `Rebalancer.rebalance`. allow_remote: let other machines move actors that lose their memory by it."""
+    """rebalance: `Rebalancer.rebalance`. allow_remote: let other machines move actors that then lose their state."""
 
     def __init__(
         self, rebalance: Callable[[float, Collection[str]], AsyncGenerator[Progress, None]], *, allow_remote: bool

@@ -26,7 +26,7 @@ __all__ = [
     "TransactionListing",
 ]
 
-#: Longer durations (in seconds) are cut to this one.
+#: Longer durations (in seconds) are capped at this value.
 _LONGEST = 1e15
 
 
@@ -44,7 +44,7 @@ class NodeReport:
     """A node's state.
 
     uptime: seconds. python: implementation and version that runs it. problems: why it is not ready to work, one
-    sentence each; warnings: why it will not be soon. samples: the counts of all its parts since its start; plain
+    sentence each; warnings: why it may soon be unready. samples: the metrics of all its parts since its start; plain
     numbers if they came over the network.
     """
 
@@ -67,7 +67,7 @@ class NodeReport:
 
 @dataclass(frozen=True, slots=True)
 class ActorListing:
-    """Active actors, as many as the caller wanted. total: how many there are."""
+    """Active actors, up to the caller's limit. total: how many there are."""
 
     actors: tuple[ActorView, ...]
     total: int
@@ -78,9 +78,9 @@ class ActorReport:
     """What a cluster knows of an actor.
 
     view: what it does now; None: it is not active. home: the node where it is active. silent: nodes that did not
-    answer, so that it may be active there. version: counts the changes of its state; 0: it has none. state: as JSON
-    text; empty if the asked node cannot read it. state_bytes: its size. in_doubt: a transaction from outside the
-    cluster for whose end it waits.
+    answer, where it may be active. version: counts the changes of its state; 0: it has none. state: as JSON text; empty
+    if the queried node cannot read it. state_bytes: its size. in_doubt: an external transaction whose outcome it
+    awaits.
     """
 
     view: ActorView | None = None

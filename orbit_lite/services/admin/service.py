@@ -41,7 +41,7 @@ from orbit_proto.orbit import lite
 
 __all__ = ["AdminClient", "DrainOutcome", "NodeAdminService", "NodeAdministration"]
 
-#: Most characters of an operator's reason, which stays in the log.
+#: Maximum length of an operator's reason, which stays in the log.
 _LONGEST_REASON = 1_000
 #: Seconds that the caller of a drain waits beyond the drain's own time limit.
 DRAIN_MARGIN = 10.0
@@ -62,7 +62,7 @@ class NodeAdministration(Protocol):
     """A node as its administration sees it."""
 
     async def status(self) -> NodeReport:
-        """Return the node's present state."""
+        """Return the node's current state."""
         ...
 
     async def nodes(self) -> Sequence[NodeView]:
@@ -70,7 +70,7 @@ class NodeAdministration(Protocol):
         ...
 
     async def actors(self, addressable_type: str | None, limit: int | None) -> ActorListing:
-        """Return the active actors of one type or of all; limit None: the node's own."""
+        """Return the active actors of one type or of all; limit None: the node's default."""
         ...
 
     async def view(self, reference: AddressableReference) -> ActorView | None:
@@ -84,14 +84,14 @@ class NodeAdministration(Protocol):
     async def find(
         self, addressable_type: str, prefix: str, limit: int | None, *, parked: bool
     ) -> Sequence[AddressableReference]:
-        """Return actors whose state the cluster keeps. prefix: begins their keys.
+        """Return actors whose state the cluster keeps. prefix: filters their keys.
 
-        parked: instead return those with recorded calls that nobody makes any more.
+        parked: instead return those with recorded calls that are no longer retried.
         """
         ...
 
     async def change_call(self, reference: AddressableReference, name: str, *, cancel: bool) -> None:
-        """Cancel a recorded call, or let it be tried now."""
+        """Cancel a recorded call, or retry it now."""
         ...
 
     async def transactions(
@@ -101,7 +101,7 @@ class NodeAdministration(Protocol):
         ...
 
     async def resolve(self, id: str, *, is_commit: bool, operator: str, reason: str) -> TransactionView:
-        """Decide how a transaction ends. Return what is known of it then."""
+        """Decide how a transaction ends. Return its resulting state."""
         ...
 
     async def drain(self, timeout: float | None, *, stop: bool) -> DrainOutcome:
@@ -112,18 +112,18 @@ class NodeAdministration(Protocol):
         ...
 
     async def announce(self, announcement: Announcement) -> Announcement:
-        """Note another node, and return what this node is. Raises ClusterError for another cluster's node."""
+        """Record another node, and return our announcement. Raises ClusterError for another cluster's node."""
         ...
 
     def identity(self) -> Announcement:
-        """Return what this node is."""
+        """Return this node's announcement."""
         ...
 
 
 class NodeAdminService(lite.NodeAdminBase):
     """The service over one node.
 
-    allow_remote: let callers on other machines change something, and see the state of actors.
+    allow_remote: let callers on other machines make changes, and see the state of actors.
     """
 
     def __init__(self, administration: NodeAdministration, *, allow_remote: bool = False) -> None:
@@ -133,7 +133,7 @@ class NodeAdminService(lite.NodeAdminBase):
         self._listing = lite.ListNodesResponse()
 
     async def get_status(self, get_status_request: lite.GetStatusRequest) -> lite.GetStatusResponse:
-        """Return what the node is and how it works."""
+        """Return the node's identity and status."""
         report = await self._administration.status()
         return lite.GetStatusResponse(
             node=NodeInfoConverter.to_proto(report.node),
@@ -181,7 +181,7 @@ class NodeAdminService(lite.NodeAdminBase):
         return lite.FindActorsResponse([AddressableReferenceConverter.to_proto(actor) for actor in found])
 
     async def change_call(self, change_call_request: lite.ChangeCallRequest) -> lite.ChangeCallResponse:
-        """Cancel a recorded call, or let it be tried now."""
+        """Cancel a recorded call, or retry it now."""
         self._check_caller("change recorded calls")
         request = change_call_request
         await self._administration.change_call(_reference(request), request.name, cancel=request.cancel)
@@ -220,7 +220,7 @@ class NodeAdminService(lite.NodeAdminBase):
         refuse_remote(what, allow=self._allow_remote)
 
     async def drain(self, drain_request: lite.DrainRequest) -> lite.DrainResponse:
-        """Drain the node, and end it if asked to. Raises PermissionDenied for callers from other machines."""
+        """Drain the node, and stop it if asked to. Raises PermissionDenied for callers from other machines."""
         self._check_caller("drain it")
         timeout = drain_request.timeout_ms / 1000 or None
         outcome = await self._administration.drain(timeout, stop=drain_request.stop)
@@ -231,7 +231,7 @@ class NodeAdminService(lite.NodeAdminBase):
         return announcement_to_proto(await self._administration.announce(announcement_from_proto(announce_request)))
 
     async def get_identity(self, get_identity_request: lite.GetIdentityRequest) -> lite.AnnounceResponse:
-        """Return who this node is."""
+        """Return this node's identity."""
         return announcement_to_proto(self._administration.identity())
 
 
@@ -250,7 +250,7 @@ class AdminClient:
         self._stub = lite.NodeAdminStub(channel)
 
     async def status(self, *, timeout: float | None = None) -> NodeReport:
-        """Return what the node is and how it works."""
+        """Return the node's identity and status."""
         answer = await self._stub.get_status(lite.GetStatusRequest(), timeout=timeout)
         state = fields(answer)
         return NodeReport(
@@ -274,7 +274,7 @@ class AdminClient:
     async def actors(
         self, addressable_type: str | None = None, *, limit: int | None = None, timeout: float | None = None
     ) -> ActorListing:
-        """Return the active actors of one type or of all; limit None: the node's own."""
+        """Return the active actors of one type or of all; limit None: the node's default."""
         request = lite.ListActorsRequest(addressable_type or "", limit or 0)
         answer = await self._stub.list_actors(request, timeout=timeout)
         return ActorListing(each(fields(answer), "actors", actor_from_proto), answer.total)
@@ -286,7 +286,7 @@ class AdminClient:
         return next(iter(each(fields(answer), "actors", actor_from_proto)), None)
 
     async def actor(self, reference: AddressableReference, *, timeout: float | None = None) -> ActorReport:
-        """Return what the cluster knows of an actor. Raises PermissionDenied from another machine."""
+        """Return what the cluster knows of an actor. Raises PermissionDenied for remote callers."""
         request = lite.GetActorRequest(AddressableReferenceConverter.to_proto(reference))
         return report_from_proto(await self._stub.get_actor(request, timeout=timeout))
 
@@ -307,7 +307,7 @@ class AdminClient:
     async def change_call(
         self, reference: AddressableReference, name: str, *, cancel: bool, timeout: float | None = None
     ) -> None:
-        """Cancel a recorded call, or let it be tried now. Raises PermissionDenied from another machine."""
+        """Cancel a recorded call, or retry it now. Raises PermissionDenied for remote callers."""
         request = lite.ChangeCallRequest(AddressableReferenceConverter.to_proto(reference), name, cancel)
         await self._stub.change_call(request, timeout=timeout)
 
@@ -330,7 +330,7 @@ class AdminClient:
     async def resolve(
         self, id: str, *, is_commit: bool, operator: str, reason: str, timeout: float | None = None
     ) -> TransactionView:
-        """Decide how a transaction ends. Raises PermissionDenied from another machine."""
+        """Decide how a transaction ends. Raises PermissionDenied for remote callers."""
         request = lite.ResolveTransactionRequest(id, is_commit, operator, reason)
         return transaction_from_proto(await self._stub.resolve_transaction(request, timeout=timeout))
 
@@ -339,7 +339,7 @@ class AdminClient:
     ) -> DrainSummary:
         """Drain the node and wait for it. limit: seconds for the drain, None = the node's own; stop: then end the node.
 
-        timeout: None = as long as the drain may take. Raises PermissionDenied from another machine.
+        timeout: None = as long as the drain may take. Raises PermissionDenied for remote callers.
         """
         if timeout is None:
             timeout = DRAIN_LONGEST if limit is None else limit + DRAIN_MARGIN

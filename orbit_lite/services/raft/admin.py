@@ -182,7 +182,7 @@ class RaftAdminClient:
         self._stub = lite.RaftAdminStub(channel)
 
     async def status(self, *, timeout: float | None = None) -> RaftReport:
-        """Return the present state of the node's consensus."""
+        """Return the current state of the node's consensus."""
         answer = await self._stub.get_raft_status(lite.GetRaftStatusRequest(), timeout=timeout)
         return RaftReport(
             node_id=NodeId.parse(answer.node_id),
@@ -214,13 +214,13 @@ class RaftAdminClient:
         )
 
     async def transfer(self, target: NodeId | None = None, *, timeout: float | None = None) -> NodeId:
-        """Hand the leadership over, to `target` or any node. Return the new leader."""
+        """Transfer leadership to `target` or any node. Return the new leader."""
         request = lite.TransferLeadershipRequest(target=None if target is None else str(target))
         answer = await self._stub.transfer_leadership(request, timeout=timeout)
         return NodeId.parse(answer.leader_id)
 
     async def add(self, node_id: NodeId, address: str, *, learner: bool = False, timeout: float | None = None) -> None:
-        """Add a node. It becomes a voter when it has caught up; learner: it does not."""
+        """Add a node. It becomes a voter when it has caught up, unless `learner` is set."""
         request = lite.AddNodeRequest(node_id=str(node_id), address=address, learner=learner)
         await self._stub.add_node(request, timeout=timeout)
 
@@ -233,12 +233,12 @@ class RaftAdminClient:
         await self._stub.remove_node(lite.RemoveNodeRequest(node_id=str(node_id)), timeout=timeout)
 
     async def snapshot(self, *, timeout: float | None = None) -> tuple[int, int]:
-        """Let the node write a snapshot. Return its index, and its size in bytes."""
+        """Have the node write a snapshot. Return its index, and its size in bytes."""
         answer = await self._stub.take_snapshot(lite.TakeSnapshotRequest(), timeout=timeout)
         return answer.index, answer.size
 
     async def backup(self, *, timeout: float | None = None) -> AsyncGenerator[bytes, None]:
-        """Yield a backup file in pieces; its checksum shows whether it is whole. timeout: seconds for all pieces."""
+        """Yield a backup file in pieces; its checksum shows whether it is complete. timeout: seconds for all pieces."""
         chunks: Any = self._stub.backup(lite.BackupRequest(), timeout=timeout)
         async with aclosing(chunks):
             async for chunk in chunks:

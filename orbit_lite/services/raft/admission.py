@@ -4,7 +4,7 @@ A node says who it is and where others can reach it (`orbit.lite.RaftMembership/
 back and changes nothing unless the same node answers there with the same store. So every new member can be reached, and
 nobody can move a member by a claim alone.
 
-A request does what it can in a few seconds and says whether anything is left to do. The node repeats it until it is
+A request does what it can in a few seconds and says whether anything is left to do. The node retries it until it is
 settled, even if the leader changes meanwhile. Then the node is a learner; `node.cluster.voters` decides who votes.
 """
 
@@ -25,8 +25,8 @@ from orbit_proto.orbit import lite
 
 __all__ = ["Admission", "AdmissionService", "Claim", "Verdict", "ask_to_join"]
 
-#: Requests of one host that we handle at a time, since each calls an address that anybody may have named. The limit is
-#: per host, so that one host cannot keep others from joining.
+#: Limit on concurrent requests from one host, since each calls an address that anybody may have named. The limit is per
+#: host, so that one host cannot keep others from joining.
 _MOST_AT_ONCE = 8
 #: Seconds for a change to be committed, and as many for a learner to catch up.
 _STEP = 4.0
@@ -72,7 +72,7 @@ class Admission:
         self._adding: set[asyncio.Task[None]] = set()
 
     async def join(self, claim: Claim, *, host: str = "") -> Verdict:
-        """Do what can be done now for a node that wants to join. host: the caller's host.
+        """Advance a node's request to join as far as possible now. host: the caller's host.
 
         Raises ClusterMismatch, FoundedApart, WipedNode for a node that must give up.
         """
@@ -98,7 +98,7 @@ class Admission:
             self._busy.discard(request)
 
     async def add(self, node_id: NodeId, address: str, *, learner: bool = False) -> None:
-        """Add a node that an operator names, if that node answers at the address. A second time has no effect.
+        """Add a node that an operator names, if that node answers at the address. A second call has no effect.
 
         Raises NotLeader, ChangeRefused, ClusterMismatch, WipedNode.
         """
@@ -119,7 +119,7 @@ class Admission:
         adding = asyncio.get_running_loop().create_task(self._add(claim, learner=learner))
         self._adding.add(adding)
         adding.add_done_callback(self._adding.discard)
-        await asyncio.shield(adding)  # goes on without its caller, so that no silent member stays behind
+        await asyncio.shield(adding)  # outlives its caller, so that no silent member is left behind
 
     async def _add(self, claim: Claim, *, learner: bool) -> None:
         consensus, node_id = self._consensus, claim.node_id
@@ -175,7 +175,7 @@ class Admission:
     async def _redirect(self, claim: Claim) -> Verdict:
         """Return the leader. If there is none, note the address of a member that has moved: its vote may be needed.
 
-        The leader itself may ask, too: other members check its new address before it tells that to all.
+        The leader itself may ask, too: other members check its new address before it announces it.
         """
         verdict = self._verdict()
         if verdict.leader == claim.node_id:
@@ -274,7 +274,7 @@ class AdmissionService(lite.RaftMembershipBase):
 async def ask_to_join(pool: ConnectionPool, contact: str, claim: Claim) -> Verdict:
     """Ask the node at `contact`.
 
-    Raises OrbitError: its code is FAILED_PRECONDITION when the node is refused for good, and the message says why.
+    Raises OrbitError: its code is FAILED_PRECONDITION when the node is refused permanently, and the message says why.
     """
     request = lite.JoinRequest(
         cluster_id=claim.cluster_id,

@@ -1,12 +1,12 @@
-"""The connections to one peer, and the check who answers on them.
+"""The connections to one peer, and the identity check on them.
 
-A peer has several lanes, apart from the connections for actor messages: one for votes, heartbeats and entries, one for
-chunks of snapshots, one for requests of clients to the leader, and for a while one for the state of a large machine. So
-no heartbeat or vote has to wait behind a large message or behind many clients.
+A peer has several lanes, separate from the connections for actor messages: one for votes, heartbeats and entries, one
+for snapshot chunks, one for client requests to the leader, and a temporary one for the state of a large machine. So no
+heartbeat or vote has to wait behind a large message or behind many clients.
 
-We ask once per connection who answers, and an answer counts only if it came on the same connection. For a channel
-reconnects by itself, and another node may have the address by then: one that lost its store, or an Orbit-RS node, which
-acknowledges entries without storing them.
+We check the peer's identity once per connection, and accept only answers that arrive on that connection. This is
+because a channel reconnects automatically, and another node may have the address by then: one that lost its store, or
+an Orbit-RS node, which acknowledges entries without storing them.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ _log = logging.getLogger("orbit_lite.services")
 
 R = TypeVar("R")
 
-#: Most open requests on a lane: fewer than the calls that a server takes on a connection, so that none has to wait.
+#: Limit on open requests per lane. It is below a server's limit per connection, so that no request has to wait.
 MOST_OPEN = 200
-#: Seconds in which a node must say who it is: when a request waits for that, and when we call it back.
+#: Seconds in which a node must identify itself: when a request waits for that, and when we call it back.
 _PATIENCE, CALL_BACK = 2.0, 3.0
 #: Largest answer to one question; it holds only names.
 _ANSWER_BYTES = 64 * 1024
@@ -88,13 +88,13 @@ class Lane:
     def __init__(self, channel: Channel) -> None:
         self.channel = channel
         self.introduction = Metadata()
-        self.identified_on = 0  # number of the connection on which the peer said who it is; 0 = none
+        self.identified_on = 0  # number of the connection on which the peer identified itself; 0 = none
         self.identifying = asyncio.Lock()
         self.open_requests = 0
 
     @property
     def is_identified(self) -> bool:
-        """Whether the peer has said who it is on the latest connection, which may be lost by now."""
+        """Whether the peer has identified itself on the latest connection, which may be lost by now."""
         return self.identified_on == self.channel.connections_made > 0
 
 
@@ -102,14 +102,14 @@ class Link:
     """One peer at one address."""
 
     def __init__(self, node_id: NodeId, address: str, pool: ConnectionPool, config: TransportConfig) -> None:
-        """config: of the connections, with the time limits of a request and of a dial."""
+        """config: connection settings, including the request and dial timeouts."""
         self.node_id = node_id
         self._pool = pool
         self.address = address
         self._config = config
         self._lanes: dict[Purpose, Lane] = {}
         self._is_foreign = False
-        #: What the peer said of itself when it was identified last.
+        #: The peer's introduction from its last identity check.
         self.identified_as: Introduction | None = None
         self._complaint = ""
         self._is_closed = False
@@ -127,7 +127,7 @@ class Link:
             )
         lane.open_requests += 1
         try:
-            # A request of Raft may start while the node serves a client, but must not inherit that client's deadline.
+            # A Raft request may start while the node serves a client, but must not inherit that client's deadline.
             with deadline_scope(None, inherit=False):
                 await self._prepare(lane, us)
                 reply = await lane.channel.unary_unary(path, request, reply_type, metadata=lane.introduction)
@@ -159,7 +159,7 @@ class Link:
     async def _prepare(self, lane: Lane, us: Self | None) -> None:
         """Connect the lane, and make sure that the right node is at its end."""
         if not lane.channel.is_connected:
-            await lane.channel.connect()  # at once: by itself the channel waits longer each time
+            await lane.channel.connect()  # now: on its own the channel would back off
         if us is not None and not lane.is_identified:
             await self._identify(lane, us)
 
@@ -183,9 +183,9 @@ class Link:
     def _failed(self, lane: Lane, error: OrbitError) -> None:
         """Start afresh if the next request would fail on the same lane, too."""
         if isinstance(error, TimeoutError) and lane.channel.is_connected:
-            self._drop(lane)  # TCP takes minutes to notice that a host is gone or a partition is over
+            self._drop(lane)  # TCP takes minutes to notice that a host is gone or a partition has healed
         elif error.code is Status.FAILED_PRECONDITION:
-            lane.identified_on = 0  # it may be another node than we thought
+            lane.identified_on = 0  # it may be a different node than we thought
 
     # ------------------------------------------------------------ who answers
 
@@ -225,7 +225,7 @@ class Link:
             check_peer(said, us.cluster_id, self.node_id, us.store.peers().get(self.node_id))
 
     def _complain(self, error: OrbitError) -> None:
-        """Log why a peer does not count, once for each reason: Raft repeats its requests."""
+        """Log why a peer is rejected, once for each reason: Raft retries its requests."""
         if error.message != self._complaint:
             self._complaint = error.message
             _log.error("%s at %s does not count in consensus: %s", self.node_id, self.address, error)
@@ -254,14 +254,14 @@ class Link:
     # ------------------------------------------------------------ the end
 
     def _drop(self, lane: Lane) -> None:
-        """Close a lane. Only the first of the requests that fail with its connection has an effect."""
+        """Close a lane. If several requests fail with its connection, only the first closes it."""
         for purpose, current in list(self._lanes.items()):
             if current is lane:
                 del self._lanes[purpose]
                 lane.channel.close()
 
     def close(self) -> None:
-        """End all connections; requests on them fail."""
+        """Close all connections; requests on them fail."""
         self._is_closed = True
         for lane in list(self._lanes.values()):
             self._drop(lane)

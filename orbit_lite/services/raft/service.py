@@ -42,9 +42,9 @@ __all__ = ["IDENTIFY", "MAX_RAFT_MESSAGE", "RaftNode", "RaftServer", "raft_servi
 MAX_RAFT_MESSAGE = 4 * 1024 * 1024
 #: The one question that strangers may ask: who answers here?
 IDENTIFY = "/orbit.lite.RaftPeer/Identify"
-#: Most kinds of refusal, by error and host, that we log.
+#: Maximum number of distinct refusals, by error and host, that we log.
 MOST_LOGGED = 100
-#: Most valid introductions that we remember; a peer has one for each of its connections.
+#: Maximum number of valid introductions that we cache; a peer has one for each of its connections.
 _MOST_CHECKED = 100
 
 _log = logging.getLogger("orbit_lite.services")
@@ -71,11 +71,11 @@ class RaftNode(Protocol):
         ...
 
     def admit(self, node_id: NodeId, store: str) -> None:
-        """Return if this peer may speak to the node. Raises ClusterMismatch, WipedNode, or what `handle` raises."""
+        """Check that this peer may speak to the node. Raises ClusterMismatch, WipedNode, or what `handle` raises."""
         ...
 
     async def meet(self, node_id: NodeId, store: str) -> None:
-        """Remember the store of a member that speaks for the first time, durably. Raises OrbitError."""
+        """Durably record a member's store on first contact. Raises OrbitError."""
         ...
 
     def send_state(self, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
@@ -90,9 +90,9 @@ class RaftNode(Protocol):
 def raft_services(node: RaftNode, *, require_identity: bool = True, voters_only: Container[str] = ()) -> list[Any]:
     """Return the services for a Server.
 
-    require_identity: refuse peers that do not say who they are. False is for tests: any gRPC client can then pretend to
-    be a node, and a node that lost its store is not noticed.
-    voters_only: state machines to which only peers with the role `voter` may propose.
+    require_identity: refuse peers that do not identify themselves. False is for tests: any gRPC client can then pretend
+    to be a node, and a node that lost its store is not noticed. voters_only: state machines to which only peers with
+    the role `voter` may propose.
     """
     gate = _Gate(node, require_identity=require_identity)
     return [_ConsensusService(gate), _PeerService(gate, voters_only)]
@@ -169,7 +169,7 @@ class _Gate:
         return found
 
     def _log_once(self, error: OrbitError, host: str | None) -> None:
-        """Log a final refusal, once for each error and host: Raft repeats its requests."""
+        """Log a final refusal, once for each error and host: Raft retries its requests."""
         what = type(error), host
         if not error.retryable and what not in self._refused and len(self._refused) < MOST_LOGGED:
             self._refused.add(what)
@@ -275,7 +275,7 @@ class RaftServer:
         await self._server.wait_closed()
 
     async def run(self) -> None:
-        """Serve until this is cancelled or `close` is called; for a task of its own."""
+        """Serve until this is cancelled or `close` is called; run it in its own task."""
         try:
             await self._server.wait_closed()
         finally:

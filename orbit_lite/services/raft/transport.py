@@ -1,6 +1,6 @@
 """Raft over gRPC, the client's side.
 
-Requests to different peers are independent, so a slow or dead peer delays no other. The transport repeats nothing: Raft
+Requests to different peers are independent, so a slow or dead peer delays no other. The transport never retries: Raft
 does that itself, and limits the requests to a peer.
 """
 
@@ -58,8 +58,9 @@ _PEER = "/orbit.lite.RaftPeer/"
 class GrpcRaftTransport:
     """Sends Raft's requests to peers. Give it to `RaftConsensus.start`, which binds it; `close` it afterwards.
 
-    node_addresses: URLs or host:port by node. connect_timeout, request_timeout: seconds. require_identity: count only
-    answers of nodes that say who they are; see `raft_services`. pool: provides the connections; None = its own pool.
+    node_addresses: URLs or host:port by node. connect_timeout, request_timeout: seconds. require_identity: accept
+    answers only from nodes that identify themselves; see `raft_services`. pool: provides the connections; None = its
+    own pool.
     """
 
     def __init__(
@@ -127,12 +128,12 @@ class GrpcRaftTransport:
         return await link.introduction()
 
     def heard_from(self, target: NodeId) -> Introduction | None:
-        """Return what the node said when it was identified last. None: it never was."""
+        """Return the node's introduction from its last identity check. None: there was none."""
         link = self._links.get(target)
         return None if link is None else link.identified_as
 
     async def ask_around(self) -> Sequence[Introduction]:
-        """Ask all nodes whose address is known who they are, at the same time. Return the answers that came."""
+        """Ask all nodes with a known address to identify themselves, concurrently. Return the answers received."""
 
         async def ask(link: Link) -> Introduction | None:
             try:
@@ -157,7 +158,7 @@ class GrpcRaftTransport:
         return await link.call(us, path, request, reply_type, purpose)
 
     def _way_to(self, target: NodeId) -> tuple[Link, Self | None]:
-        """Return the target's link, and the node as which to speak."""
+        """Return the target's link, and the sending node."""
         if self._require_identity and self._node is None:
             raise ConfigurationError("the transport has no node: start a RaftConsensus with it, or `bind` it")
         link = self._links.get(target)
@@ -166,7 +167,7 @@ class GrpcRaftTransport:
         return link, self._node if self._require_identity else None
 
     def _check_name(self, target: NodeId, name: NodeId) -> None:
-        """Raise ClusterMismatch if an answer names another node than the one that was asked."""
+        """Raise ClusterMismatch if an answer names a node other than the one that was asked."""
         if self._require_identity and name != target:
             raise ClusterMismatch(f"{target} answers in the name of {name}", peer=str(target))
 
@@ -191,7 +192,7 @@ class GrpcRaftTransport:
     async def broadcast_heartbeat(
         self, nodes: Sequence[NodeId], request: AppendEntriesRequest
     ) -> list[AppendEntriesResponse]:
-        """Ask all nodes at the same time. Return the answers that came, in the order of `nodes`."""
+        """Ask all nodes at the same time. Return the answers received, in the order of `nodes`."""
         proto = AppendEntriesRequestConverter.to_proto(request)
         outcomes = await asyncio.gather(*(self._append(node, proto) for node in nodes), return_exceptions=True)
         for outcome in outcomes:

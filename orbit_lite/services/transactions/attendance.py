@@ -1,7 +1,7 @@
 """The client's side of `orbit.lite.Transactions`.
 
-A client tells each node that it wants as a coordinator that it is there, by a call that stays open. So an attempt needs
-no more than its own calls and the commit, and nodes notice when a client is lost.
+A client keeps one call open to each of its coordinators, to show that it is alive. So an attempt needs no more than its
+own calls and the commit, and nodes notice when a client is lost.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class ChannelSource(Protocol):
 
 
 class Coordinator:
-    """A node that knows that this client is there. client: the client's name there. now: the node's clock."""
+    """A node that knows that this client is alive. client: the client's name there. now: the node's clock."""
 
     def __init__(self, attendance: Attendance, url: str, stub: lite.TransactionsStub, client: int, now: int) -> None:
         self.stub = stub
@@ -74,7 +74,7 @@ class Coordinator:
             pass  # it had ended
         except OrbitError as error:
             _log.info("%s does not undo a transaction: %s", self._url, error, extra={"code": error.orb_code})
-            self._attendance.leave(self._url)  # then it undoes all
+            self._attendance.leave(self._url)  # the node then rolls back all attempts
 
 
 class Attendance:
@@ -122,12 +122,12 @@ class Attendance:
                 found.exception()  # marks it as retrieved: its callers may have left
 
     def leave(self, url: str) -> None:
-        """Let the node undo all attempts of this client."""
+        """Have the node roll back all attempts of this client."""
         if (call := self._calls.get(url)) is not None:
             call.cancel()
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Run a task until `close`, without the deadline of the present call."""
+        """Run a task until `close`, without the deadline of the current call."""
         task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -144,7 +144,7 @@ class Attendance:
         return OutcomeConverter.from_proto(reply)
 
     async def close(self) -> None:
-        """Leave all nodes, which undo the attempts that go on."""
+        """Leave all nodes, which roll back the open attempts."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

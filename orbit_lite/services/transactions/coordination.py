@@ -58,18 +58,18 @@ class Coordinators(Protocol):
     async def outcome(self, transaction: str) -> Outcome: ...
 
 
-#: Most attempts of a client that go on at a time.
+#: Maximum number of concurrent attempts per client.
 _MOST_RUNS = 1_000
-#: Seconds after which an attempt is undone in which the client asks for nothing, and between two looks.
+#: Seconds after which an idle attempt is rolled back, and between two checks.
 _SILENCE, _LOOK = 60.0, 5.0
 
 
 class _Client:
-    """A client that is there. runs: its attempts, by number. may_leave: done once the node coordinates no more."""
+    """A connected client. runs: its attempts, by number. may_leave: done once the node stops coordinating."""
 
     def __init__(self) -> None:
         self.runs: dict[int, CoordinatedRun] = {}
-        self._ends: dict[int, float] = {}  # when each attempt is undone unless the client asks for something
+        self._ends: dict[int, float] = {}  # when each attempt expires unless the client sends a request
         self.may_leave: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def check(self, number: int) -> None:
@@ -80,12 +80,12 @@ class _Client:
             raise OverloadedError(f"{_MOST_RUNS} transactions of the client go on")
 
     def keep(self, number: int, timeout: float | None) -> None:
-        """Let an attempt go on while a call of this length runs, and a while longer."""
+        """Keep an attempt alive while a call of this length runs, and a while longer."""
         end = asyncio.get_running_loop().time() + min(timeout or 0.0, ANSWERS_KEPT) + _SILENCE
         self._ends[number] = max(end, self._ends.get(number, 0.0))
 
     def silent(self) -> list[int]:
-        """Return the attempts to undo: their actors are locked, and the client may have forgotten them."""
+        """Return the attempts to roll back: their actors are locked, and the client may have forgotten them."""
         now = asyncio.get_running_loop().time()
         self._ends = {number: end for number, end in self._ends.items() if number in self.runs}
         return [number for number, end in self._ends.items() if end < now]
@@ -97,7 +97,7 @@ class _Client:
 
 
 class TransactionsService(ClosingService, lite.TransactionsBase):
-    """Gives the requests of clients to the node's transactions."""
+    """Dispatches client requests to the node's transactions."""
 
     def __init__(self, transactions: Coordinators, allow: AllowCall | None = None) -> None:
         """allow: raises AuthenticationError if the caller may not call a method of an actor type."""
@@ -123,7 +123,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
     # ------------------------------------------------------------ attempts
 
     async def attend(self, attend_request: lite.AttendRequest) -> AsyncGenerator[lite.AttendResponse, None]:
-        """Coordinate attempts of a client until it leaves, and undo those that go on then."""
+        """Coordinate a client's attempts until it leaves, then roll back those still open."""
         self._refuse_if_draining()
         name, client = secrets.randbits(63), _Client()
         self._clients[name] = client
@@ -158,7 +158,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         if isinstance(run, Outcome):
             return run
         try:
-            self._client(state).check(number)  # only now: the client may have left while the records were asked
+            self._client(state).check(number)  # only now: the client may have left during the record lookup
         except OrbitError:
             await run.abandon()
             raise
@@ -200,7 +200,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
             raise
 
     async def _end(self, client: _Client, number: int) -> None:
-        """Forget an attempt, and undo it if it goes on."""
+        """Forget an attempt, and roll it back if it is still open."""
         if (run := client.runs.pop(number, None)) is not None:
             await run.abandon()
             self._let_go(client)

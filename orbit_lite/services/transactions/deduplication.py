@@ -1,7 +1,7 @@
 """A window of handled messages, so that a repeated message gets the answer of the first one. Pure except for futures.
 
-While a message is still being handled, its repetitions wait for the same end. We forget failures that may pass
-(`retryable`) at once, because the sender should try again. Any other failure is an answer: we keep its text, like a
+While a message is still being handled, its duplicates wait for the same result. We forget transient failures
+(`retryable`) at once, because the sender should retry. Any other failure is an answer: we keep its text, like a
 success. The window is limited in entries and in age, and never drops a message that is being handled.
 """
 
@@ -34,10 +34,10 @@ class DeduplicationWindow:
     async def once(self, key: Hashable, handle: Callable[[], Awaitable[None]]) -> None:
         """Run `handle` unless this key was handled within the window. Raises the error of the first run.
 
-        When the caller that started the run is cancelled, the run goes on as long as another caller waits for it.
+        When the caller that started the run is cancelled, the run continues as long as another caller waits for it.
         """
         while (task := self._running.get(key)) is not None and task.cancelling():
-            await asyncio.wait([task])  # all its callers have left: wait for its end, then run anew
+            await asyncio.wait([task])  # all its callers have left: let it end, then run again
         self._forget_old()
         if key in self._answers:
             self.duplicates += 1
@@ -95,6 +95,6 @@ async def _join(task: asyncio.Task[None]) -> None:
 
 
 def _retrieve(task: asyncio.Task[None]) -> None:
-    """Mark the exception as retrieved, so that asyncio does not log it: the waiters have got it."""
+    """Mark the exception as retrieved, so that asyncio does not log it: the waiters have received it."""
     if not task.cancelled():
         task.exception()

@@ -50,7 +50,7 @@ class TransactionsHere(Protocol):
 
 
 class TransactionPeerService(lite.TransactionPeerBase):
-    """Gives the requests of other nodes to the actors and the transactions of this one."""
+    """Dispatches requests from other nodes to the actors and the transactions of this one."""
 
     def __init__(self, handler: InvocationHandler, transactions: TransactionsHere, circles: Circles) -> None:
         self._handler = handler
@@ -58,7 +58,7 @@ class TransactionPeerService(lite.TransactionPeerBase):
         self._transactions = transactions
 
     def __guard__(self, call: ServerCall[Any, Any]) -> None:
-        check_node(call.context)  # the answers have states of actors
+        check_node(call.context)  # the answers contain actor state
 
     async def take_part(self, transacted_call: lite.TransactedCall) -> lite.TransactedResult:
         """Call an actor of this node for a transaction."""
@@ -73,26 +73,26 @@ class TransactionPeerService(lite.TransactionPeerBase):
         return TransactedResultConverter.to_proto(result if isinstance(result, str) else result.decode())
 
     async def ask(self, ask_request: lite.AskRequest) -> lite.AskResponse:
-        """Say how far an attempt is that this node coordinates."""
+        """Report the state of an attempt that this node coordinates."""
         state = fields(ask_request)
         attempt = required(state, "transaction", TransactionContextConverter.from_proto)
         answer = self._transactions.answer(attempt, wound=flag(state, "wound"))
         return lite.AskResponse("" if answer is None else answer.value)
 
     async def release(self, transaction_context: lite.TransactionContext) -> lite.ReleaseResponse:
-        """End the locks of an attempt on the actors of this node."""
+        """Release the locks of an attempt on the actors of this node."""
         attempt = TransactionContextConverter.from_proto(transaction_context)
         return lite.ReleaseResponse(self._transactions.release(attempt))
 
     async def finish(self, finish_request: lite.FinishRequest) -> lite.FinishResponse:
-        """Give the actors of this node what an attempt has committed."""
+        """Apply an attempt's committed changes to the actors of this node."""
         state = fields(finish_request)
         attempt = required(state, "transaction", TransactionContextConverter.from_proto)
         self._transactions.finish(attempt, each(state, "changes", change_from_proto))
         return lite.FinishResponse()
 
     async def follow(self, follow_request: lite.FollowRequest) -> lite.FollowResponse:
-        """Go on with a search for a circle of waiting calls."""
+        """Continue a search for a cycle of waiting calls."""
         state = fields(follow_request)
         trail = required(state, "trail", TrailConverter.from_proto)
         transaction = optional(state, "transaction", TransactionContextConverter.from_proto)
@@ -120,7 +120,7 @@ class ChannelSource(Protocol):
 
 
 class TransactionPeers:
-    """The way to the coordinators and participants of other nodes. Implements OtherCoordinators."""
+    """Calls the coordinators and participants on other nodes. Implements OtherCoordinators."""
 
     def __init__(self, resolver: NodeResolver, pool: ChannelSource) -> None:
         self._resolver = resolver

@@ -1,6 +1,6 @@
 """GrpcTransactionMessageSender: carries transaction messages to the nodes that host their targets.
 
-The sender repeats a message that gets no answer: receivers recognise duplicates, so transaction messages count as
+The sender resends a message that gets no answer: receivers recognise duplicates, so transaction messages count as
 idempotent. A broadcast resolves its targets concurrently and sends one request to each node; a failure at one node does
 not affect the others.
 """
@@ -292,7 +292,8 @@ def _attribute(
 def _reasons(names: Mapping[str, int], lines: Sequence[str]) -> dict[str, list[str]]:
     """Return the reasons for each name from lines such as `name: reason`. names: each with its largest number of lines.
 
-    One key may begin with another, so several names may fit a line. It belongs to the longest that still lacks lines.
+    One key may begin with another, so several names may fit a line. The line belongs to the longest that still lacks
+    lines.
     """
     longest = max(map(len, names), default=0)
     reasons: dict[str, list[str]] = {name: [] for name in names}

@@ -1,11 +1,10 @@
 """`orbit.transactions.TransactionService`: transaction messages for the participants and coordinators of this process.
 
-A message goes to the handler that is registered for its target's actor type. Senders repeat a message when they do not
+A message goes to the handler that is registered for its target's actor type. Senders resend a message when they do not
 know whether it arrived. So we handle a message once per (transaction, kind, target, sender), and a vote or an
 acknowledgement once per content. A repeated message gets the first one's answer, and waits for it if necessary.
-Questions and answers about a transaction's status change nothing, so we handle them every time. A handler that
-remembers in the log what it has done gets every message, because a memory of this process would be shorter than its
-own.
+Questions and answers about a transaction's status change nothing, so we handle them every time. A handler that records
+in the log what it has done gets every message, because it remembers for longer than this process would.
 
 A refusal by the handler is an answer (`success` false and the reason), as in Orbit-RS. So is a target that has no
 handler here. A malformed message ends the call with INVALID_ARGUMENT instead.
@@ -60,7 +59,7 @@ __all__ = ["OrbitTransactionService"]
 
 log = logging.getLogger("orbit_lite.services")
 
-#: The number of answers to remember, and for how many seconds: longer than any sender repeats a message.
+#: The number of answers to remember, and for how many seconds: longer than any sender resends a message.
 WINDOW_SIZE = 100_000
 WINDOW_AGE = 600.0
 #: Targets of one broadcast that are handled at the same time, and the most that one broadcast may have.
@@ -71,8 +70,8 @@ MAX_TARGETS = 10_000
 class OrbitTransactionService(TransactionServiceBase):
     """Serves all four methods for the handlers registered with it.
 
-    node_id: who we are. key_kinds: actor type → kind of its keys, which the messages lack. Times are seconds.
-    admit: raises AuthenticationError if the caller may not send a message as that sender.
+    node_id: our id. key_kinds: actor type → kind of its keys, which the messages lack. Times are seconds. admit: raises
+    AuthenticationError if the caller may not send a message as that sender.
     """
 
     def __init__(
@@ -217,7 +216,7 @@ class OrbitTransactionService(TransactionServiceBase):
         try:
             async with asyncio.timeout(None if deadline is None else deadline.remaining()):
                 if gets_all or isinstance(message, QueryStatus | StatusResponse):
-                    await handle()  # a repeated question needs the present answer
+                    await handle()  # a repeated question needs the current answer
                 else:
                     await self._window.once(_identity(message, target, sender), handle)
         except OrbitError as error:
@@ -231,8 +230,8 @@ class OrbitTransactionService(TransactionServiceBase):
 def _identity(message: TransactionMessage, target: AddressableReference, sender: NodeId) -> bytes:
     """Return a digest that two messages share only if one repeats the other.
 
-    Answers to the coordinator count by their content, because each participant on a node answers for itself, and a
-    participant that could not commit at first acknowledges again later. We keep a digest, because peers choose the
+    Answers to the coordinator are compared by their content, because each participant on a node answers for itself, and
+    a participant that could not commit at first acknowledges again later. We keep a digest, because peers choose the
     length of the content, and we remember it for minutes.
     """
     what = message if isinstance(message, Vote | Acknowledge) else (message.transaction_id, message.kind)
@@ -240,7 +239,7 @@ def _identity(message: TransactionMessage, target: AddressableReference, sender:
 
 
 def _version() -> str:
-    # Not imported, because the package's top imports the node, which is a layer above us.
+    # Not imported, because the top-level package imports the node, which is a layer above us.
     return str(sys.modules["orbit_lite"].__version__)
 
 
