@@ -22,7 +22,7 @@ from orbit_lite.security.tokens import fingerprint
 
 __all__ = ["AUTHORITY_LIFE", "Authority", "check_hosts", "draw_serial"]
 
-#: Seconds. Ten years, as most clusters' authorities; it can be replaced at any time.
+#: Seconds. Ten years, like the CAs of most clusters; it can be rotated at any time.
 AUTHORITY_LIFE: Final = 3650 * 86_400
 
 #: Names, IPv4 and IPv6 addresses. `signing` tells them apart.
@@ -40,7 +40,7 @@ class Authority:
 
     @classmethod
     def found(cls, now: int, before: Authority | None = None, *, life: int = AUTHORITY_LIFE) -> Self:
-        """Make a new authority. before: the one that it replaces. Blocks; raises as `sign`."""
+        """Create a new CA. before: the one that it replaces. Blocks; raises the errors of `sign`."""
         serial, expires = draw_serial(), now + life
         subject = Subject(name=f"orbit-lite authority {serial % 0xFFFFFFFF:08x}", serial=serial, expires=expires)
         pair = sign(subject, now)
@@ -65,10 +65,10 @@ class Authority:
         endpoints: tuple[str, ...] = (),
         roots: tuple[str, ...] = (),
     ) -> ClusterFile:
-        """Make a key and a certificate. Blocks; raises as `sign`, and ParseError for what is no host.
+        """Generate a key and a certificate. Blocks; raises the errors of `sign`, and ParseError for an invalid host.
 
         hosts: names and addresses of a node, for clients that verify these instead of its identity. endpoints: URLs of
-        the cluster's nodes. roots: all authorities that are trusted, if there are more.
+        the cluster's nodes. roots: all trusted CAs, if there are several.
         """
         check_hosts(hosts)
         expires = min(now + int(life), self.expires)
@@ -103,7 +103,7 @@ class Authority:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read the text of its file. Raises ConfigurationError, which repeats nothing of it."""
+        """Read the text of its file. Raises ConfigurationError, which never quotes the text."""
         keys, certificates = blocks(text, "PRIVATE KEY"), blocks(text, "CERTIFICATE")
         written = re.match(r"expires: ([0-9]{1,12})\n", text, re.ASCII)
         if len(keys) != 1 or not certificates or written is None:
@@ -122,7 +122,7 @@ class Authority:
             raise ConfigurationError(f"{path}: {error.message}") from None
 
     def write(self, path: Path) -> None:
-        """Write its file, in one step, for its owner only. Raises IoError."""
+        """Write its file atomically, readable only by its owner. Raises IoError."""
         write_private(path, self.text)
 
 

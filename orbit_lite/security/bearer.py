@@ -1,4 +1,4 @@
-"""Clients that show a token instead of a certificate: `authorization: Bearer …` in a call's metadata.
+"""Clients that present a token instead of a certificate: `authorization: Bearer …` in a call's metadata.
 
 A file has a line for each client: its name, its roles, and its token. Lines that begin with `#` are comments.
 
@@ -24,15 +24,15 @@ __all__ = ["Authenticate", "TokenFile"]
 
 _log = logging.getLogger("orbit_lite.security")
 
-#: Returns whom a token belongs to, or None. It decides for each call, so it must not wait for anything.
+#: Returns a token's identity, or None. It runs on each call, so it must not block.
 Authenticate: TypeAlias = Callable[[str], Identity | None]
 
-#: Fewer characters can be guessed.
+#: Shorter tokens can be guessed.
 _SHORTEST: Final = 20
 
 
 class TokenFile:
-    """The tokens of a file, for clients of a cluster. Raises ConfigurationError and IoError if it cannot be used."""
+    """The tokens in a file, for clients of a cluster. Raises ConfigurationError and IoError if it cannot be used."""
 
     def __init__(self, path: Path, cluster: str) -> None:
         self._path = path
@@ -41,7 +41,7 @@ class TokenFile:
         self._known = _parse(self._text, cluster, path)
 
     def __call__(self, token: str) -> Identity | None:
-        """Return whom a token belongs to."""
+        """Return a token's identity."""
         return self._known.get(_digest(token))
 
     def refresh(self) -> None:
@@ -69,7 +69,7 @@ def _parse(text: str, cluster: str, path: Path) -> dict[bytes, Identity]:
         words = line.split()
         if not words or words[0].startswith("#"):
             continue
-        problem = f"{path}, line {number}"  # without the line, which may have a token
+        problem = f"{path}, line {number}"  # omit the line, which may contain a token
         if len(words) != 3:
             raise ConfigurationError(f"{problem}: must be NAME ROLE+ROLE TOKEN")
         name, roles, token = words

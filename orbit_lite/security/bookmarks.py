@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 __all__ = ["bookmarks", "folder", "listens", "local_node"]
 
-#: Seconds in which a node of this machine accepts a connection.
+#: Timeout in seconds for connecting to a local node.
 _TIMEOUT = 0.3
 
 

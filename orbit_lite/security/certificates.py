@@ -17,10 +17,10 @@ class Pair:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subject:
-    """Whom a certificate is for.
+    """The subject of a certificate.
 
-    name: for people. serial: a positive number of at most 159 bits. expires: seconds since 1970. uri: the identity, or
-    "" for an authority. hosts: names and addresses that clients may verify. serves: it may act as a server.
+    name: human-readable. serial: a positive number of at most 159 bits. expires: seconds since 1970. uri: the identity,
+    or "" for a CA. hosts: names and addresses that clients may verify. serves: it may act as a server.
     """
 
     name: str

@@ -12,7 +12,7 @@ certificates takes this file, too:
     -----BEGIN CERTIFICATE-----          of the identity, then those that lead from it to an older authority
     -----BEGIN TRUSTED CERTIFICATE-----  of each authority that is trusted
 
-Whoever has the file can act as its identity. So only its owner may read it, and we refuse one that others can read.
+Anyone who has the file can act as its identity. So only its owner may read it, and we refuse one that others can read.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from orbit_lite.storage.files import make_directory, replacing
 
 __all__ = ["ClusterFile", "blocks", "read_private", "write_private"]
 
-#: Larger than any key, certificates of two authorities and the endpoints of many nodes.
+#: Larger than any key, certificates of two CAs and the endpoints of many nodes.
 _MOST_BYTES: Final = 256 * 1024
 
 _BLOCK = re.compile(r"-----BEGIN ([A-Z ]{1,40})-----\s[A-Za-z0-9+/=\s]{1,65536}-----END \1-----", re.ASCII)
@@ -42,7 +42,7 @@ class ClusterFile:
     """The content of a cluster file.
 
     serial, issued, expires: of the certificate; times are seconds since 1970. endpoints: URLs of nodes. key: PEM.
-    chain: the certificate, and what leads from it to an older authority. roots: the authorities that are trusted.
+    chain: the certificate and its chain to an older CA. roots: the trusted CAs.
     """
 
     identity: Identity
@@ -71,7 +71,7 @@ class ClusterFile:
 
     @classmethod
     def parse(cls, text: str) -> ClusterFile:
-        """Read the text of a file. Raises ConfigurationError, which repeats nothing of it."""
+        """Read the text of a file. Raises ConfigurationError, which never quotes the text."""
         head = dict(line.split(": ", 1) for line in text.partition("-----BEGIN")[0].splitlines() if ": " in line)
         keys, chain, roots = (blocks(text, kind) for kind in ("PRIVATE KEY", "CERTIFICATE", "TRUSTED CERTIFICATE"))
         try:
@@ -102,7 +102,7 @@ class ClusterFile:
             raise ConfigurationError(f"{path}: {error.message}") from None
 
     def write(self, path: Path) -> None:
-        """Write the file, in one step, for its owner only. Raises IoError."""
+        """Write the file atomically, readable only by its owner. Raises IoError."""
         write_private(path, self.text)
 
 
@@ -127,14 +127,14 @@ def read_private(path: Path) -> str:
 
 
 def _is_exposed(about: os.stat_result) -> bool:
-    """Return whether others have access. The group may read a file of another owner: Kubernetes mounts secrets so."""
+    """Return whether others have access. The group may read another owner's file, as with Kubernetes secrets."""
     if sys.platform == "win32" or not stat.S_ISREG(about.st_mode):
         return False
     return bool(about.st_mode & (0o077 if about.st_uid == os.geteuid() else 0o037))
 
 
 def write_private(path: Path, text: str) -> None:
-    """Replace a file that holds a key, in one step. Raises IoError."""
+    """Atomically replace a file that holds a key. Raises IoError."""
     try:
         make_directory(path.absolute().parent)
         with replacing(path) as file:

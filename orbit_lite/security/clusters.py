@@ -26,7 +26,7 @@ _log = logging.getLogger("orbit_lite.security")
 
 
 _HERE: Final = "localhost"
-#: Seconds in which a server of this machine shakes hands.
+#: Timeout in seconds for the handshake with a local server.
 _PATIENCE: Final = 2.0
 
 
@@ -98,7 +98,7 @@ def nearby(url: str) -> tuple[Path | None, tuple[str, ...]]:
 
 
 def _has_tls(url: str) -> bool:
-    """Return whether a server at an address of this machine has TLS, or there is none."""
+    """Return True if the server at a local address uses TLS, or if no server is there."""
     endpoint, context = Endpoint.parse(url), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # nothing is sent
     try:
@@ -108,12 +108,12 @@ def _has_tls(url: str) -> bool:
     try:
         with connection, context.wrap_socket(connection):
             return True
-    except OSError:  # ssl.SSLError is one
+    except OSError:  # includes ssl.SSLError
         return False
 
 
 def _place(url: str) -> tuple[str | None, int | None]:
-    """Return host and port. All addresses of the machine itself are one."""
+    """Return host and port. All local addresses count as the same host."""
     endpoint = Endpoint.parse(url)
     host = endpoint.host
     try:

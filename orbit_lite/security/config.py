@@ -78,7 +78,7 @@ class SecurityConfig(Config):
     Certificates with neither an entry nor an identity of their own belong to clients."""
 
     tokens: Path | None = setting(None, PATH)
-    """File with a line `NAME ROLE+ROLE TOKEN` for each client that shows a token instead of a certificate."""
+    """File with a line `NAME ROLE+ROLE TOKEN` for each client that presents a token instead of a certificate."""
 
     allow: tuple[Rule, ...] = setting((), RULES, variable=None)
     """Rules for actors. Once a type has a rule, clients may call only what its rules name."""

@@ -30,17 +30,17 @@ __all__ = ["ClusterCredentials", "CredentialFiles", "expiry"]
 
 _log = logging.getLogger("orbit_lite.security")
 
-#: Seconds between two looks at the files, and before the end of a long life when we begin to warn.
+#: Seconds between two checks of the files, and how long before a long-lived certificate expires we start to warn.
 INTERVAL: Final = 5.0
 _SOON: Final = 30 * 86_400.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CredentialFiles:
-    """Files in PEM; they may be one and the same.
+    """PEM files, which may all be the same file.
 
-    certificate: with the chain to the authority. key: of the certificate, without a password. roots: the authorities
-    that are trusted. A client that shows a token has only `roots`.
+    certificate: with the chain to the CA. key: of the certificate, without a password. roots: the trusted CAs. A client
+    that presents a token has only `roots`.
     """
 
     roots: Path
@@ -48,7 +48,7 @@ class CredentialFiles:
     key: Path | None = None
 
     def signature(self) -> tuple[object, ...]:
-        """Return what differs after each change, also when a link points elsewhere. Raises OSError."""
+        """Return a value that changes whenever a file or a symlink's target does. Raises OSError."""
         found = []
         for path in (self.certificate, self.key, self.roots):
             if path is not None:
@@ -109,7 +109,7 @@ class ClusterCredentials:
 
     @property
     def identity(self) -> Identity | None:
-        """Who the certificate speaks for."""
+        """The identity in the certificate."""
         return self._now().identity
 
     @property
@@ -119,13 +119,14 @@ class ClusterCredentials:
 
     @property
     def authorities(self) -> frozenset[object]:
-        """The names of the trusted authorities, as `getpeercert` has them for an issuer."""
+        """The names of the trusted CAs, as `getpeercert` reports them for an issuer."""
         return frozenset(about["subject"] for about in self._now().client.get_ca_certs())
 
     def problem(self, now: float) -> str:
         """Return a warning if the certificate expires soon, else "". now: seconds since 1970.
 
-        Certificates are renewed when a fifth of their life is left, at the latest. So this one was not.
+        Certificates are renewed when a fifth of their life is left, at the latest. A warning means that this did not
+        happen.
         """
         loaded = self._now()
         left = loaded.expires - now
@@ -145,9 +146,9 @@ class ClusterCredentials:
         return loaded
 
     def recognise(self, certificate: Mapping[str, Any] | None, *, is_server: bool) -> Identity | None:
-        """Return who a peer is, by its verified certificate; None if it has none, or none that counts here.
+        """Return a peer's identity from its verified certificate; None if it has none that is valid here.
 
-        Raises AuthenticationError for a server that is no node of the cluster.
+        Raises AuthenticationError for a server that is not a node of the cluster.
         """
         try:
             identity = self._identity_of(certificate)
@@ -183,7 +184,7 @@ class ClusterCredentials:
         return identity
 
     def _listed(self, certificate: Mapping[str, Any]) -> Identity | None:
-        """Return the identity that the table gives to a certificate of another authority; else a client's."""
+        """Return the identity that the table gives to a certificate from another CA; else a client's."""
         if self._is_of_cluster or self._cluster is None:
             return None
         names = [name for _, name in certificate.get("subjectAltName", ())]
@@ -235,7 +236,7 @@ class ClusterCredentials:
         return True
 
     async def watch(self, interval: float = INTERVAL) -> None:
-        """Look at the files now and then, for ever."""
+        """Poll the files forever."""
         while True:
             await asyncio.sleep(interval)
             await asyncio.to_thread(self.refresh)
@@ -244,7 +245,7 @@ class ClusterCredentials:
         return f"<ClusterCredentials {self.files.certificate or self.files.roots}>"
 
 
-#: The same few peers come again and again.
+#: The same few peers keep reconnecting.
 _seconds = lru_cache(1_000)(ssl.cert_time_to_seconds)
 
 
@@ -265,7 +266,7 @@ def _reason(error: Exception) -> str:
 
 
 def _load(files: CredentialFiles) -> _Loaded:
-    signature = files.signature()  # first: a change during the rest will be noticed
+    signature = files.signature()  # first, so that a change during loading is noticed
     certificate, key = files.certificate, files.key
     server, client = _context(files, ssl.PROTOCOL_TLS_SERVER), _context(files, ssl.PROTOCOL_TLS_CLIENT)
     server.verify_mode = ssl.CERT_OPTIONAL  # some methods need no identity, and some clients have a token
@@ -295,12 +296,12 @@ def _context(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
 
 
 def _no_password() -> str:
-    """Refuse to ask on the terminal."""
+    """Refuse to prompt for a password."""
     raise ConfigurationError("the key has a password: decrypt it first")
 
 
 def _try(files: CredentialFiles, server: ssl.SSLContext) -> dict[str, Any]:
-    """Shake hands in memory, as the client that shows the certificate. Return what the server sees of it."""
+    """Run a handshake in memory, as the client that presents the certificate. Return what the server sees of it."""
     tester = _context(files, ssl.PROTOCOL_TLS_CLIENT)
     tester.check_hostname, tester.verify_mode = False, ssl.CERT_NONE
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()

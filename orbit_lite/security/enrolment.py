@@ -1,4 +1,4 @@
-"""`orbit.lite.Enrolment`: gives certificates to machines, and the CA's key to voters.
+"""`orbit.lite.Enrolment`: issues certificates to machines, and the CA's key to voters.
 
 A joining machine has only a token. It first fetches the cluster's CA certificates over an unverified connection. If one
 matches the token's digest, it reconnects, verifies the node against that CA, and sends the secret.
@@ -29,7 +29,7 @@ _REQUEST: Final = 20.0
 
 
 class EnrolmentService(lite.EnrolmentBase):
-    """The registrar over gRPC. Who may call which method is in `permissions`."""
+    """The registrar over gRPC. `permissions` defines who may call each method."""
 
     def __init__(self, registrar: Registrar, record: SecurityRecord) -> None:
         self._registrar = registrar
@@ -122,15 +122,15 @@ class EnrolmentClient:
         return _read(await self._stub.enrol(request, timeout=_REQUEST))
 
     async def renew(self, hosts: Sequence[str] = ()) -> ClusterFile | tuple[str, ...]:
-        """Return new credentials for the identity of this client, or as `enrol`."""
+        """Return new credentials for the identity of this client, or URLs as in `enrol`."""
         return _read(await self._stub.renew(lite.RenewRequest(hosts=list(hosts)), timeout=_REQUEST))
 
     async def issue(self, name: str, roles: frozenset[Role]) -> ClusterFile | tuple[str, ...]:
-        """Return credentials for another identity, or as `enrol`."""
+        """Return credentials for another identity, or URLs as in `enrol`."""
         return _read(await self._stub.issue(lite.IssueRequest(name, _written(roles)), timeout=_REQUEST))
 
     async def fetch_authority(self, digest: str) -> Authority | None:
-        """Return the authority with this digest if the node has it."""
+        """Return the CA with this digest if the node has it."""
         answer = await self._stub.fetch_authority(lite.FetchAuthorityRequest(digest), timeout=_REQUEST)
         return Authority.parse(answer.file) if answer.file else None
 
@@ -140,11 +140,11 @@ class EnrolmentClient:
         return JoinToken.parse((await self._stub.invite(request, timeout=_REQUEST)).token)
 
     async def revoke(self, name: str) -> int:
-        """Refuse all certificates of a name, or the invitation of a token. Return how many counted until now."""
+        """Revoke all certificates of a name, or the invitation of a token. Return how many were valid."""
         return (await self._stub.revoke(lite.RevokeRequest(name), timeout=_REQUEST)).count
 
     async def rotate(self, *, finish: bool) -> str:
-        """Replace the authority; see `Registrar.rotate`."""
+        """Rotate the CA; see `Registrar.rotate`."""
         return (await self._stub.rotate(lite.RotateRequest(finish=finish), timeout=_REQUEST)).digest
 
     async def report(self, *, timeout: float) -> lite.CertificateReport:
@@ -163,8 +163,8 @@ def _read(answer: lite.Credentials) -> ClusterFile | tuple[str, ...]:
 async def join(token: JoinToken, contacts: Sequence[str], name: str, hosts: Sequence[str] = ()) -> ClusterFile:
     """Return credentials from a cluster that this machine knows only by a token.
 
-    contacts: URLs of nodes; one that runs is enough. name: of the node or client. hosts: addresses of the node.
-    Raises AuthenticationError if another cluster answers or the invitation does not count, ConnectError, OrbitError.
+    contacts: URLs of nodes; one running node is enough. name: of the node or client. hosts: addresses of the node.
+    Raises AuthenticationError if another cluster answers or the invitation is invalid, ConnectError, OrbitError.
     """
     waiting, asked, problem = list(contacts), set[str](), ""
     while waiting:
@@ -173,7 +173,7 @@ async def join(token: JoinToken, contacts: Sequence[str], name: str, hosts: Sequ
         asked.add(contact)
         try:
             found = await _join_at(contact, token, name, hosts)
-        except ConnectError as error:  # another one may run
+        except ConnectError as error:  # another one may be up
             problem = problem or f"cannot join the cluster at {contact}: {error.message}"
             continue
         if isinstance(found, ClusterFile):
@@ -196,10 +196,10 @@ async def _join_at(contact: str, token: JoinToken, name: str, hosts: Sequence[st
 
 
 def _channel(url: str, root: str | None) -> Channel:
-    """Return a channel to a node. root: the one authority that is trusted; None: trust anybody, and tell nothing."""
+    """Return a channel to a node. root: the only trusted CA; None: trust anybody, and send no secrets."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     restrict_to_http2(context)
-    context.check_hostname = False  # only nodes of the cluster have certificates that pass for servers
+    context.check_hostname = False  # only nodes of the cluster have certificates that are valid for servers
     if root is None:
         context.verify_mode = ssl.CERT_NONE
     else:

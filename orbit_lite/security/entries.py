@@ -1,4 +1,4 @@
-"""What a cluster writes down about who may join it, and whom it trusts.
+"""The log entries that record who may join a cluster, and whom it trusts.
 
 Each entry becomes a JSON list: the name of its class, then its fields. No entry has a key or a secret in it. All times
 are in seconds since 1970, by the clock of the node that proposed the entry.
@@ -27,14 +27,14 @@ class Trust:
 
 @dataclass(frozen=True, slots=True)
 class Withdraw:
-    """Trust an authority no longer. digest: of its certificate."""
+    """Stop trusting a CA. digest: of its certificate."""
 
     digest: str
 
 
 @dataclass(frozen=True, slots=True)
 class Invite:
-    """Let those who know a secret join. proof: see `JoinToken.proof`. roles: as in an identity. once: only one."""
+    """Admit anyone who knows a secret. proof: see `JoinToken.proof`. roles: as in an identity. once: single use."""
 
     proof: str
     roles: str
@@ -46,7 +46,7 @@ class Invite:
 class Enrol:
     """Give an identity to somebody who knows a secret. serial, expires: of the certificate, which is signed after this.
 
-    name: the wanted name. now: see above.
+    name: the requested name. now: see above.
     """
 
     proof: str
@@ -59,8 +59,8 @@ class Enrol:
 
 @dataclass(frozen=True, slots=True)
 class Issue:
-    """Note a certificate that is signed after this. uri: the identity. by: serial of the certificate that asks for it,
-    or "" for the node that founds the cluster."""
+    """Record a certificate before it is signed. uri: the identity. by: serial of the certificate that asks for it, or
+    "" for the node that founds the cluster."""
 
     uri: str
     serial: str
@@ -71,7 +71,7 @@ class Issue:
 
 @dataclass(frozen=True, slots=True)
 class Revoke:
-    """Refuse all certificates of a name, or the invitation with a proof."""
+    """Revoke all certificates of a name, or the invitation with a proof."""
 
     name: str
     now: int
@@ -84,7 +84,7 @@ _TYPES: Final = {"str": str, "int": int, "bool": bool}
 
 
 def encode(entry: Entry) -> bytes:
-    """Return the form of an entry in the log."""
+    """Serialize an entry for the log."""
     return json.dumps([type(entry).__name__, *dataclasses.astuple(entry)]).encode()
 
 

@@ -26,7 +26,7 @@ __all__ = ["Guard"]
 
 _log = logging.getLogger("orbit_lite.security")
 
-#: Seconds in which the denials of one peer are logged once, and most peers that are remembered for that.
+#: Each peer's denials are logged once in this many seconds, for at most this many peers.
 _QUIET, _MOST_PEERS = 60.0, 1_000
 
 _BEARER: Final = "bearer "
@@ -37,7 +37,7 @@ _parse = lru_cache(1_000)(Identity.parse)
 class Guard:
     """The guard of a Server.
 
-    cluster: the name of the cluster. authenticate: knows the tokens. rules: for actors. methods: as in `permissions`.
+    cluster: the name of the cluster. authenticate: checks tokens. rules: for actors. methods: as in `permissions`.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class Guard:
         self._quiet_until: dict[str, float] = {}
 
     def __call__(self, call: ServerCall[Any, Any]) -> None:
-        """Return if the caller may call this method. Raises AuthenticationError."""
+        """Check that the caller may call this method. Raises AuthenticationError."""
         path, identity = call.method.path, call.peer.identity
         if identity is None:
             if path in self._open:
@@ -82,7 +82,7 @@ class Guard:
         return found
 
     def _shown(self, call: ServerCall[Any, Any]) -> Identity:
-        """Return whom the call's token belongs to."""
+        """Return the identity of the call's token."""
         value = call.metadata.get("authorization")
         if self._authenticate is None or not isinstance(value, str) or value[: len(_BEARER)].lower() != _BEARER:
             if call.peer.certificate is None:
@@ -98,7 +98,7 @@ class Guard:
         return identity
 
     def _named(self, call: ServerCall[Any, Any], uri: object) -> Identity:
-        """Return the client for whom a node speaks."""
+        """Return the client on whose behalf a node calls."""
         try:
             identity = _parse(str(uri))
         except ParseError as error:
@@ -108,9 +108,9 @@ class Guard:
         return identity
 
     def check_actor(self, actor: str, method: str) -> None:
-        """Return if the present caller may call this method of such an actor. Raises AuthenticationError.
+        """Check that the current caller may call this method of such an actor. Raises AuthenticationError.
 
-        A node always may: it has asked the rules about its clients, and what an actor calls is the actor's decision.
+        A node always may: it has applied the rules to its clients, and what an actor calls is the actor's decision.
         """
         call = current_call()
         if call is None or (call.peer.identity is not None and Role.NODE in call.peer.identity.roles):
@@ -120,7 +120,7 @@ class Guard:
             raise self._forbidden("actor", name, f"{name} may not call {quote(method)} of {quote(actor)}")
 
     def operator(self, token: str) -> str:
-        """Return the name of the operator who shows this token on the admin page. Raises AuthenticationError."""
+        """Return the name of the operator who enters this token on the admin page. Raises AuthenticationError."""
         identity = self._authenticate(token) if token and self._authenticate is not None else None
         if identity is None or Role.OPERATOR not in identity.roles:
             text = "the admin page needs the token of an operator: see security.tokens"

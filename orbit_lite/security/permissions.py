@@ -33,7 +33,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.RaftPeer", _VOTERS, "PreVote TransferVote InstallSnapshot TimeoutNow"),
         ("orbit.lite.RaftPeer", _MEMBERS, "Identify FetchState ReadIndex Propose"),
         ("orbit.lite.RaftMembership", _MEMBERS, "Join"),
-        # Certificates. Whoever is new shows the secret of an invitation.
+        # Certificates. A new machine presents the secret of an invitation.
         ("orbit.lite.Enrolment", ANYONE, "Introduce Enrol"),
         ("orbit.lite.Enrolment", frozenset(Role), "Renew"),
         ("orbit.lite.Enrolment", _VOTERS, "FetchAuthority"),
@@ -53,7 +53,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
             "SendTransactionMessage BroadcastTransactionMessage TransactionHealthCheck GetTransactionStatus",
         ),
         ("xds.service.orca.v3.OpenRcaService", _CALLERS | _OPERATORS, "StreamCoreMetrics"),
-        # Operation. Nodes pass on what operators ask.
+        # Administration. Nodes forward operators' requests.
         ("orbit.lite.NodeAdmin", _MEMBERS, "Announce"),
         ("orbit.lite.NodeAdmin", _MEMBERS | _OPERATORS, "GetIdentity GetStatus ListNodes ListActors GetActor"),
         ("orbit.lite.NodeAdmin", _MEMBERS | _OPERATORS, "FindActors ListTransactions"),
@@ -95,7 +95,7 @@ class Rule:
 
 
 class Rules:
-    """Rules for actors. A type that no rule names is open to all callers; any other one needs a rule that fits."""
+    """Rules for actors. A type that no rule names is open to all callers; any other one needs a matching rule."""
 
     def __init__(self, rules: Iterable[Rule]) -> None:
         self._by_actor: dict[str, list[Rule]] = {}

@@ -1,4 +1,4 @@
-"""Signs certificates by the package `cryptography`; see `signing`."""
+"""Signs certificates with the `cryptography` package; see `signing`."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ _FORMAT: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class Issued:
-    """A certificate that has not expired. authority: digest of the one that signed it."""
+    """A certificate that has not expired. authority: digest of the CA that signed it."""
 
     uri: str
     expires: int
@@ -41,7 +41,7 @@ class Issued:
 class SecurityRecord:
     """The StateMachine of a cluster's certificates.
 
-    `apply` returns "" or the identity that an `Enrol` has got, and raises nothing: a refusal is `!` and the reason.
+    `apply` returns "" or the identity that an `Enrol` was granted, and raises nothing: a refusal is `!` and the reason.
     """
 
     def __init__(self) -> None:
@@ -57,12 +57,12 @@ class SecurityRecord:
 
     @property
     def authorities(self) -> Mapping[str, Trust]:
-        """The authorities that are trusted, by digest, a live view. The last one signs."""
+        """A live view of the trusted CAs, by digest. The last one signs."""
         return MappingProxyType(self._authorities)
 
     @property
     def invitations(self) -> Mapping[str, Invite]:
-        """The invitations that can still be used, or have expired lately; a live view."""
+        """The invitations that can still be used, or expired recently; a live view."""
         return MappingProxyType(self._invitations)
 
     @property
@@ -72,16 +72,16 @@ class SecurityRecord:
 
     @property
     def roots(self) -> tuple[str, ...]:
-        """The certificates of all authorities that are trusted, as PEM."""
+        """The certificates of all trusted CAs, as PEM."""
         return tuple(trust.root for trust in self._authorities.values())
 
     @property
     def newest(self) -> str:
-        """The digest of the authority that signs now; "" if the cluster has none."""
+        """The digest of the current signing CA; "" if the cluster has none."""
         return next(reversed(self._authorities), "")
 
     def is_revoked(self, serial: str) -> bool:
-        """Return whether a certificate is refused. serial: as `getpeercert` returns it."""
+        """Return whether a certificate is revoked. serial: as `getpeercert` returns it."""
         known = self._issued.get(serial.lower().lstrip("0"))
         return known is not None and known.is_revoked
 
@@ -95,7 +95,7 @@ class SecurityRecord:
         return any(one.authority in self._authorities and Identity.parse(one.uri).name == name for one in valid)
 
     def late_nodes(self, now: float) -> list[str]:
-        """Return the names of the nodes whose certificates are all of older authorities. now: seconds since 1970."""
+        """Return the names of the nodes whose certificates are all from older CAs. now: seconds since 1970."""
         by_name: dict[str, set[str]] = {}
         for one in self._issued.values():
             identity = Identity.parse(one.uri)
@@ -104,7 +104,7 @@ class SecurityRecord:
         return sorted(name for name, authorities in by_name.items() if self.newest not in authorities)
 
     def listen(self, listener: Callable[[], None]) -> None:
-        """Call the listener after each change of authorities or revoked certificates. It must not raise."""
+        """Call the listener after each change of CAs or revoked certificates. It must not raise."""
         self._listeners.append(listener)
 
     # ------------------------------------------------------------ entries
@@ -197,7 +197,7 @@ class SecurityRecord:
         return found
 
     def _sweep(self, now: int) -> None:
-        """Forget what has expired. The authority that signs stays: without it there would be nobody to replace it."""
+        """Drop expired entries. Keep the signing CA: without it, nobody could rotate it."""
         newest = self.newest
         for digest in [one for one, trust in self._authorities.items() if trust.expires <= now and one != newest]:
             del self._authorities[digest]

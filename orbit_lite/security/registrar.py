@@ -31,7 +31,7 @@ _log = logging.getLogger("orbit_lite.security")
 #: The name of `SecurityRecord` in the log.
 MACHINE: Final = "security"
 
-#: What each kind of invitation gives. A voter keeps the authority, so it can do what operators can.
+#: What each kind of invitation grants. A voter holds the CA, so it can do what operators can.
 INVITED: Final = {
     "voter": frozenset({Role.VOTER, Role.NODE, Role.OPERATOR}),
     "node": frozenset({Role.NODE}),
@@ -39,9 +39,9 @@ INVITED: Final = {
     "operator": frozenset({Role.CLIENT, Role.OPERATOR}),
 }
 
-#: Unknown secrets that are looked up at once: each costs a question to the leader.
+#: Unknown secrets that are looked up at once: each costs a request to the leader.
 _MOST_LOOKED_UP: Final = 4
-#: Certificates that are made at once: each costs two processes. Others wait.
+#: Certificates that are issued at once: each costs two processes. Others wait.
 _MOST_MADE: Final = 4
 #: Seconds for an entry to be committed.
 _STEP: Final = 10.0
@@ -55,7 +55,7 @@ class Log(Protocol):
 
 
 class Registrar:
-    """The registrar on one node. authority: that of the cluster, if the node has it."""
+    """The registrar on one node. authority: the cluster's CA, if the node has it."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class Registrar:
     ) -> None:
         """cluster_file: of this node. life: seconds that certificates are valid. endpoints: URLs of the nodes.
 
-        is_member: whether a node is a member now; another machine cannot have its name. Follow with `open`.
+        is_member: whether a node is a member now; another machine cannot have its name. Call `open` next.
         """
         self._log = log
         self._record = record
@@ -87,12 +87,12 @@ class Registrar:
         self.authority: Authority | None = None
 
     def open(self) -> None:
-        """Read the file of the authority, if the node has it. Raises IoError, ConfigurationError."""
+        """Read the CA file, if the node has it. Raises IoError, ConfigurationError."""
         self.authority = Authority.read(self._file)
 
     @property
     def can_sign(self) -> bool:
-        """Whether this node has the present authority, and a program that signs."""
+        """Whether this node has the current CA and a signing tool."""
         return self.authority is not None and not self.lacks and can_sign()
 
     @property
@@ -101,7 +101,7 @@ class Registrar:
         return tuple(self._endpoints())
 
     async def _propose(self, entry: Entry) -> str:
-        """Write an entry, and return the answer. Raises AuthenticationError if it is refused, and as `Log.propose`."""
+        """Write an entry, and return the answer. Raises AuthenticationError if refused, and `Log.propose`'s errors."""
         answer = (await self._log.propose(MACHINE, encode(entry), timeout=_STEP)).decode()
         if answer.startswith("!"):
             raise AuthenticationError(answer[1:])
@@ -142,7 +142,7 @@ class Registrar:
 
     async def _admit(self, proof: str, name: str, hosts: Sequence[str]) -> ClusterFile | None:
         invitation = self._record.invitations.get(proof)
-        if invitation is None:  # without a trace in the log: anybody may try
+        if invitation is None:  # write no log entry: anybody may try
             raise AuthenticationError("this invitation is used up, has expired, or was revoked: ask for another one")
         identity = Identity.named(self._cluster, name, frozenset(map(Role, invitation.roles.split("+"))))
         # Rules and revocation go by names. A node that has not become a member tries again, and one that was away until
@@ -167,9 +167,9 @@ class Registrar:
         return await self._sign(Identity.parse(uri), serial, hosts)
 
     async def issue(self, identity: Identity, *, by: str, hosts: Sequence[str] = ()) -> ClusterFile | None:
-        """Make credentials for an identity. None: this node cannot sign.
+        """Issue credentials for an identity. None: this node cannot sign.
 
-        by: serial number of the certificate that asks. Raises AuthenticationError if that is revoked.
+        by: serial number of the requester's certificate. Raises AuthenticationError if that is revoked.
         """
         if not self.can_sign:
             return None
@@ -219,10 +219,10 @@ class Registrar:
     # ------------------------------------------------------------ the authority
 
     async def rotate(self, *, finish: bool) -> str:
-        """Replace the authority. Return the digest of the one that signs now.
+        """Rotate the CA. Return the digest of the one that signs now.
 
-        Both are trusted until this is called with `finish`. Raises FailedPrecondition if that would shut out a
-        member, or if this node does not have the present one.
+        Both are trusted until this is called with `finish`. Raises FailedPrecondition if that would lock out a member,
+        or if this node does not have the current CA.
         """
         if finish:
             if late := [name for name in self._record.late_nodes(_now()) if self._is_member(NodeId.parse(name))]:
@@ -241,14 +241,14 @@ class Registrar:
         return new.digest
 
     async def replace_old_authority(self, now: float) -> None:
-        """Replace the authority if it ends within two lives of a certificate. So everybody renews in time."""
+        """Rotate the CA if it expires within two certificate lifetimes, so that everybody renews in time."""
         newest = self._record.authorities.get(self._record.newest)
         if newest is not None and newest.expires - now < 2 * self._life and self.can_sign:
             _log.warning("the cluster's certificate authority is replaced, because it expires soon")
             await self.rotate(finish=False)
 
     async def keep(self, authority: Authority) -> None:
-        """Keep an authority in this node's file. Raises ParseError if the cluster does not trust it, IoError."""
+        """Store a CA in this node's file. Raises ParseError if the cluster does not trust it, IoError."""
         if authority.digest not in self._record.authorities:
             raise ParseError("this is not an authority of the cluster")
         await asyncio.to_thread(authority.write, self._file)
@@ -256,7 +256,7 @@ class Registrar:
 
     @property
     def lacks(self) -> str:
-        """The digest of the authority that signs now, if this node does not have it; else ""."""
+        """The digest of the current signing CA, if this node does not have it; else ""."""
         newest = self._record.newest
         return "" if self.authority is not None and self.authority.digest == newest else newest
 

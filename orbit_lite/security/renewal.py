@@ -28,7 +28,7 @@ __all__ = ["FileRenewal"]
 
 _log = logging.getLogger("orbit_lite.security")
 
-#: Seconds between two looks at the file.
+#: Seconds between two checks of the file.
 _INTERVAL: Final = 60.0
 
 

@@ -28,7 +28,7 @@ _LIMIT: Final = 30.0  # seconds for the program
 
 
 def can_sign() -> bool:
-    """Return whether this machine has a program or package that signs."""
+    """Return whether this machine has a signing program or package."""
     return _openssl() is not None or find_spec("cryptography") is not None
 
 
@@ -40,8 +40,8 @@ def _openssl() -> str | None:
 def sign(subject: Subject, now: int, issuer: Pair | None = None, *, key: str = "") -> Pair:
     """Return a certificate, with a new key if none is given.
 
-    issuer: the authority that signs; None: the new one signs itself. now: seconds since 1970. key: PEM; certifies that
-    existing key. Raises ConfigurationError if this machine cannot sign, IoError if the program fails.
+    issuer: the signing CA; None: self-signed. now: seconds since 1970. key: PEM; certifies that existing key. Raises
+    ConfigurationError if this machine cannot sign, IoError if the program fails.
     """
     if (program := _openssl()) is not None:
         return _by_program(program, subject, now - BACKDATED, issuer, key)

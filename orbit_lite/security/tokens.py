@@ -15,7 +15,7 @@ from orbit_lite.errors import ParseError, quote
 
 __all__ = ["ID_LENGTH", "SECRET_BYTES", "JoinToken", "fingerprint"]
 
-#: 128 bits, which nobody guesses. So a plain hash of the secret is enough to recognise it.
+#: 128 bits, which cannot be guessed. So a plain hash of the secret is enough to recognise it.
 SECRET_BYTES: Final = 16
 
 #: An invitation's id is the start of its proof, of this length.
@@ -34,12 +34,12 @@ class JoinToken:
 
     @classmethod
     def of(cls, certificate: str, secret: bytes) -> JoinToken:
-        """Return the token for the authority with this certificate (PEM) and a secret of `SECRET_BYTES`."""
+        """Return the token for the CA with this certificate (PEM) and a secret of `SECRET_BYTES`."""
         return cls(fingerprint(certificate), _text(secret))
 
     @classmethod
     def parse(cls, text: str) -> JoinToken:
-        """Read a token. Raises ParseError, which does not repeat the secret."""
+        """Read a token. Raises ParseError, which does not quote the secret."""
         match = _FORM.fullmatch(text)
         if match is None:
             raise ParseError("the token is incomplete or damaged: copy it as `orbit-lite invite` prints it")
@@ -52,7 +52,7 @@ class JoinToken:
 
     @property
     def proof(self) -> str:
-        """What the cluster remembers of the secret: its hash, from which nobody can make the token."""
+        """The hash of the secret, which the cluster stores. The token cannot be derived from it."""
         return hashlib.sha256(self.secret.encode()).hexdigest()
 
     def __str__(self) -> str:

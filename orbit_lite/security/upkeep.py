@@ -1,7 +1,7 @@
-"""Keeps the certificate of a node valid, and its copy of the cluster's authority complete.
+"""Keeps the certificate of a node valid, and its copy of the cluster's CA complete.
 
-A certificate is renewed at a random moment between 50 and 80 % of its life. So the nodes of a cluster do not all come
-at once, and there is time left if nobody can sign. It is renewed soon when the authority was replaced.
+A certificate is renewed at a random moment between 50 and 80 % of its life. So the nodes of a cluster do not all renew
+at once, and there is time left if nobody can sign. It is renewed soon after the CA is rotated.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ _log = logging.getLogger("orbit_lite.security")
 
 _Answer = TypeVar("_Answer")
 
-#: Parts of a certificate's life.
+#: Fractions of a certificate's lifetime.
 _EARLIEST, _LATEST = 0.5, 0.8
-#: Seconds between two looks at everything, and the pause after a failure.
+#: Seconds between two full checks, and the pause after a failure.
 _INTERVAL: Final = 3600.0
 _PAUSE = Backoff(1.0, 300.0)
 #: Seconds between two checks for new members.
@@ -62,7 +62,7 @@ class Upkeep:
         changed: Callable[[], object],
     ) -> None:
         """path: of the node's cluster file. hosts: the node's names and addresses. leads: whether this node is the one
-        that replaces an old authority. changed: called in a thread after each change of the file."""
+        that rotates an old CA. changed: called in a thread after each change of the file."""
         self._path = path
         self._record = record
         self._registrar = registrar
@@ -112,10 +112,10 @@ class Upkeep:
             seconds -= _POLL
 
     async def look(self, now: float) -> float:
-        """Do what is due. Return the seconds until the next look. Raises OrbitError."""
+        """Do what is due. Return the seconds until the next check. Raises OrbitError."""
         file = await asyncio.to_thread(ClusterFile.read, self._path)
         await self._registrar.found()
-        if not self._record.newest:  # the node does not know the log yet; then it will be told
+        if not self._record.newest:  # the node has not caught up yet; it is notified when it has
             await self._keep(file, endpoints=tuple(dict.fromkeys((*self._registrar.others, *file.endpoints))))
             return _INTERVAL
         if Role.VOTER in file.identity.roles and self._registrar.lacks:
