@@ -1,4 +1,4 @@
-"""Logs and metrics. This package imports nothing of the library but its errors."""
+"""Logs and metrics. This package imports nothing from the library but its errors."""
 
 from __future__ import annotations
 
@@ -32,4 +32,4 @@ __all__ = [
 ]
 
 logging.getLogger("orbit_lite").addHandler(LastResort())
-logging.getLogger("hpack").setLevel(logging.INFO)  # below, it writes all metadata, and so tokens
+logging.getLogger("hpack").setLevel(logging.INFO)  # DEBUG logs all metadata, including tokens

@@ -1,6 +1,6 @@
 """What a node did in each of the last seconds, and what its methods did in the last minute.
 
-Metrics only count up, which suits monitoring systems: they ask every 15 seconds, and keep what they hear. People want
+Metrics only count up, which suits monitoring systems: they scrape every 15 seconds, and store the values. People want
 to see the last minutes at once. So a node compares its own counts once a second, and keeps the differences. That costs
 the same however many calls there are.
 """
@@ -18,18 +18,18 @@ __all__ = ["KEPT_SECONDS", "ActiveMethod", "ActiveSecond", "Activity", "Latencie
 
 #: Seconds that a node remembers.
 KEPT_SECONDS = 120
-#: Methods are counted over the last `_MARKS` to `_MARKS + 1` spans of so many seconds.
+#: Methods are counted over the last `_MARKS` to `_MARKS + 1` spans of this many seconds.
 _SPAN = 10
 _MARKS = 6
 _CALLS = "orbit_actor_call_duration_seconds"
 
-#: Microseconds that calls took → how many took so long.
+#: Latency in microseconds → number of calls.
 Latencies = Mapping[int, int]
 
 
 @dataclass(frozen=True, slots=True)
 class ActiveSecond:
-    """The calls of actors that ended in one second. at: its end, as Unix time."""
+    """The actor calls that ended in one second. at: its end, as Unix time."""
 
     at: int
     errors: int = 0
@@ -61,7 +61,7 @@ def percentile(latencies: Latencies, percent: float) -> int:
 
 
 def together(counts: Iterable[Latencies]) -> Counter[int]:
-    """Return all of them as one."""
+    """Return the merged latencies."""
     total = Counter[int]()
     for one in counts:
         total.update(one)
@@ -73,7 +73,7 @@ _Counts = Mapping[tuple[str, str], tuple[int, ...]]
 
 
 class Activity:
-    """Remembers what a node did. `note` wants the samples of its actors once a second."""
+    """Remembers what a node did. `note` expects the samples of its actors once a second."""
 
     def __init__(self) -> None:
         self._seconds: deque[ActiveSecond] = deque(maxlen=KEPT_SECONDS)
@@ -83,7 +83,7 @@ class Activity:
         self._noted = 0
 
     def note(self, at: int, samples: Iterable[Sample]) -> None:
-        """Note the second that ends at this Unix time."""
+        """Record the second that ends at this Unix time."""
         before, self._counts = self._counts, dict(self._count(samples))
         methods = self._since(before)
         latencies = together(method.latencies for method in methods)

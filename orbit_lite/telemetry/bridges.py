@@ -1,6 +1,6 @@
-"""Pass samples on to the monitoring library that a program already has: prometheus-client or OpenTelemetry.
+"""Exports samples to the monitoring library that a program already has: prometheus-client or OpenTelemetry.
 
-Both ask from threads of their own. The event loop of the node answers, so that nothing else needs a lock.
+Both collect from their own threads. The event loop of the node answers, so that nothing else needs a lock.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ __all__ = ["OpenTelemetryProducer", "PrometheusCollector"]
 #: Longest time in seconds to wait for a busy event loop.
 _PATIENCE = 5.0
 
-#: Names of OpenTelemetry that contain dots, by label.
+#: OpenTelemetry names that contain dots, by label.
 _ATTRIBUTES = {
     "error_type": "error.type",
     "rpc_method": "rpc.method",
@@ -43,9 +43,9 @@ class Source(Protocol):
 
 
 class _Reader:
-    """Reads a source from any thread. Make it in the event loop that runs the source.
+    """Reads a source from any thread. Create it in the event loop that runs the source.
 
-    convert: returns a metric as the other library wants it. It runs in the event loop, because histograms change there.
+    convert: returns a metric in the other library's format. It runs in the event loop, because histograms change there.
     """
 
     def __init__(self, source: Source, convert: Callable[[str, list[Sample]], Any]) -> None:
@@ -76,14 +76,14 @@ class _Reader:
 
 
 class PrometheusCollector:
-    """Shows a node's metrics in a registry of prometheus-client: `REGISTRY.register(PrometheusCollector(node))`."""
+    """Exposes a node's metrics in a prometheus-client registry: `REGISTRY.register(PrometheusCollector(node))`."""
 
     def __init__(self, source: Source) -> None:
         self._type = importlib.import_module("prometheus_client.metrics_core").Metric
         self._reader = _Reader(source, self._metric)
 
     def describe(self) -> Iterable[Any]:
-        """Return nothing, which means: ask `collect`, but not for the registration."""
+        """Return nothing, so that the registry does not call `collect` at registration."""
         return ()
 
     def collect(self) -> Iterable[Any]:
@@ -104,7 +104,7 @@ class OpenTelemetryProducer(MetricProducer):  # type: ignore[misc, unused-ignore
 
     PeriodicExportingMetricReader(OTLPMetricExporter(), metric_producers=[OpenTelemetryProducer(node)])
 
-    This costs a call nothing. An instrument of opentelemetry-api would cost it 20 µs, as much as half the call.
+    This adds no cost to a call. An opentelemetry-api instrument would add 20 µs, as much as half the call.
     """
 
     def __init__(self, source: Source) -> None:

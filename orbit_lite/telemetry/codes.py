@@ -1,8 +1,8 @@
 """What each ORB code means: the cause, how to check it, and how to fix it.
 
 This is the one source of `orbit-lite explain`, of docs/reference/errors.md and of runbooks for alerts. A new class of
-error with a code of its own needs an entry here; `tests/telemetry/test_codes.py` compares them. Commands stand in
-backticks, and a test parses them. Links begin at docs/.
+error with a code of its own needs an entry here; `tests/telemetry/test_codes.py` compares them. Commands are in
+backticks, and a test parses them. Links are relative to docs/.
 """
 
 from __future__ import annotations

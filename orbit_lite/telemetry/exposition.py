@@ -19,7 +19,7 @@ __all__ = ["Exposition", "describe", "expose", "series"]
 _OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 _PLAIN = "text/plain; version=0.0.4; charset=utf-8"
 
-#: Units that OpenMetrics wants to be named beside the metric.
+#: Units that OpenMetrics requires to be declared with the metric.
 _UNITS = ("seconds", "bytes")
 
 
@@ -43,7 +43,7 @@ def expose(samples: Iterable[Sample], accept: str = "") -> Exposition:
 
 
 def _family(name: str, samples: list[Sample], *, openmetrics: bool) -> Iterator[str]:
-    """Yield the lines of one metric: first what it is, then its series."""
+    """Yield the lines of one metric: first its metadata, then its series."""
     kind, text = describe(samples[0])
     title = name.removesuffix("_total") if openmetrics else name
     yield f"# TYPE {title} {kind}"
@@ -58,7 +58,7 @@ def _family(name: str, samples: list[Sample], *, openmetrics: bool) -> Iterator[
 
 
 def describe(sample: Sample) -> tuple[str, str]:
-    """Return the type of a sample's metric, as Prometheus names it, and what the metric tells."""
+    """Return the type of a sample's metric, as Prometheus names it, and its help text."""
     text = HELP.get(sample.name, "")
     if isinstance(sample.value, Histogram):
         return "histogram", text
@@ -66,7 +66,7 @@ def describe(sample: Sample) -> tuple[str, str]:
 
 
 def series(sample: Sample) -> Iterator[tuple[str, Mapping[str, str], float]]:
-    """Yield the numbers that Prometheus stores for a sample: what is added to its name, the labels, and the value."""
+    """Yield the numbers that Prometheus stores for a sample: the name suffix, the labels, and the value."""
     value, labels = sample.value, sample.labels
     if not isinstance(value, Histogram):
         yield "", labels, value
@@ -79,7 +79,7 @@ def series(sample: Sample) -> Iterator[tuple[str, Mapping[str, str], float]]:
 
 
 def _number(value: float) -> str:
-    """Return a number as both formats write it. OpenMetrics wants `1.0` for the bound of a bucket, not `1`."""
+    """Return a number as both formats write it. OpenMetrics requires `1.0` for the bound of a bucket, not `1`."""
     if isinstance(value, int):
         return str(int(value))  # a bool becomes 0 or 1
     return repr(value).replace("inf", "+Inf").replace("-+", "-").replace("nan", "NaN")

@@ -1,4 +1,4 @@
-"""What each metric of a node tells, by its name in Prometheus."""
+"""The help text of each node metric, by its Prometheus name."""
 
 from __future__ import annotations
 

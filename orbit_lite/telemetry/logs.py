@@ -7,8 +7,8 @@ Further facts about an event travel in `extra`:
 
     log.warning("announcement failed: %s", error, extra={"peer": …, "code": error.orb_code, "duration_ms": 12.5})
 
-This module makes peers' text harmless: control and bidirectional characters become escapes, so one event stays one
-line, and values after names such as `authorization` or `api-key` are not written.
+This module sanitizes text from peers: control and bidirectional characters become escapes, so one event stays one line,
+and values after names such as `authorization` or `api-key` are not written.
 """
 
 from __future__ import annotations
@@ -139,8 +139,8 @@ def _begin(trace: TracebackType | None) -> TracebackType | None:
 class TextFormatter(logging.Formatter):
     """`2026-01-31T12:00:00.000Z INFO    orbit_lite.node message peer=… duration_ms=…`.
 
-    An exception follows on the same line, as its text and the places that it passed, innermost first. for_people: its
-    traceback follows below the line instead.
+    An exception follows on the same line, as its text and its stack frames, innermost first. for_people: its traceback
+    follows below the line instead.
     """
 
     def __init__(self, *, for_people: bool = False) -> None:
@@ -336,7 +336,7 @@ class _Handler(logging.StreamHandler[TextIO]):
 
 
 class Listener(logging.Handler):
-    """A handler that shows nobody what it gets, so that `LastResort` still has to."""
+    """A handler that produces no output, so `LastResort` stays active."""
 
 
 class LastResort(_Handler):
@@ -427,6 +427,6 @@ def _level(name: str) -> int:
 
 
 def report_failure(task: asyncio.Task[Any]) -> None:
-    """Log the error that ended a task, if any. Give this to `add_done_callback` of each task that nobody awaits."""
+    """Log the error that ended a task, if any. Pass this to `add_done_callback` of each task that nobody awaits."""
     if not task.cancelled() and (error := task.exception()) is not None:
         logging.getLogger("orbit_lite").error("%s failed", task.get_name(), exc_info=error)

@@ -1,7 +1,7 @@
-"""Counts and latencies in memory of constant size, and `Sample`, the type in which every part reports its counts.
+"""Counts and latencies in constant memory, and `Sample`, the type in which every part reports its counts.
 
 This module reads no clock: durations are arguments. Latencies go into a histogram whose buckets grow by a constant
-factor. So percentiles are exact to about 9 % from a microsecond to an hour, and recording takes one search and one
+factor. So percentiles are accurate to about 9 % from a microsecond to an hour, and recording takes one search and one
 addition. Samples are created only on request.
 """
 
@@ -31,7 +31,7 @@ __all__ = [
 
 #: Counts the calls of unknown methods and of those over the limit: peers choose the names.
 OTHER_METHOD = "_OTHER"
-#: Most kinds of errors that are counted for a method, and the name for all others.
+#: Maximum number of error kinds counted per method, and the name for all others.
 _KINDS, _OTHER_KIND = 20, "_OTHER"
 #: How many numbers a histogram sorts at a time.
 BATCH = 500
@@ -43,7 +43,7 @@ _NO_LABELS: Mapping[str, str] = MappingProxyType({})
 class Buckets:
     """Upper bounds of a histogram's buckets. The last one is infinite.
 
-    shown: the bounds that monitoring systems get. fine: further bounds, which only make percentiles more exact.
+    shown: the bounds that monitoring systems get. fine: further bounds, which only make percentiles more accurate.
     """
 
     __slots__ = ("bounds", "shown")
@@ -70,9 +70,9 @@ HistogramData = tuple[int, float, float, Mapping[int, int]]
 
 
 class Histogram:
-    """Numbers that are not negative, such as durations in seconds, counted in buckets.
+    """Non-negative numbers, such as durations in seconds, counted in buckets.
 
-    `record` only notes a number. They are sorted into the buckets 500 at a time, which takes a quarter of the time.
+    `record` only buffers a number. They are sorted into the buckets 500 at a time, which takes a quarter of the time.
     Use it in one thread.
     """
 
@@ -162,7 +162,7 @@ class Histogram:
 
     @property
     def largest(self) -> float:
-        """The largest number, or 0 without any."""
+        """The largest number, or 0 if empty."""
         return self._largest if self.counts else 0.0
 
     def percentile(self, percent: float) -> float:
@@ -179,7 +179,7 @@ class Histogram:
 
     @property
     def mean(self) -> float:
-        """The average, or 0 without any number."""
+        """The average, or 0 if empty."""
         return self.total / (self.count or 1)
 
 
@@ -264,7 +264,7 @@ class CallStats:
         self._methods: dict[str, MethodStats] = {}
 
     def method(self, name: str) -> MethodStats:
-        """Return the counts of a method. Keep them: calls that do not look for them cost less."""
+        """Return the counts of a method. Keep the result to save a lookup on each call."""
         stats = self._methods.get(name)
         if stats is None:
             if len(self._methods) >= self._max_methods:
@@ -282,8 +282,8 @@ class CallStats:
     ) -> Iterator[Sample]:
         """Yield the counts of each method. Failed calls have the label `error_type`.
 
-        prefix: begins the samples' names. method, status: the labels with the method and with `OK` or the error; "" =
-        none. labels: those of all samples.
+        prefix: the start of each sample's name. method, status: the labels with the method and with `OK` or the error;
+        "" = none. labels: added to all samples.
         """
         for name, stats in sorted(self._methods.items()):
             own = {**labels, method: name.removeprefix("/")}

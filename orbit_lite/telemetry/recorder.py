@@ -1,7 +1,7 @@
 """The flight recorder: the last events of one node, in memory.
 
 It costs nothing until something changes: calls are not events. Each event has the node's term and its last committed
-entry, which all nodes count alike. So the events of several nodes can be put in order whatever their clocks say.
+entry, which are comparable across nodes. So the events of several nodes can be put in order whatever their clocks say.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ class Event:
 
 
 class Recorder(Listener):
-    """Keeps what `note` is told, and the library's log lines: warnings and errors, and others if the program has them.
+    """Keeps events from `note`, and the library's log lines: warnings, errors, and other levels if enabled.
 
-    position: returns the present term and the last committed entry.
+    position: returns the current term and the last committed entry.
     """
 
     def __init__(self) -> None:
@@ -51,7 +51,7 @@ class Recorder(Listener):
         return tuple(self._events)
 
     def note(self, text: str) -> None:
-        """Keep an event of this moment."""
+        """Record an event at the current time."""
         self._events.append(Event(time.time(), *self.position(), quote(text, _LONGEST)))
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -63,11 +63,11 @@ class Recorder(Listener):
                 self.note(f"{line.levelname.lower()}: {text_of(line)}")
 
     def listen(self) -> None:
-        """Begin to keep log lines."""
+        """Start recording log lines."""
         logging.getLogger("orbit_lite").addHandler(self)
 
     def close(self) -> None:
-        """Keep no more log lines. The events stay."""
+        """Stop recording log lines. The events stay."""
         logging.getLogger("orbit_lite").removeHandler(self)
         super().close()
 
@@ -75,7 +75,7 @@ class Recorder(Listener):
 def merge(recordings: Mapping[str, Iterable[Event]]) -> Iterator[tuple[str, Event]]:
     """Yield the events of several nodes by term and index, each with the name of its node.
 
-    The order of each node's own events stays. Clocks decide only between events of the same term and index.
+    Each node's own events keep their order. Clocks decide only between events of the same term and index.
     """
     yield from heapq.merge(*(_in_order(name, events) for name, events in recordings.items()), key=_key)
 

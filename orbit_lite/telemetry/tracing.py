@@ -19,7 +19,7 @@ from orbit_lite.errors import ConfigurationError
 
 __all__ = ["Moment", "Tracing", "finished", "joint", "moment", "span", "step", "untraced"]
 
-#: A place in a trace, from which other tasks can go on.
+#: A position in a trace, from which other tasks can continue.
 Moment: TypeAlias = Any
 
 _NOTHING: AbstractContextManager[Any] = nullcontext()
@@ -53,8 +53,8 @@ def start() -> Any:
 class Tracing:
     """Decides which calls are traced.
 
-    ratio: share of the calls without a trace that begin one, from 0 to 1. The sampler of OpenTelemetry's SDK decides
-    again, so leave it at its default, which takes all that we begin.
+    ratio: fraction of untraced calls that start a trace, from 0 to 1. The sampler of OpenTelemetry's SDK decides again,
+    so leave it at its default, which keeps every trace that we start.
     """
 
     __slots__ = ("_draw", "_get_current", "api", "ratio")
@@ -70,7 +70,7 @@ class Tracing:
         return bool(self._get_current()) or self._draw() < self.ratio
 
     def begins(self) -> bool:
-        """Return whether a call that is part of no trace begins one."""
+        """Return whether an untraced call starts a trace."""
         return bool(self._draw() < self.ratio)
 
 
@@ -78,14 +78,14 @@ class Tracing:
 def span(name: str, attributes: Mapping[str, Any] | None = None, **options: Any) -> Iterator[Any]:
     """Run the block in a new span, which an exception marks as failed.
 
-    options: of `Tracer.start_span`. Call `start` before.
+    options: passed to `Tracer.start_span`. Call `start` first.
     """
     made = _api.tracer.start_span(name, attributes=attributes, **options)
     token = _api.context.attach(_api.trace.set_span_in_context(made, options.get("context")))
     try:
         yield made
     except BaseException as error:
-        if options.get("kind") is None:  # spans of gRPC calls tell the status instead
+        if options.get("kind") is None:  # spans of gRPC calls report the status instead
             fail(made, getattr(error, "orb_code", type(error).__name__))
         raise
     finally:
@@ -103,18 +103,18 @@ def fail(made: Any, kind: str) -> None:
 
 
 def moment() -> Moment | None:
-    """Return the present place in the trace, or None outside of any."""
+    """Return the current position in the trace, or None outside of any."""
     return None if _api is None else _api.get_current() or None
 
 
 def step(name: str) -> AbstractContextManager[Any]:
-    """Run the block in a span if the present call is traced, else just run it."""
+    """Run the block in a span if the current call is traced, else just run it."""
     return _NOTHING if moment() is None else span(name)
 
 
 @contextlib.contextmanager
 def untraced() -> Iterator[None]:
-    """Run the block outside of any trace: what it starts lives longer than the present call."""
+    """Run the block outside of any trace: the work that it starts outlives the current call."""
     if moment() is None:
         yield
         return
@@ -137,7 +137,7 @@ def joint(name: str, moments: Sequence[Moment]) -> AbstractContextManager[Any]:
 
 
 def finished(name: str, seconds: float, since: Moment) -> None:
-    """Add a span that ends now and took some seconds, as a child of that moment."""
+    """Add a span that ends now and took the given seconds, as a child of that moment."""
     now = time.time_ns()
     _api.tracer.start_span(name, since, start_time=now - round(seconds * 1e9)).end(now)
 
