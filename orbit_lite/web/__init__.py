@@ -1,4 +1,4 @@
-"""The admin port: a page, probes and metrics over plain HTTP, for people and the tools of operators."""
+"""The admin port: a page, probes and metrics over plain HTTP, for people and operations tools."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ class Health(Protocol):
 
 
 class Subject(Protocol):
-    """What the port tells about: an OrbitNode."""
+    """The node that the port reports on: an OrbitNode."""
 
     @property
     def names(self) -> frozenset[str]:
@@ -51,13 +51,13 @@ class Subject(Protocol):
         ...
 
     def about(self) -> Mapping[str, str]:
-        """Return who the node is, and which programs run it."""
+        """Return the node's identity and the software that runs it."""
         ...
 
     def readiness(self) -> Health: ...
 
     def warnings(self) -> Sequence[str]:
-        """Return what will keep the node from its work soon."""
+        """Return the problems that will soon keep the node from working."""
         ...
 
     def samples(self) -> Iterable[Sample]: ...
@@ -67,7 +67,7 @@ class Subject(Protocol):
         ...
 
     def watch(self) -> AsyncIterator[bytes]:
-        """Yield the present state of the cluster as JSON, again and again, until the node stops."""
+        """Keep yielding the current state of the cluster as JSON until the node stops."""
         ...
 
 
@@ -83,7 +83,7 @@ class Application:
     """Serves one node."""
 
     def __init__(self, subject: Subject, *, most_watchers: int = 50) -> None:
-        """most_watchers: streams of events at a time."""
+        """most_watchers: limit on concurrent event streams."""
         self._subject = subject
         self._document = Document.load()
         self._places = most_watchers
@@ -157,7 +157,7 @@ class Application:
     # ------------------------------------------------------------ the stream
 
     async def _stream(self, method: str, receive: Receive, send: Send) -> None:
-        """Send the state of the cluster as server-sent events, until the client or the node goes."""
+        """Send the state of the cluster as server-sent events, until the client leaves or the node stops."""
         if not self._places:
             busy = _Answer(503, b"Too many pages watch this node.\n", headers={"retry-after": "10"})
             await _send(send, busy)

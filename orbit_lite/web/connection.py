@@ -1,4 +1,4 @@
-"""One connection to the admin port: uvicorn's, with a limit on how long a client may say nothing."""
+"""One connection to the admin port: uvicorn's, with a limit on how long a client may stay idle."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _log = logging.getLogger(__name__)
 class Connection(H11Protocol):
     """Adds a deadline for each request: uvicorn's own timer stops at the request's first byte.
 
-    most: connections of the port. A further one evicts the one that has waited longest for a request.
+    most: the port's connection limit. One more connection evicts the one that has waited longest for a request.
     """
 
     def __init__(self, *settings: Any, most: int, **more: Any) -> None:
@@ -54,7 +54,7 @@ class Connection(H11Protocol):
             self.transport.abort()
 
     def _unsupported_upgrade_warning(self) -> None:
-        """Answer as if nobody had asked for an upgrade. uvicorn would advise to install a WebSocket library."""
+        """Answer as if nobody had asked for an upgrade. uvicorn would advise installing a WebSocket library."""
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._waiting is not None:

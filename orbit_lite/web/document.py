@@ -1,4 +1,4 @@
-"""The page as one HTML document: styles and scripts are inside, so that it needs nothing from elsewhere."""
+"""The page as one HTML document: styles and scripts are inlined, so that it needs no external resources."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """The socket behind the admin port: uvicorn's HTTP/1.1 inside the event loop of the node.
 
-uvicorn's own `Server` would take the process's signals, which are the node's. So only its protocol is used here.
+uvicorn's own `Server` would take over the process's signals, which belong to the node. So only its protocol is used
+here.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class AdminPort:
         self._state: ServerState | None = None
 
     async def start(self, listener: socket.socket) -> None:
-        """Serve from now on. The socket closes with the port."""
+        """Start serving. The socket closes with the port."""
         # Importing uvicorn takes a tenth of a second, which only nodes with this port spend.
         from uvicorn.config import Config  # noqa: PLC0415
         from uvicorn.server import ServerState  # noqa: PLC0415
@@ -65,7 +66,7 @@ class AdminPort:
         self._server = await asyncio.get_running_loop().create_server(connect, sock=listener)
 
     async def close(self) -> None:
-        """Take no new connections, let answers end, and cut what is left."""
+        """Stop accepting connections, let responses finish, and abort the rest."""
         if self._server is None or self._state is None:
             return
         self._server.close()

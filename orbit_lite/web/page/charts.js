@@ -45,7 +45,7 @@ function logarithmic(values) {
   return { y: value => 100 - 92 * Math.max(0, Math.log10(value) - low) / (high - low), ticks };
 }
 
-/* paths: [class, name of the series, line or area]. read: tells what stands above the chart, for one second. */
+/* paths: [class, name of the series, line or area]. read: returns the caption above the chart, for one second. */
 class Chart {
   constructor(figure, { paths, scale, scaled, label, read }) {
     Object.assign(this, { figure, scale, scaled, label, read, at: null, state: null });
@@ -99,7 +99,7 @@ class Chart {
     this.rule(ticks, y);
     this.mark(state);
     this.moving.classList.remove("slide");
-    this.moving.getBBox();  // lets the animation begin anew
+    this.moving.getBBox();  // restarts the animation
     this.moving.classList.add("slide");
     this.tell();
   }

@@ -36,7 +36,7 @@ function tell(isOn, text) {
   $("main").classList.toggle("stale", !isOn);
 }
 
-/* Connects while the page can be seen. Browsers open six connections to a node for all tabs together: a further tab,
+/* Connects while the page is visible. Browsers open six connections to a node for all tabs together: a further tab,
    or /metrics, would never load. */
 function connect() {
   source?.close();

@@ -1,4 +1,4 @@
-// Shows one state of the cluster. All that comes from the cluster becomes text, never HTML.
+// Shows one state of the cluster. Cluster data is rendered as text, never HTML.
 
 const $ = id => document.getElementById(id);
 const whole = new Intl.NumberFormat("en");
@@ -29,7 +29,7 @@ const count = (number, one, many) => `${whole.format(number)} ${number === 1 ? o
 const kind = node => node.state.replace(" ", "-");
 const latest = values => values[values.length - 1] ?? 0;
 
-/* Keeps one child of `parent` for each item, and updates it: what has focus keeps it. */
+/* Keeps one child of `parent` for each item, and updates it: the focused element keeps its focus. */
 function list(parent, items, key, make, update) {
   const before = new Map([...parent.children].map(child => [child.dataset.key, child]));
   items.forEach((item, place) => {
@@ -162,7 +162,7 @@ function updateNode(row, node) {
   row.children[4].textContent = isDown ? "–" : span(node.uptime);
 }
 
-/* Tells when the next certificate expires. Nodes renew theirs long before. */
+/* Shows when the next certificate expires. Nodes renew theirs long before. */
 function certificates(state) {
   const note = $("certificates");
   const [first] = state.nodes.filter(node => node.certificate_expires).sort((a, b) => a.certificate_expires - b.certificate_expires);
@@ -173,7 +173,7 @@ function certificates(state) {
   note.classList.toggle("soon", left < 7 * 86400);
 }
 
-/* Leads to the other nodes when this one is gone. */
+/* Links to the other nodes when this one is gone. */
 function lost(state) {
   const others = state?.nodes.filter(page) ?? [];
   say("trouble", state ? "This page has lost its node." : "The node does not know its cluster yet.");
