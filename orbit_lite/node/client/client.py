@@ -198,7 +198,7 @@ class OrbitClient(ActorAccess):
                 way = await failover.after(way, error, deadline, doubt)
                 left = max(0.0, deadline - monotonic())
         value, home = read_result(reply)
-        if home is not None and not way.peer.crossed(home[0]):
+        if home is not None:
             self._nodes.passed_on(reference, way, *home)
         return parse_result(value)
 
@@ -219,7 +219,10 @@ class OrbitClient(ActorAccess):
                 async with aclosing(peer.stream(call, timeout=max(0.0, deadline - monotonic()))) as replies:
                     async for reply in replies:
                         has_begun = True
-                        yield parse_result(read_result(reply)[0])
+                        value, home = read_result(reply)
+                        if home is not None:
+                            self._nodes.passed_on(reference, way, *home)
+                        yield parse_result(value)
                 return
             except OrbitError as error:
                 if has_begun:

@@ -140,7 +140,7 @@ class Nodes:
 
     def passed_on(self, key: Hashable, way: Way[ShardedPeer], node_id: str, url: str) -> None:
         """Record that a node forwarded a call to the actor's home."""
-        if (endpoint := self.homes.passed_on(key, way, url)) is not None:
+        if not way.peer.crossed(node_id) and (endpoint := self.homes.passed_on(key, way, url)) is not None:
             home = self.homes.learn(url, endpoint, self._peer(self.pool.channel(endpoint.url, retry=False)))
             self._spawn(self._meet(url, home, node_id), f"meet {endpoint}")
 

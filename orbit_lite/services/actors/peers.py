@@ -86,12 +86,14 @@ class PeerStreams:
     async def pass_on_stream(
         self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
     ) -> AsyncGenerator[bytes, None]:
-        """Like `pass_on`, for a streaming method."""
-        _, peer = await self._find(node_id)
+        """Like `pass_on`, for a streaming method. Only the first reply names the home."""
+        endpoint, peer = await self._find(node_id)
+        home = self._name_home(node_id, endpoint)
         replies = peer.stream(with_forwards(call, attempts), timeout=timeout, metadata=metadata)
         async with aclosing(replies):
             async for reply in replies:
-                yield reply
+                yield reply if home is None else with_home(reply, *home)
+                home = None
 
     async def pass_on(
         self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None

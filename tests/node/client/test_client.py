@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from orbit_lite.actors import actor
 from orbit_lite.actors.routing import refuse_repeat
 from orbit_lite.backoff import Backoff
 from orbit_lite.converters.actors import with_home, write_result
@@ -23,7 +24,7 @@ from orbit_lite.errors import (
     OrbitError,
 )
 from orbit_lite.model import Attempt, InvocationRequest, JsonText, NodeId
-from orbit_lite.node import OrbitClient
+from orbit_lite.node import OrbitClient, OrbitNode
 from orbit_lite.rpc import Address, BreakerConfig, Deadline, Metadata, Server, Unavailable, deadline_scope
 from orbit_lite.services import ActorsService, OrbitConnectionService
 
@@ -109,6 +110,28 @@ async def test_a_node_that_is_cut_off_or_stops_spoils_no_call(start: Any, error:
         assert {await call(client) for _ in range(50)} == {"good"}
         assert [value async for value in client.actor("Account", "a").stream("all")] == ["good"]
     assert bad.calls < 10
+
+
+@actor("Feed")
+class Feed:
+    async def read(self) -> AsyncIterator[int]:
+        yield 1
+        yield 2
+
+
+async def test_a_client_that_only_streams_learns_the_home() -> None:
+    async with (
+        OrbitNode(port=0, actors=[Feed]) as home,
+        OrbitNode(port=0, seed_nodes={home.node_id: home.url}) as desk,
+        OrbitClient(desk.url) as client,
+    ):
+        await desk.wait_for_members(2)
+        assert desk.server is not None
+        forwarded, made = desk.server.stats.method("/orbit.lite.Actors/Stream").requests, 0
+        while sum(forwarded.counts) == made:
+            assert [value async for value in client.actor(Feed, "news").read()] == [1, 2]
+            made += 1
+            assert made < 200
 
 
 async def test_a_call_that_may_have_run_does_not_run_again(start: Any) -> None:
