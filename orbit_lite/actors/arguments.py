@@ -97,7 +97,7 @@ def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
 
 
 def hold_arguments(args: Sequence[Json]) -> tuple[Json, ...] | str:
-    """Return the arguments as a call within the node holds them until its turn: immutable values, else their text.
+    """Return the arguments in the form that a queued local call holds: immutable values, or else their text.
 
     Raises SerializationError when an argument is not a JSON value; the message says which.
     """

@@ -1,9 +1,8 @@
 """Fast path: run a call in one step, if its actor is idle here and its method waits for nothing.
 
-Nothing else happens on this node during such a step, so the call needs no place among the calls in flight, no turn in
-the mailbox and no timer. If the method waits for something after all, it has begun, and `Cell.go_on` runs the rest:
-from then on the call has all that. Whatever is unusual is left to `ActorSystem.handle` from the beginning.
-tests/actors/test_at_once.py compares both ways.
+Nothing else happens on this node during such a step, so the call needs no in-flight slot, no turn in the mailbox and no
+timer. If the method does suspend, the call gets all three, and `Cell.go_on` runs the rest. `ActorSystem.handle` takes
+every unusual call from the start. tests/actors/test_at_once.py compares both paths.
 """
 
 from __future__ import annotations
@@ -24,17 +23,17 @@ from orbit_lite.model.json import parse_strictly
 
 __all__ = ["Begun", "run_at_once"]
 
-#: Most bytes of arguments. Parsed, they take so little memory that it need not be counted.
+#: Maximum bytes of arguments. Parsed, they take so little memory that it need not be counted.
 _SHORT = 256
 #: Integers below this are written without checking their size.
 _SMALL = 1 << 64
 
 
 class Begun:
-    """A call that has taken its first step, and goes on in the same task: await `Cell.go_on` before anything else.
+    """A call that has taken its first step and continues in the same task: await `Cell.go_on` before anything else.
 
-    work: what is left of its method. token: sets `current_call` back in the end. Until then that is the call, or one
-    that it waits for.
+    work: what is left of its method. token: resets `current_call` at the end. Until then, `current_call` is this call
+    or one it awaits.
     """
 
     __slots__ = ("call", "cell", "token", "work")
@@ -47,10 +46,10 @@ class Begun:
 
 
 def run_at_once(cell: Cell, name: str, text: JsonText, call_id: str, timeout: float | None) -> str | Begun | None:
-    """Run a call that no actor makes, and return its result as JSON text, or a `Begun` if one step was not enough.
+    """Run a call from a non-actor, and return its result as JSON text, or a `Begun` if one step was not enough.
 
-    Return None if this is no call for the fast path; then nothing has happened.
-    name, text: the method's name, and its arguments. timeout: seconds; None = the actor's own limit.
+    Return None, with no side effects, if the fast path does not apply. name, text: the method's name, and its
+    arguments. timeout: seconds; None = the actor's own limit.
     """
     mailbox, method = cell.mailbox, cell.actor_type.methods.get(name)
     if (

@@ -1,8 +1,8 @@
 """A call in an actor system: its stages, and how it is ended early.
 
 A call runs in its caller's task. To end it early, we resolve its future while it waits in a mailbox, and cancel the
-task at any other time. The task takes our cancellation back (`uncancel`) and raises an error that says what happened.
-A cancellation by anybody else passes through.
+task at any other time. The task undoes our cancellation (`uncancel`) and raises an error that says what happened. A
+cancellation by anybody else propagates.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ current_call: contextvars.ContextVar[ActorCall | None] = contextvars.ContextVar(
 
 
 def call_ids() -> Iterator[str]:
-    """Return an endless supply of ids for calls; no other program makes the same."""
+    """Return an endless supply of globally unique call ids."""
     return map(f"{secrets.token_urlsafe(9)}-{{}}".format, itertools.count(1))
 
 
@@ -59,7 +59,7 @@ class ActorCall(Call):
     # Most calls use few of these.
     stage = Stage.SEEKING
     loop: asyncio.AbstractEventLoop | None = None
-    """The running one, if it is known: to ask for it costs a system call."""
+    """The running loop, if known: looking it up costs a system call."""
     turn: asyncio.Future[OrbitError | None] | None = None
     task: asyncio.Task[Any] | None = None
     ending: OrbitError | None = None
@@ -72,7 +72,7 @@ class ActorCall(Call):
     has_counted = False
     """Whether a transaction of the method has committed."""
     since: int | None = None
-    """When the transaction began that the method runs."""
+    """The start time of the transaction that the method runs."""
     away: NodeId | None = None
     """The node to which the call was sent."""
     waits_since = 0.0
@@ -84,7 +84,7 @@ class ActorCall(Call):
     def identify(self) -> str:
         """Return the call's id; empty if it has none and nobody can repeat the call that it is part of.
 
-        The id follows from the caller's id, so that a method that runs again makes its calls under the same ids. Calls
+        The id derives from the caller's id, so that a method that runs again makes its calls under the same ids. Calls
         to the same method of the same actor are counted.
         """
         if not self.id and self.caller is not None and (origin := self.caller.identify()):
@@ -105,13 +105,13 @@ class ActorCall(Call):
             self.attempt = max(self.attempt, Attempt.AGAIN)
 
     def enter(self, stage: Stage) -> None:
-        """Begin a stage in which `cut` cancels the running task. Ask `was_cut` when the stage ends."""
+        """Begin a stage in which `cut` cancels the running task. Check `was_cut` when the stage ends."""
         task = self.task = asyncio.current_task(self.loop)
         self.stage = stage
         self._cancels = 0 if task is None else task.cancelling()
 
     def end(self) -> None:
-        """Mark the call as over. Tasks that its method left behind do not belong to it any more."""
+        """Mark the call as ended. Tasks that its method left behind do not belong to it any more."""
         self.is_over = True
         self.parent = self.caller = self.task = self.hold = None
 
@@ -131,7 +131,7 @@ class ActorCall(Call):
     # ------------------------------------------------------------ an early end
 
     def cut(self, reason: str, kind: type[OrbitError] = DrainingError) -> bool:
-        """End the call with an error of this kind; cancel its method if it runs. Return False if it ends already."""
+        """End the call with an error of this kind, cancelling a running method. Return False if already ending."""
         return self._end(kind, f"was cut off {self.stage.value}: {reason}")
 
     def expire(self) -> None:
@@ -152,7 +152,7 @@ class ActorCall(Call):
         return True
 
     def was_cut(self) -> bool:
-        """Take our cancellation back, and return whether the caller should get `ending`.
+        """Undo our cancellation, and return whether the caller should get `ending`.
 
         Return False if `cut` and `expire` were not called, or if somebody else cancelled the task, too.
         """

@@ -63,7 +63,7 @@ class Surroundings:
 
     spawn: runs a coroutine as a task, and logs its failure. on_gone: is called once for each cell, when it has closed:
     forget the cell, and let no call enter it. tenancy: says which actors may run here. locks: knows which of them
-    transactions hold. circles: looks after calls that wait.
+    transactions hold. circles: checks waiting calls for deadlocks.
     """
 
     node_id: NodeId
@@ -115,7 +115,7 @@ class Cell:
         self.mailbox: Mailbox[ActorCall] = Mailbox(actor_type.mailbox_size(around.config), around.config.mailbox_bytes)
         self.time_limit = actor_type.invocation_timeout(around.config)
         self.calls = 0
-        self.loop = asyncio.get_running_loop()  # kept, because each call needs it, and to ask costs a system call
+        self.loop = asyncio.get_running_loop()  # cached: each call needs it, and a lookup costs a system call
         self.last_used = self.loop.time()
         self.epoch = epoch
         self.around = around
@@ -139,7 +139,7 @@ class Cell:
     ) -> _Result:
         """Wait for the call's turn, run the method, give the turn to the next.
 
-        give: turns the method's result into the caller's. sink: takes each value of a method that gives many.
+        give: turns the method's result into the caller's. sink: takes each value of a streaming method.
         """
         method = self._method_for(call, gives_many=sink is not None)
         if is_first := self.mailbox.admit(call):
@@ -174,7 +174,7 @@ class Cell:
     async def _complete(
         self, call: ActorCall, work: Awaitable[Any], give: Callable[[object, str], _Result], *, gives_many: bool = False
     ) -> _Result:
-        """Wait for a method's end, and return what its caller gets."""
+        """Wait for a method to finish, and return the caller's result."""
         try:
             result = await work
         except BaseException as error:
@@ -182,7 +182,7 @@ class Cell:
                 raise
             raise told from error
         if call.ending is not None:
-            call.was_cut()  # the method returned all the same
+            call.was_cut()  # the method returned anyway
         if self.epoch and not self.may_run():
             raise self._lease_over(call, Executed.MAYBE)
         return give(None, "the result") if gives_many else self._result(call, result, give)
@@ -237,7 +237,7 @@ class Cell:
             raise call.ending or refusal
 
     def let_in(self, call: ActorCall) -> bool:
-        """Let a call run while the method waits that has caused it. Return whether the actor's class allows that."""
+        """Let a call run while the method that caused it waits. Return whether the actor's class allows that."""
         if not self.actor_type.is_reentrant or not self.mailbox.let_in(call):
             return False
         if not call.take_turn():
@@ -247,7 +247,7 @@ class Cell:
     async def _pour(
         self, call: ActorCall, values: Any, give: Callable[[object, str], _Result], sink: Callable[[_Result], Any]
     ) -> None:
-        """Run a method that gives many values. It makes the next value once the caller has taken the last one."""
+        """Run a streaming method. It produces the next value once the caller has taken the last one."""
         async with aclosing(values):
             async for value in values:
                 result = self._result(call, value, give)
@@ -306,13 +306,13 @@ class Cell:
             self.pass_on(call)
 
     def _begin_anew(self) -> None:
-        """End the actor's life after its last call. Those that wait begin the next one."""
+        """End the actor's life after its last call. Waiting calls begin the next one."""
         self.last_used = self.loop.time()
         self.mailbox.end_life()
         self._wind_up()
 
     def _let_read(self, call: ActorCall) -> None:
-        """Let those that wait behind a read-only call run beside it, if they are read-only, too."""
+        """Let read-only calls queued behind a read-only call run concurrently with it."""
         while call.is_reading and (beside := self.mailbox.next_reader()) is not None:
             if not beside.take_turn():
                 self.mailbox.finish(beside)
@@ -379,7 +379,7 @@ class Cell:
         return Tentative.of(render_json(result, name), self._held(self.calls + 1))
 
     def _held(self, turn: int) -> Held:
-        """Return what the transaction holds here. turn: see there."""
+        """Return what the transaction holds here. turn: see `Held`."""
         return Held(self.around.node_id, self._lock_number(), None, turn)
 
     def _lock_number(self) -> int:
@@ -387,7 +387,7 @@ class Cell:
         return 0 if locks is None or holder is None else locks.number(holder)
 
     def unlock(self, transaction: TransactionContext, change: Change | None) -> bool:
-        """End a transaction's lock. change: what was committed; None: the actor is as it was before.
+        """Release a transaction's lock. change: what was committed; None: the actor is as it was before.
 
         Return False if the transaction did not hold the lock any more, or another node may run the actor by now.
         """
@@ -418,11 +418,11 @@ class Cell:
         """See Lockable. An actor without a record stays as it is."""
 
     def _is_locked_by(self, transaction: TransactionContext) -> bool:
-        """Return False if the transaction's only call left in the moment of its turn, so that nobody will end it."""
+        """Return False if the transaction's only call left just as its turn came, so nothing would unlock the actor."""
         return self.around.locks is not None and self.around.locks.has(self, transaction)
 
     def _end_transaction(self, change: Change | None) -> bool:
-        """Take over what was committed, or undo it. Return whether the actor's life goes on."""
+        """Apply the committed change, or roll back. Return whether the actor's life continues."""
         return True  # an actor without a record stays as it is
 
     # ------------------------------------------------------------ the right to live here
@@ -448,7 +448,7 @@ class Cell:
     # ------------------------------------------------------------ life
 
     def _open(self, opener: ActorCall | None) -> None:
-        """Make the instance and activate it. opener: the call that needs it, so that `on_activate` closes no circle."""
+        """Create and activate the instance. opener: the triggering call, to detect cycles through `on_activate`."""
         self.mailbox.begin()
         if self.mailbox.is_moving:
             self._close(Moved("the actor has moved"))
@@ -513,7 +513,7 @@ class Cell:
             await self.instance.on_deactivate()
 
     def _enter_hook(self, name: str, opener: ActorCall | None) -> ActorCall:
-        """Return a call that stands for the hook, as the parent of all calls that the hook makes."""
+        """Return a call that represents the hook, as the parent of all calls that the hook makes."""
         hook = ActorCall(self.around.caller, self.reference, name, opener)
         hook.enter(Stage.RUNNING)
         current_call.set(hook)
@@ -562,7 +562,7 @@ class Cell:
             self._rest()
 
     def move(self) -> None:
-        """Deactivate the actor after its running call or transaction. Calls that wait then raise `Moved`."""
+        """Deactivate the actor after its running call or transaction. Waiting calls then raise `Moved`."""
         self.mailbox.is_moving = True
         self._request_retirement()
 

@@ -1,10 +1,10 @@
 """Conversion of values to JSON and back: dataclasses, dates, decimals, bytes, and lists, maps and unions of them.
 
-cattrs does it. What we add makes it exact: a value fits its annotation, or it is refused.
+cattrs does the work. This module makes it strict: it rejects values that do not fit their annotation.
 
 - A class keeps fields that it does not know and writes them back, as protobuf does. So programs of different versions
-  can keep an object or pass it on, and no part is lost.
-- A member of a union is written as `{"Order": …}`, unless it is plain JSON, or the only member beside None.
+  can store or forward an object without losing data.
+- A member of a union is written as `{"Order": …}`, unless it is plain JSON, or the only member besides None.
 - Sets are written in a fixed order, so equal values have equal texts.
 """
 
@@ -39,7 +39,7 @@ converter = Converter()
 def _dump_of(kind: Any) -> _Dump:
     try:
         return converter.get_unstructure_hook(kind)
-    except RecursionError:  # a class that contains itself: cattrs is still at work on it
+    except RecursionError:  # a recursive class: cattrs is still building its hook
         return lambda value: converter.unstructure(value, kind)
 
 
@@ -184,7 +184,7 @@ def _is_map(kind: Any) -> bool:
 
 
 def _key_type(kind: Any) -> type:
-    """Return whether keys of a kind are texts or integers as JSON values. JSON has text only, so we write "5" for 5."""
+    """Return the JSON type of these keys: str or int. JSON keys must be strings, so we write "5" for 5."""
     types: set[type] = set()
     if isinstance(kind, EnumType):
         types = {type(member.value) for member in iter(kind)}  # type: ignore[var-annotated]
@@ -351,7 +351,7 @@ def _load_union(kind: Any) -> _Load:
     return load
 
 
-# ---------------------------------------------------------------- what goes before all others
+# ---------------------------------------------------------------- hooks that take precedence
 
 
 def _is_plain(kind: Any) -> bool:

@@ -1,4 +1,4 @@
-"""ActorSystem: the actors of one node, and the way to all others.
+"""ActorSystem: the actors of one node, and the route to all others.
 
 A call for an actor that is active here runs in its `Cell` at once. For any other call, `Seeker` finds the place: a new
 cell here, or another node, to which the Invoker sends the call.
@@ -80,9 +80,9 @@ _log = logging.getLogger("orbit_lite.actors")
 
 _Result = TypeVar("_Result")
 
-#: Pauses between retries when the actor's node shuts down or is gone, and the number of retries: some seconds in all,
-#: in which a restarting node gives its actors away. Calls that may have run, and those of actors that keep state, are
-#: retried until their deadline: the cluster finds a new home when the lease of a dead node is over.
+#: Backoff and retry limit when the actor's node is shutting down or gone. They add up to a few seconds, in which a
+#: restarting node hands off its actors. Calls that may have run, and calls to durable actors, are retried until their
+#: deadline: the cluster finds a new home when a dead node's lease expires.
 _PAUSE, _RETRIES = Backoff(0.05, 2.0, growth=2.0, low=0.5, high=1.0), 6
 #: Arguments above this size count twice while the message that brought them is kept, too.
 _LARGE = 4_096
@@ -91,10 +91,10 @@ _LARGE = 4_096
 class ActorSystem:
     """Runs the actors of one node; implements InvocationHandler for peers and ActorCaller for the node's own program.
 
-    registry: types hosted here; more may be registered at any time. invoker: the way to other nodes. directory: says
-    where each actor lives. records: keep the state of durable actors; None: this node hosts none, and runs no
-    transactions. coordinators: the way to the transactions of other nodes; None: there are no other nodes.
-    `start` begins the sweep for idle actors, `drain` and `close` end the system; or use `async with`.
+    registry: types hosted here; more may be registered at any time. invoker: calls other nodes. directory: says where
+    each actor lives. records: keep the state of durable actors; None: this node hosts none, and runs no transactions.
+    coordinators: reaches the transactions of other nodes; None: there are no other nodes. `start` begins the sweep for
+    idle actors, `drain` and `close` end the system; or use `async with`.
     """
 
     def __init__(
@@ -123,7 +123,7 @@ class ActorSystem:
         )
         locks = None if self._transactions is None else self._transactions.locks
         self._cells: dict[AddressableReference, Cell] = {}
-        #: Looks for calls that wait for each other.
+        #: Detects deadlocks between calls.
         self.circles = Circles(
             node_id, self._cells, self._in_flight, coordinators, wound=self._wound, spawn=self._spawn
         )
@@ -148,7 +148,7 @@ class ActorSystem:
 
     @cached_property
     def _loop(self) -> asyncio.AbstractEventLoop:
-        """The running loop, kept because each call needs it, and to ask for it costs a system call."""
+        """The running loop, cached because each call needs it and a lookup costs a system call."""
         return asyncio.get_running_loop()
 
     # ------------------------------------------------------------ calling
@@ -249,7 +249,7 @@ class ActorSystem:
         pass_on: PassOn | None = None,
         sink: Sink | None = None,
     ) -> JsonText:
-        """Serve a peer's or client's call: run it, or pass it on; InvocationHandler.
+        """Serve a peer's or client's call: run it, or forward it; InvocationHandler.
 
         Arguments and results stay text here: the actor's node parses the arguments when the call has its turn.
         """
@@ -284,8 +284,8 @@ class ActorSystem:
                         return await self._take_part(cell, call, request.transaction)
                     return await cell.run(call, render_json, sink)
                 except Moved:
-                    cell, attempts = None, min(attempts, 1)  # it had found its actor, so it goes in no circle
-                    if call.attempt > request.attempt:  # its method began here, and gave way to a transaction
+                    cell, attempts = None, min(attempts, 1)  # it reached its actor, so this is no routing loop
+                    if call.attempt > request.attempt:  # its method began here, and yielded to a transaction
                         request, pass_on = dataclasses.replace(request, attempt=call.attempt), None
         except BaseException as error:
             failure = _kind(error, is_away=isinstance(found, Forward))
@@ -328,7 +328,7 @@ class ActorSystem:
         return None if found is None else self._go_on(found, began)
 
     async def _leave(self, call: ActorCall, answer: Awaitable[JsonText], began: float) -> JsonText:
-        """Wait for the answer of the node that has got the call."""
+        """Wait for the answer to a forwarded call."""
         try:
             return await answer
         except BaseException as error:
@@ -339,7 +339,7 @@ class ActorSystem:
             self._in_flight.remove(call)
 
     async def _go_on(self, begun: Begun, began: float) -> JsonText:
-        """Look after a call that has begun at once, until it ends."""
+        """Track a call that started on the fast path until it ends."""
         call = begun.call
         stats = self.stats.method(f"{call.reference.addressable_type}.{call.method}")
         self._in_flight.take_over(call)
@@ -366,11 +366,11 @@ class ActorSystem:
         self.stats.method(name).failed(failure, monotonic() - began)
 
     def hold(self) -> None:
-        """Let new calls of `handle` wait until `let_in`. Transactions go on."""
+        """Block new calls to `handle` until `let_in`. Transactions continue."""
         self._gate = asyncio.Event()
 
     def let_in(self) -> None:
-        """Let the waiting calls go on. A second call has no effect."""
+        """Release the blocked calls. A second call has no effect."""
         gate, self._gate = self._gate, None
         if gate is not None:
             gate.set()
@@ -383,7 +383,7 @@ class ActorSystem:
         arguments: JsonText | tuple[Json, ...],
         timeout: float | None,
     ) -> ActorCall:
-        """Make a call and count it; `InFlight.remove` must follow. Its deadline is not later than its caller's."""
+        """Create a call and count it; `InFlight.remove` must follow. Its deadline is not later than its caller's."""
         limit = timeout
         if limit is None:
             limit = self._time_limit(reference.addressable_type) if cell is None else cell.time_limit
@@ -424,7 +424,7 @@ class ActorSystem:
     ) -> OrbitError | None:
         """Wait until the cluster may have found another home for an actor whose node did not answer the call.
 
-        doubt: the first error after which the call may have run; then only a durable actor takes it again. Returns it.
+        doubt: the first error after which the call may have run; then only a durable actor accepts a retry. Returns it.
         Raises the error if another attempt is useless.
         """
         now = asyncio.get_running_loop().time()
@@ -449,7 +449,7 @@ class ActorSystem:
         return None if actor_type is None else actor_type.state is not None
 
     def _hand_on(self, call: ActorCall, node_id: NodeId) -> float:
-        """Leave the call to another node. Return the seconds that it has left."""
+        """Hand the call to another node. Return the seconds that it has left."""
         self._in_flight.hand_over(call, node_id)
         if _log.isEnabledFor(logging.DEBUG):
             _log.debug("> %s to %s", call, node_id, extra={"node": str(node_id)})
@@ -512,7 +512,7 @@ class ActorSystem:
             except OrbitError as error:
                 failures += 1
                 pause = _PAUSE.after(failures, random.random())
-                # Once only: the transaction holds other actors meanwhile. It runs again when it has let them go.
+                # Retry only once: the transaction holds other actors meanwhile. It reruns after releasing them.
                 may_return = error.retryable and error.executed is Executed.NO and failures <= 1
                 if not may_return or isinstance(error, OverloadedError | DeadlockError | TransactionAborted):
                     raise
@@ -544,7 +544,7 @@ class ActorSystem:
     # ------------------------------------------------------------ ending actors
 
     async def start(self) -> None:
-        """Begin to look for idle actors."""
+        """Start the sweep for idle actors."""
         if self._sweeper is None and not self._is_draining:
             self._sweeper = asyncio.create_task(self._sweep(), name=f"sweep actors of {self.node_id}")
 
@@ -589,11 +589,11 @@ class ActorSystem:
         return [reference for reference in self._cells if reference.addressable_type == addressable_type]
 
     async def make_room(self) -> int:
-        """Deactivate some idle actors, those used longest ago first, because others need their places."""
+        """Deactivate some idle actors, least recently used first, to make room for others."""
         return await self._population.thin_out()
 
     async def leave(self, timeout: float) -> None:
-        """End all actors, each when its calls are done; wait at most `timeout` seconds. New calls start them anew."""
+        """End all actors, each when its calls are done; wait at most `timeout` seconds. New calls restart them."""
         with contextlib.suppress(builtins.TimeoutError):
             async with asyncio.timeout(timeout):
                 while self._population.cells:
@@ -604,9 +604,9 @@ class ActorSystem:
         return await self._population.give_way(limit)
 
     async def drain(self, timeout: float) -> ActorsDrained:
-        """Refuse new calls, let those that run and wait finish for `timeout` seconds, cut off the rest, deactivate all.
+        """Refuse new calls, give in-flight calls `timeout` seconds, cut off the rest, and deactivate all actors.
 
-        New calls fail with DrainingError; what a running method calls is still served. `on_deactivate` has its own time
+        New calls fail with DrainingError; calls from running methods are still served. `on_deactivate` has its own time
         limit in addition.
         """
         self._is_draining = self._population.keeps_homes = True
@@ -631,10 +631,10 @@ class ActorSystem:
         return ActorsDrained(max(0, finished), cut, deactivated)
 
     async def close(self) -> None:
-        """End at once: cut off what runs, deactivate all, wait for every task."""
+        """Stop at once: cut off running calls, deactivate all actors, and wait for every task."""
         await self.drain(0.0)
 
-    # ------------------------------------------------------------ looking
+    # ------------------------------------------------------------ inspection
 
     @property
     def types(self) -> tuple[str, ...]:
@@ -664,7 +664,7 @@ class ActorSystem:
         return None if cell is None else self._population.view(cell)
 
     def samples(self) -> Iterator[Sample]:
-        """Yield the served calls, where the others are, and how transactions ended that this node coordinates."""
+        """Yield metrics on served calls, in-flight calls, and the outcomes of transactions coordinated here."""
         yield from self.stats.samples("orbit_actor", "method")
         stages = Counter(call.stage for call in self._in_flight)
         for name, count in self.count_by_type().items():
@@ -691,9 +691,9 @@ class ActorSystem:
 
 
 def _kind(error: BaseException, *, is_away: bool = False) -> str:
-    """Return under which name a failed call is counted here; "" = not at all.
+    """Return the name under which this node counts a failed call; "" = it is not counted.
 
-    is_away: another node got the call. That node counts it, unless it never did get it.
+    is_away: the call was forwarded. The other node counts it, unless it never arrived.
     """
     if is_away and not isinstance(error, NetworkError):
         return ""

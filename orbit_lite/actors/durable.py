@@ -1,15 +1,15 @@
 """One life of a durable actor: the state that its methods build on, and what must be committed.
 
-The life decides and does nothing: `DurableCell` runs the methods, writes the state to bytes, and sends the changes to
-the cluster's records. A call that has succeeded takes three steps:
+The life only makes decisions: `DurableCell` runs the methods, writes the state to bytes, and sends the changes to the
+cluster's records. A call that has succeeded takes three steps:
 
     life.keep(state)                the next method builds on this state
     change = life.change(…)         all that the calls since the last change did
     life.accept(change, now=…)      it is on its way to the log, and the next change builds on it
 
 A call outside of a transaction takes them in one go. A transaction keeps the state of each of its calls, and takes the
-other two steps at its end, or `roll_back`. `state` is always what a method finds that runs next, and what the actor
-returns to when a method raises.
+other two steps at its end, or `roll_back`. `state` is always what the next method sees, and what the actor returns to
+when a method raises.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ class DurableLife:
         self.epoch = claimed.epoch
         #: The record's version once the last accepted change is committed.
         self.version = claimed.version
-        #: How the next method finds the state; None: the last one deleted the record.
+        #: The state that the next method sees; None: the last one deleted the record.
         self.state: bytes | None = state
         self._saved: bytes | None = state
         #: What the calls since the last accepted change have recorded, and the names of calls that they have cancelled.
         self._later: list[LaterCall | str] = []
-        self._kept = 0  # so many are from calls that have succeeded
+        self._kept = 0  # this many are from successful calls
         self._repeated = {call: (now, answer) for call, answer in claimed.repeated.items()}
 
     @property
@@ -88,7 +88,7 @@ class DurableLife:
         return replace(change, later=later, cancelled=tuple(item for item in last.values() if isinstance(item, str)))
 
     def accept(self, change: Change, *, now: float) -> None:
-        """Build on a change of this life, which is on its way to the log. If it gets lost, this life is over."""
+        """Build on a change of this life, which is on its way to the log. If it gets lost, this life ends."""
         self.version = change.version
         self._saved = self.state = change.state
         self._later, self._kept = [], 0

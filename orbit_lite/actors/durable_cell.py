@@ -1,8 +1,8 @@
-"""A cell whose actor has a `state` that survives.
+"""A cell whose actor has a durable `state`.
 
-Methods do not wait for the disk, their callers do. Whatever leaves the actor waits for the commits of the calls before
-it, and a reply for its own, too, so nobody learns of a state that gets lost. When a commit is lost all the same, the
-actor's life ends: the calls that depend on it fail, and those that wait in the mailbox begin a new life.
+Methods do not wait for the disk; their callers do. Outgoing calls and replies wait for earlier commits, and a reply
+also waits for its own, so nobody observes a state that is later lost. If a commit is lost anyway, the actor's life
+ends: the calls that depend on it fail, and the calls in the mailbox begin a new life.
 """
 
 from __future__ import annotations
@@ -52,20 +52,20 @@ _log = logging.getLogger("orbit_lite.actors")
 
 _Result = TypeVar("_Result")
 
-#: Most bytes of a state, so that it fits into an entry of the log.
+#: Maximum bytes of a state, so that it fits into a log entry.
 _LARGEST = 1_000_000
-#: Most seconds before a method runs again whose transaction had to give way.
+#: Maximum seconds before a method reruns after its transaction had to yield.
 _PAUSE = 0.01
-#: Begins the answer of a call that failed. `InvocationFailed.raised` and the message follow, each on a line of its own.
-#: No JSON text begins with it.
+#: Prefix of a failed call's answer. `InvocationFailed.raised` and the message follow, each on a line of its own. No
+#: JSON text begins with it.
 _FAILED = "!"
 
 
 class DurableCell(Cell):
     """One durable actor.
 
-    life: None before the claim, and once the life is over. To commit what the actor's calls did, take `life.change()`,
-    hand it to the records, let the life accept it, and `follow` the commit.
+    life: None before the claim, and once the life has ended. To commit what the actor's calls did, take
+    `life.change()`, hand it to the records, let the life accept it, and `follow` the commit.
     """
 
     keeps_state = True
@@ -84,7 +84,7 @@ class DurableCell(Cell):
     ) -> None:
         super().__init__(actor_type, reference, around, epoch=epoch)
         self._state_type = state_type
-        self._given: Any = None  # the state as an object, as the actor got it or as we have found it there since
+        self._given: Any = None  # the state object that we last gave the actor or saw on it
         self._records = records
         self._claimed = Life(0)
         self._commit: asyncio.Future[None] | None = None  # the last one, until it is durable
@@ -100,7 +100,7 @@ class DurableCell(Cell):
         give: Callable[[object, str], _Result],
         sink: Callable[[_Result], Awaitable[None]] | None = None,
     ) -> _Result:
-        """Do as `Cell.run`, but let nothing out before the state that it tells of is durable."""
+        """Like `Cell.run`, but hold back all output until the state that it reflects is durable."""
         call.identify()
         while True:
             arguments = call.arguments
@@ -116,7 +116,7 @@ class DurableCell(Cell):
                     if call.stage is Stage.RUNNING and call.ending is None:
                         await self._hold(Stage.SAVING, call)
                     raise
-            # The method's transaction had to give way. Those that wait for the actor go first.
+            # The method's transaction had to yield. Calls waiting for the actor go first.
             call.rewind(arguments)
             await asyncio.sleep(_PAUSE * random.random())
             if call.ending is not None:
@@ -137,7 +137,7 @@ class DurableCell(Cell):
             await asyncio.shield(self._commit)
 
     async def _hold(self, stage: Stage, call: ActorCall) -> None:
-        """Hold back a reply, or a call that the actor makes, until the state that it tells of is durable."""
+        """Hold back a reply, or a call that the actor makes, until the state that it reflects is durable."""
         if self._commit is None:
             return
         call.enter(stage)
@@ -175,7 +175,7 @@ class DurableCell(Cell):
         return result
 
     async def _perform_once(self, call: ActorCall, work: Coroutine[Any, Any, object]) -> object:
-        """Do as `_perform`, unless an attempt of the call has counted already. Then give its answer again."""
+        """Like `_perform`, but if an earlier attempt has taken effect, return its answer instead."""
         with closing(work):
             if (answer := await self._recall(call)) is not None:
                 if not answer.startswith(_FAILED):
@@ -205,7 +205,7 @@ class DurableCell(Cell):
             raise
 
     async def _recall(self, call: ActorCall) -> str | None:
-        """Return the answer of an attempt that has counted; None: none has."""
+        """Return the answer of an attempt that took effect; None: none did."""
         answer = None if self.life is None else self.life.answer(call.id)
         if answer is None:
             await self._saved()  # then the records know the answers of all calls before this one
@@ -239,7 +239,7 @@ class DurableCell(Cell):
         held = self._held(self.calls + 1)
         if call is None or not call.id or not (is_commit or life.has_changed):
             return held
-        # The call has counted from now on, although its method has not ended.
+        # From now on the call has taken effect, although its method has not ended.
         lost = InvocationFailed.of(call.method, self.actor_type.name, "its answer was lost after a transaction of it")
         return replace(held, change=_change(life, call, f"{_FAILED}\n{lost.message}"))
 
@@ -267,7 +267,7 @@ class DurableCell(Cell):
                 method.has_counted = True
         elif method is not None and method is self.mailbox.current:
             life.roll_back()
-            self.instance.state = self._given = self._read(state)  # the method goes on where its transaction began
+            self.instance.state = self._given = self._read(state)  # the method resumes with its earlier state
         elif life.has_changed:
             life.roll_back()
             self._restore()
@@ -324,8 +324,8 @@ class DurableCell(Cell):
     def _keep(self, call: ActorCall | None = None, result: object = None) -> None:
         """Commit the state if it has changed, and with it the result of the call that changed it.
 
-        A repeated call leaves its result in any case, so that an earlier attempt that is late cannot run. So does a
-        call that has counted, because a transaction of it has committed.
+        A repeated call always stores its result, so that a delayed earlier attempt cannot run. So does a call that has
+        taken effect through a committed transaction.
         """
         life, state = self._living(), self._written()
         if life.has_recorded() and held_state(state) is not None:
@@ -352,9 +352,9 @@ class DurableCell(Cell):
             self.life = None
 
     def follow(self, commit: Awaitable[None]) -> None:
-        """Hold back what leaves the actor until this commit is durable. If it gets lost, the actor's life ends.
+        """Hold back the actor's output until this commit is durable. If it gets lost, the actor's life ends.
 
-        Later commits must not succeed when this one is lost: the records see to that, because each builds on the last.
+        Later commits must not succeed when this one is lost: the records ensure that, because each builds on the last.
         """
         self._commit = asyncio.ensure_future(commit)
         self._commit.add_done_callback(partial(self._committed, self.life))
@@ -368,14 +368,14 @@ class DurableCell(Cell):
             self.life = None
             self._is_dropped = True
             if self.mailbox.state is MailboxState.LOCKED:
-                self._begin_anew()  # the transaction has read what was not saved, and cannot commit
+                self._begin_anew()  # the transaction has read unsaved state, and cannot commit
             elif self.mailbox.current is None:
                 self.retire()
             for call in self.mailbox.running:
                 call.cut("the actor's state was not saved", ChangeRefused)
 
     def _living(self) -> DurableLife:
-        """Return the actor's life. Raises ChangeRefused if it is over."""
+        """Return the actor's life. Raises ChangeRefused if it has ended."""
         if self.life is None:
             raise ChangeRefused(f"{quote(str(self.reference))} begins a new life", executed=Executed.NO)
         return self.life
@@ -414,7 +414,7 @@ class DurableCell(Cell):
             if self.life is not None:
                 self._keep()
             if self.life is not None and not self.life.version:
-                # Only a claim is in the records. It goes, else each key that anybody asks for would stay there.
+                # The record holds only a claim. Delete it, or every key ever requested would stay there.
                 self._records.commit(ChangeSet((Change(self.reference, self.life.epoch, 0, 1),)))
         finally:
             if self._commit is not None:

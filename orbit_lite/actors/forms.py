@@ -29,7 +29,7 @@ class Form:
 
     @property
     def is_known_by_type(self) -> bool:
-        """Whether a value fits as soon as its type does."""
+        """Whether checking a value's type is enough to validate it."""
         return self.plain is not None and not self.plain.items
 
     def dump(self, value: object, name: str) -> Json:
@@ -42,7 +42,7 @@ class Form:
         return done
 
     def load(self, value: Json, name: str) -> Any:
-        """Return the value that the JSON stands for. Raises SerializationError, which begins with `name`."""
+        """Convert JSON to a value. Raises SerializationError, which begins with `name`."""
         try:
             return self.from_json(value, self.annotation)
         except Exception as error:  # the constructors of users' classes may raise anything

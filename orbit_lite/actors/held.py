@@ -1,7 +1,7 @@
 """How a durable actor takes part in a transaction whose coordinator is outside the cluster.
 
 All operations run as one call, `PREPARE`. It commits a record that holds two states: the one before and the one after.
-Nobody can begin a life of the actor on such a record, so the actor waits for the outcome, also on another node after a
+Nobody can begin a life of the actor on such a record, so the actor waits for the outcome, even on another node after a
 crash. Then one of the two states becomes the record.
 """
 
@@ -23,7 +23,7 @@ __all__ = ["PREPARE", "HeldState", "held_state", "holding", "prepare_method"]
 #: Name of the call. No method of a class has such a name.
 PREPARE: Final = "$prepare"
 
-#: Begins the record of an actor that is held. Neither JSON nor a protobuf message begins with it.
+#: Prefix of a held actor's record. Neither JSON nor a protobuf message begins with it.
 _MARK: Final = b"\x00"
 
 
@@ -48,7 +48,7 @@ def held_state(record: bytes | None) -> HeldState | None:
 
 
 def holding(states: StateType) -> StateType:
-    """Return the same states, and HeldState as one more."""
+    """Extend a state type to accept HeldState as well."""
 
     def dump(state: Any) -> bytes:
         if not isinstance(state, HeldState):

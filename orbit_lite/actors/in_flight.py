@@ -17,7 +17,7 @@ from orbit_lite.model import NodeId
 
 __all__ = ["InFlight"]
 
-#: Bytes that a call takes beside its arguments, roughly.
+#: Approximate bytes that a call takes besides its arguments.
 CALL_SIZE = 2_048
 #: Seconds between two scans of the deadlines, per call in flight: so scans take at most a tenth of the time.
 _LOOK = 1e-6
@@ -26,7 +26,7 @@ _LOOK = 1e-6
 class InFlight:
     """memory: bytes that all calls may hold together.
 
-    Large calls leave room for small ones, so that a sender of many large calls keeps nobody else out: a call takes at
+    Large calls leave room for small ones, so that a sender of many large calls cannot starve others: a call takes at
     most half of the free memory, and parsed arguments leave an eighth of all memory free.
     """
 
@@ -35,7 +35,7 @@ class InFlight:
         self.ended = 0
         self._memory = memory
         self._held = 0
-        # Dicts, not sets: whoever goes through the calls meets them in the same order in each run of a simulation.
+        # Dicts, not sets, so that every run of a simulation iterates in the same order.
         self._calls: dict[ActorCall, None] = {}
         self._away: dict[ActorCall, None] = {}
         self._next_look = math.inf
@@ -74,11 +74,11 @@ class InFlight:
         call.size += size
 
     def all_calls(self) -> list[ActorCall]:
-        """Return the calls that run or wait here, and those that were left to other nodes."""
+        """Return the calls that run or wait here, and those that were forwarded to other nodes."""
         return [*self._calls, *self._away]
 
     def hand_over(self, call: ActorCall, node_id: NodeId) -> None:
-        """Leave a call to another node. It keeps its memory until `remove`, but nobody here ends it or waits for it."""
+        """Hand a call to another node. It keeps its memory until `remove`, but nobody here ends it or waits for it."""
         self._calls.pop(call, None)
         self._away[call] = None
         call.away = node_id
@@ -86,7 +86,7 @@ class InFlight:
             self._settle()
 
     def take_back(self, call: ActorCall) -> None:
-        """Look after a call again, because another node did not run it or because its deadline has changed."""
+        """Track a call again, because another node did not run it or because its deadline has changed."""
         self._away.pop(call, None)
         call.away = None
         self._calls[call] = None
@@ -94,7 +94,7 @@ class InFlight:
             self._look_at(call.deadline)
 
     def remove(self, call: ActorCall) -> None:
-        """Forget a call that is over."""
+        """Forget a finished call."""
         if not call.is_over:
             call.end()
         self._held -= call.size
@@ -130,7 +130,7 @@ class InFlight:
         if self._timer is not None:
             self._timer.cancel()
         self._next_look = when
-        # In an empty context: the timer must not keep the call alive that sets it.
+        # Use an empty context, so that the timer does not keep the current call alive.
         self._timer = asyncio.get_running_loop().call_at(when, self._look, context=Context())
 
     def _look(self) -> None:
@@ -148,7 +148,7 @@ class InFlight:
             self._look_at(max(earliest, now + len(self._calls) * _LOOK))
 
     def close(self) -> None:
-        """Stop looking at deadlines."""
+        """Stop checking deadlines."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer, self._next_look = None, math.inf

@@ -13,13 +13,12 @@ States, and what may happen in them:
     CLOSED        over
 
 The first call of a transaction locks the actor until `unlock`. Among transactions the oldest goes first, so that they
-never wait for each other in a circle (wound-wait: Rosenkrantz, Stearns, Lewis 1978): an older one has a younger holder
-ended (`is_wanted`), a younger one waits. All other calls keep their place: a transaction passes them only
-instead of a younger one that came before them.
+never deadlock (wound-wait: Rosenkrantz, Stearns, Lewis 1978): an older one aborts a younger holder (`is_wanted`), a
+younger one waits. All other calls keep their place: a transaction overtakes them only by taking a younger one's place.
 
 An actor that calls itself, directly or through other actors of the node, would wait until a time limit ends the call.
-Each call knows its caller, so `Call.circle` finds the circle, and the call is refused. Circles through other nodes are
-not found: their time limits end them.
+Each call knows its caller, so `Call.circle` finds the cycle, and the call is refused. Cycles through other nodes are
+left to `transactions.circles`.
 """
 
 from __future__ import annotations
@@ -50,12 +49,12 @@ class MailboxState(enum.Enum):
 class Call:
     """One call of one actor.
 
-    owner: the system whose actor it is; the same reference with another owner is another actor. parent: the call, of
+    owner: the system that hosts the actor; the same reference with another owner is another actor. parent: the call, of
     any actor, whose method makes this one and waits for it. size: bytes of memory that it holds. transaction: the one
     transaction to which it belongs, or None.
 
     `is_over` is set once the method has returned or will not begin, `is_reading` before `admit` for a call that may run
-    beside others that read.
+    alongside other readers.
     """
 
     __slots__ = ("is_over", "is_reading", "method", "owner", "parent", "reference", "size", "transaction")
@@ -80,7 +79,7 @@ class Call:
         self.transaction = transaction
 
     def end(self) -> None:
-        """Mark the call as over. Tasks that its method left behind do not belong to it any more."""
+        """Mark the call as ended. Tasks that its method left behind do not belong to it any more."""
         self.is_over = True
         self.parent = None  # else tasks that outlive their calls could build an endless chain of them
 
@@ -105,7 +104,7 @@ _NOBODY: frozenset[Any] = frozenset()
 
 
 class Mailbox(Generic[_Call]):
-    """capacity: calls that may wait beside the one that runs. capacity_bytes: memory that they may hold together; a
+    """capacity: calls that may wait behind the running one. capacity_bytes: memory that they may hold together; a
     single call may hold more. holder: the transaction that has locked the actor.
 
     is_moving: waiting calls get no turn, except those of the holder. So the mailbox becomes IDLE while calls wait, and
@@ -155,7 +154,7 @@ class Mailbox(Generic[_Call]):
     def admit(self, call: _Call) -> bool:
         """Take a call. Return True if it has its turn, and `finish` must follow; False if it waits.
 
-        Raises OverloadedError, and changes nothing, when too much waits.
+        Raises OverloadedError, and changes nothing, when the mailbox is full.
         """
         if self.state is MailboxState.IDLE:
             self.state = MailboxState.BUSY
@@ -193,7 +192,7 @@ class Mailbox(Generic[_Call]):
 
     @property
     def has_plain_calls(self) -> bool:
-        """Whether calls run or wait that belong to no transaction."""
+        """Whether any running or waiting call is outside a transaction."""
         if self.holder is None and self.current is not None:
             return True
         return any(call.transaction is None for call in self._waiting)
@@ -202,7 +201,7 @@ class Mailbox(Generic[_Call]):
     def is_wanted(self) -> bool:
         """Whether an older transaction waits for the holder to end.
 
-        So does a new attempt of the same transaction if the end of the last one has not been heard of here.
+        A new attempt of the same transaction also counts, if this node missed the end of the previous one.
         """
         holder = self.holder
         if holder is None or not self._waiting:
@@ -234,7 +233,7 @@ class Mailbox(Generic[_Call]):
         return self.current is not None and self.current.is_reading and self.holder is None
 
     def next_reader(self) -> _Call | None:
-        """Give the next call its turn if it may read beside those that run, and return it; else None."""
+        """Give the next call its turn if it may read alongside the running calls, and return it; else None."""
         if not self._waiting or not self._is_open_to_readers:
             return None
         call = next(iter(self._waiting))
@@ -275,13 +274,13 @@ class Mailbox(Generic[_Call]):
         return None
 
     def lock(self, transaction: TransactionContext) -> None:
-        """Lock the actor for a transaction that the running method has begun; the method itself goes on."""
+        """Lock the actor for a transaction that the running method has begun; the method itself continues."""
         if self.state is not MailboxState.BUSY or self.holder is not None:
             raise self._illegal("lock")
         self.holder = transaction
 
     def unlock(self) -> _Call | None:
-        """End the transaction's lock. Return the call whose turn it is; None: a call runs, or none waits."""
+        """Release the transaction's lock. Return the call whose turn it is; None: a call runs, or none waits."""
         if self.holder is None or self.state not in (MailboxState.LOCKED, MailboxState.BUSY):
             raise self._illegal("unlock")
         self.holder = None
@@ -289,14 +288,14 @@ class Mailbox(Generic[_Call]):
         return self._give_turn() if self.state is MailboxState.LOCKED else None
 
     def retire(self) -> bool:
-        """Begin to deactivate, and `retired` must follow. Return False if the actor is not idle."""
+        """Start deactivation; `retired` must follow. Return False if the actor is not idle."""
         if self.state is not MailboxState.IDLE:
             return False
         self.state = MailboxState.RETIRING
         return True
 
     def end_life(self) -> None:
-        """End the running call's turn and the lock, and begin to deactivate, whoever waits; `retired` must follow."""
+        """End the running call's turn and the lock, and deactivate even if calls wait; `retired` must follow."""
         if self.state not in (MailboxState.BUSY, MailboxState.LOCKED):
             raise self._illegal("end_life")
         self.current = self.holder = None
@@ -304,7 +303,7 @@ class Mailbox(Generic[_Call]):
         self.state = MailboxState.RETIRING
 
     def retired(self) -> bool:
-        """Note that the actor is deactivated. Return True if calls came meanwhile, so that it must start anew."""
+        """Note that the actor is deactivated. Return True if calls arrived meanwhile, so that it must restart."""
         if self.state is not MailboxState.RETIRING:
             raise self._illegal("retired")
         self.state = MailboxState.NEW if self._waiting else MailboxState.CLOSED

@@ -16,7 +16,7 @@ class MessageCodec(Protocol):
     """Writes and reads the messages of one schema language. All but `knows` raise OrbitError."""
 
     def knows(self, cls: Any) -> bool:
-        """Return whether it is the class of such messages."""
+        """Return whether this codec handles the class."""
         ...
 
     def to_json(self, message: Any) -> Json:
@@ -24,7 +24,7 @@ class MessageCodec(Protocol):
         ...
 
     def from_json(self, cls: Any, value: Json) -> Any:
-        """Return the message of this class that the JSON stands for."""
+        """Parse JSON as a message of this class."""
         ...
 
     def encode(self, message: Any) -> bytes:
@@ -32,14 +32,14 @@ class MessageCodec(Protocol):
         ...
 
     def decode(self, cls: Any, data: bytes) -> Any:
-        """Return the message of this class that the bytes stand for."""
+        """Decode bytes as a message of this class."""
         ...
 
 
-#: All that are known.
+#: All known codecs.
 message_codecs: list[MessageCodec] = []
 
 
 def codec_of(cls: Any) -> MessageCodec | None:
-    """Return what writes and reads messages of this class; None: it is another kind of class."""
+    """Return the codec for this class, or None if it is not a message class."""
     return next((codec for codec in message_codecs if codec.knows(cls)), None)

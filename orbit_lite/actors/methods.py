@@ -1,4 +1,4 @@
-"""The methods of an actor class, with what they take and return by their annotations."""
+"""The methods of an actor class, with their annotated argument and result types."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ __all__ = ["Method", "read_only", "refusal"]
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 _READ_ONLY = "__orbit_read_only__"
-#: Kinds of arguments that each method remembers as fitting.
+#: How many valid combinations of argument types each method caches.
 _REMEMBERED = 64
 
 
 def read_only(function: _Function) -> _Function:
-    """Let a method run beside the actor's other read-only methods. It must not change the actor."""
+    """Let a method run concurrently with the actor's other read-only methods. It must not change the actor."""
     setattr(function, _READ_ONLY, True)
     return function
 
@@ -39,7 +39,7 @@ class Method:
 
     gives_many: it is an async generator, for `ActorRef.stream`. takes: names and forms of the arguments; the last one
     repeats where a method takes `*args`, and None stands for any JSON value. result: the form of the result, or of each
-    value; None: it is JSON as it is. `typed` sets both. fitting: types of arguments that need not be looked at.
+    value; None: it is JSON as it is. `typed` sets both. fitting: argument types that need no check.
     """
 
     name: str
@@ -78,11 +78,11 @@ class Method:
     def typed(self, owner: str) -> Method:
         """Return the method with the forms that its annotations ask for.
 
-        Raises ConfigurationError for an annotation that names nothing, or whose values JSON cannot carry.
+        Raises ConfigurationError for an annotation with an undefined name, or whose values JSON cannot carry.
         """
         what = f"actor {owner}: {self.name}"
         try:
-            # Json is a recursive alias: parts of it name it, wherever they are read.
+            # Json is a recursive alias: its name must resolve in every module.
             hints = get_type_hints(self.function, {"Json": Any}, inspect.unwrap(self.function).__globals__)
         except NameError as error:
             problem = f"{what}: {error}; its annotations must exist at run time, at the top level of the module"
@@ -111,7 +111,7 @@ class Method:
     def take(self, addressable_type: str, args: Sequence[Json]) -> tuple[Any, ...]:
         """Return the arguments as the method takes them.
 
-        Raises InvocationFailed (INVALID_ARGUMENT, not executed) for a wrong number, and for one that does not fit.
+        Raises InvocationFailed (INVALID_ARGUMENT, not executed) if the count is wrong or an argument does not fit.
         """
         if not self.least <= len(args) <= self.most:
             takes = str(self.least) if self.least == self.most else f"{self.least} to {self.most:g}"
@@ -136,7 +136,7 @@ class Method:
         return self.takes[:count] + self.takes[-1:] * (count - len(self.takes))
 
     def read_result(self, value: Json) -> Any:
-        """Return the result that JSON stands for. Raises SerializationError."""
+        """Convert JSON to the method's result. Raises SerializationError."""
         try:
             return value if self.result is None else self.result.load(value, "the result")
         except SerializationError as error:

@@ -45,7 +45,7 @@ class Misfit(ValueError):
 
 
 def placed(error: Exception, place: str) -> Misfit:
-    """Return the error of a part as one of the whole. place: where the part is."""
+    """Convert an error in a part to an error of the whole value. place: the part's path."""
     while isinstance(error, ExceptionGroup):  # cattrs collects the errors of a class's fields
         error = error.exceptions[0]
         place += next((f".{note.name}" for note in getattr(error, "__notes__", ()) if hasattr(note, "name")), "")
@@ -75,7 +75,7 @@ class Plain:
         return list in self.kinds and (list not in self.items or self.items[list].has_names)
 
     def fits(self, value: object) -> bool:
-        """Return whether the value is one of them."""
+        """Return whether the value fits the annotation."""
         kind = type(value)
         if kind not in self.kinds:
             return False
@@ -94,7 +94,7 @@ class Plain:
         return value
 
 
-#: Any JSON value. Nobody checks for it.
+#: Any JSON value. It is never checked.
 ANYTHING = Plain("a JSON value", frozenset({NoneType, bool, int, float, str, list, dict}))
 
 
@@ -133,7 +133,7 @@ def _union(annotation: object, args: tuple[object, ...]) -> Plain | None:
     items: dict[type, Plain] = {}
     for arg in args:
         part = plain_of(arg)
-        if part is None or (part.kinds & kinds & {list, dict}):  # of two kinds of lists, `forms` finds the right one
+        if part is None or (part.kinds & kinds & {list, dict}):  # `forms` tells two kinds of lists apart
             return None
         kinds |= part.kinds
         items |= part.items

@@ -1,4 +1,4 @@
-"""The actors that are active on one node: how they come, and how they leave.
+"""The actors that are active on one node: their activation and deactivation.
 
 This module owns the cells and every task that they need: activations, deactivations, releases of homes.
 """
@@ -39,7 +39,7 @@ _HOOKS_AT_ONCE = 64
 _LOOKED_AT_ONCE = 500
 #: Seconds that cancelled methods have to end, when other nodes may already run their actors.
 _CUT_GRACE = 0.1
-#: Rounds in which all actors are deactivated, since the hooks of some may activate others anew.
+#: Rounds in which all actors are deactivated, since the hooks of some may reactivate others.
 _LAST_ROUNDS = 10
 #: Seconds for which `move` waits for busy actors.
 _MOVE_PATIENCE = 2.0
@@ -114,7 +114,7 @@ class Population:
         return LeaseExpired(f"node {self._node_id} may not run {name}: the cluster has no word from it")
 
     async def slow_down(self, call: ActorCall) -> bool:
-        """Wait until the node takes a new actor, if it is crowded. Return whether it waited."""
+        """Wait until the node admits a new actor, if it is crowded. Return whether it waited."""
         now = asyncio.get_running_loop().time()
         delay = self._places.delay(len(self.cells), now, call.deadline)
         if delay is None:
@@ -127,7 +127,7 @@ class Population:
         return True
 
     async def make_room(self) -> None:
-        """Deactivate the idle actor that was used longest ago, unless there is room meanwhile."""
+        """Deactivate the least recently used idle actor, unless room has opened up."""
         async with self._evictions:
             if len(self.cells) < self._places.limit:
                 return
@@ -146,7 +146,7 @@ class Population:
     # ------------------------------------------------------------ ending actors
 
     async def thin_out(self) -> int:
-        """Deactivate the idle actors that were used longest ago, as many as a hundredth of all places."""
+        """Deactivate the least recently used idle actors, up to 1% of the limit."""
         count = max(1, self._places.limit // 100)
         return await self.retire(list(islice(self._places.idle, count)))
 
@@ -177,7 +177,7 @@ class Population:
             move.set_result(None)
 
     async def release_late(self) -> None:
-        """Give back the homes whose release failed before."""
+        """Retry the releases of homes that failed earlier."""
         for reference in self._tenancy.given_up:
             await self._release(reference)
         if not self.cells and not self._tenancy.given_up:
@@ -276,7 +276,7 @@ class Population:
                 _log.error("%s was cut off and does not end, while its actor may run elsewhere", cell.mailbox.current)
         return len(lost)
 
-    # ------------------------------------------------------------ looking
+    # ------------------------------------------------------------ inspection
 
     def count(self, addressable_type: str | None = None) -> int:
         """Return the number of actors active here, of one type or of all."""

@@ -13,7 +13,7 @@ _Result = TypeVar("_Result")
 
 
 class OtherNodes(Invoker, Protocol):
-    """The way to the actors of other nodes."""
+    """Calls the actors of other nodes."""
 
     def stream(self, node_id: NodeId, request: InvocationRequest, *, timeout: float) -> AsyncGenerator[JsonText, None]:
         """Yield the values of a method that is an async generator. Close the generator to stop before its end."""

@@ -1,7 +1,7 @@
 """Actors as objects of their class: `account.debit(5)` instead of `account.invoke("debit", 5)`.
 
-Type checkers see the class itself. What really is there has only the methods that callers can use, and sends each call
-on. The class need not be registered where it is only called.
+Type checkers see the class itself. The actual object has only the methods that callers can use, and forwards each call.
+The class need not be registered where it is only called.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def proxy_to(cls: type, key: Key | str | int | None, caller: ActorCaller, timeou
 
 
 def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., Any]:
-    """Return the function that stands for a method."""
+    """Return the stub for a method."""
     name, is_plain = method.name, all(form is None or form.plain is not None for _, form in method.takes)
 
     def written(args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Json]:
@@ -102,10 +102,10 @@ def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., 
 
 
 def _by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:
-    """Return the arguments of a call that names some of them. Raises TypeError as the method itself would."""
+    """Convert keyword arguments to positional ones. Raises TypeError as the method itself would."""
     signature = inspect.signature(method.function)
     bound = signature.bind(None, *args, **named)
-    if bound.kwargs:  # an argument before them was left out, or they have only names
+    if bound.kwargs:  # an earlier argument was omitted, or they are keyword-only
         bound.apply_defaults()
     lost = [name for name in named if signature.parameters[name].kind is inspect.Parameter.KEYWORD_ONLY]
     if lost:

@@ -1,7 +1,7 @@
 """Exceptions that keep their class on the way to the caller, because the actor's class registers them.
 
 They travel as JSON: the name of the class, its `args`, and its attributes. The caller's copy is made from these without
-a call of `__init__`, which may take something else.
+calling `__init__`, which may take other arguments.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def write_exception(error: BaseException) -> str:
 
 
 def read_exception(text: str, classes: Sequence[type[BaseException]]) -> BaseException | None:
-    """Return the exception that the text stands for; None: it is none of these classes."""
+    """Rebuild the exception from its text; None: it is none of these classes."""
     try:
         name, args, attributes = parse_strictly(text)
         cls = next(cls for cls in classes if cls.__name__ == name)

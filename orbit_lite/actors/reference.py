@@ -22,7 +22,7 @@ _Args = TypeVarTuple("_Args")
 
 
 class ActorRef:
-    """An actor, wherever it lives. Making one neither calls nor activates it."""
+    """A reference to an actor, wherever it lives. Creating one neither calls nor activates the actor."""
 
     __slots__ = ("_caller", "reference")
 
@@ -43,7 +43,7 @@ class ActorRef:
 
             async for entry in account.stream("history"):
 
-        The method waits until you take its values, and other calls of the actor wait until it has ended. Leaving the
+        The method waits until you take its values, and other calls to the actor wait until it has ended. Leaving the
         loop ends it; wrap the generator in `contextlib.aclosing` to end it at once. timeout: seconds for all values.
         Raises the same errors as `invoke`.
         """
@@ -62,12 +62,12 @@ class ActorRef:
 
 
 class ActorAccess:
-    """The way to all actors of the cluster, which nodes, clients and actors have."""
+    """Gives nodes, clients and actors access to all actors of the cluster."""
 
     __slots__ = ()
 
     def _way(self) -> ActorCaller:
-        """Return what makes the calls."""
+        """Return the underlying caller."""
         raise NotImplementedError
 
     @overload
@@ -79,10 +79,10 @@ class ActorAccess:
     def actor(self, actor: str, key: Key | str | int | None = None) -> ActorRef: ...
 
     def actor(self, actor: Any, key: Key | str | int | None = None, *, timeout: float | None = None) -> Any:
-        """Return an actor: by its class, an object with the class's methods; by the name of its type, an ActorRef.
+        """Return an actor. Given a class, return a proxy with its methods; given a type name, return an ActorRef.
 
-        key: see `Key.of` for plain keys. timeout: seconds for each call of the methods; None = the default of node or
-        client. Making one neither calls nor activates the actor.
+        key: see `Key.of` for plain keys. timeout: seconds for each method call; None = the default of node or client.
+        This neither calls nor activates the actor.
         """
         if isinstance(actor, str):
             if timeout is not None:
@@ -97,18 +97,18 @@ class ActorAccess:
         id: str | None = None,
         timeout: float | None = None,
     ) -> _Result:
-        """Run `function(*args)` so that all that its calls change takes effect together or not at all.
+        """Run `function(*args)` as a transaction: its calls' changes take effect together or not at all.
 
-        The function may run several times, because other transactions can get in its way. So it should do nothing but
-        call actors. What it raises undoes everything and is raised here. If an actor's method calls this, its own state
+        The function may run several times, because other transactions can conflict with it. So it should do nothing but
+        call actors. An exception rolls everything back and propagates. If an actor's method calls this, its own state
         takes part.
 
-        id: a name of your choice, such as an order's number. A transaction of the same id that has committed before is
-        not run again, and its result is returned; the cluster remembers it for ten minutes at least.
-        timeout: seconds for everything; None = the default of node or client.
+        id: a name of your choice, such as an order number. If this id has already committed, the earlier result is
+        returned and nothing runs; the cluster remembers it for at least ten minutes. timeout: seconds for everything;
+        None = the default of node or client.
 
         Raises TransactionAborted if it did not commit in time: nothing has changed. Raises TransactionInDoubt if the
-        cluster was lost in the moment of the commit: ask for the `outcome`.
+        cluster became unreachable during the commit: check the `outcome`.
         """
         if not callable(function):  # such as a coroutine, which could run only once
             raise TypeError("transact takes a function and its arguments, as in transact(transfer, 'alice', 'bob')")
@@ -144,11 +144,11 @@ class Recorder(Protocol):
 
 
 class ActorContext(ActorAccess):
-    """An actor's own reference and its way to others, in its attribute `context`.
+    """An actor's `context` attribute: its own reference, and access to other actors.
 
     epoch: a number that grows with every new home of the actor; None unless the cluster agrees on homes. An actor can
-    send it with all that it writes to a store, which then refuses writers with a smaller number than it has seen.
-    shard: the number of the node's shard that runs the actor.
+    send it with every write to a store, which then refuses writers with a smaller number than it has seen. shard: the
+    number of the node's shard that runs the actor.
     """
 
     __slots__ = ("_caller", "_retire", "epoch", "node_id", "recorder", "reference", "shard")
@@ -179,7 +179,7 @@ class ActorContext(ActorAccess):
         return self._caller
 
     def deactivate(self) -> None:
-        """Deactivate this actor once the calls in its mailbox have run; the next call activates it anew."""
+        """Deactivate this actor once the calls in its mailbox have run; the next call reactivates it."""
         self._retire()
 
     def later(
@@ -192,16 +192,16 @@ class ActorContext(ActorAccess):
         every: str = "",
         name: str = "",
     ) -> str:
-        """Record a call of this actor, or of the actor `to`. Return the call's name.
+        """Record a call to this actor, or to the actor `to`. Return the call's name.
 
         The record is saved together with the state that the running method leaves, or not at all if the method fails.
-        Then the cluster makes the call, even if all nodes were down in between. If the call fails, it is made again; a
-        durable receiver counts it once. The actor needs a `state`.
+        Then the cluster makes the call, even if all nodes were down in between. If the call fails, it is retried; a
+        durable receiver applies it once. The actor needs a `state`.
 
         Args:
             after: seconds from now. at: a time with a timezone, instead.
-            every: repeat it, such as "90s", or by a rule of cron in UTC, such as "0 9 * * MON-FRI". Times that were
-                missed are left out.
+            every: repeat it, such as "90s", or by a cron rule in UTC, such as "0 9 * * MON-FRI". Missed times are
+                skipped.
             name: replaces the actor's recorded call of the same name; see `cancel`. By default a new name.
         """
         recorder = self._recorder()
@@ -214,7 +214,7 @@ class ActorContext(ActorAccess):
         target = self.reference if to is None else to.reference
         call = LaterCall(name or recorder.new_name(), target, method, render_arguments(args), check_time(due), every)
         if every:
-            next_time(every, due, now)  # raises if it is no rule
+            next_time(every, due, now)  # raises if the rule is invalid
         recorder.later(call)
         return call.name
 

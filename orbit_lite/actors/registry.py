@@ -31,7 +31,7 @@ _INTEGERS = {KeyKind.INT32: Int32Key, KeyKind.INT64: Int64Key}
 
 
 class ActorOptions(TypedDict, total=False):
-    """Settings of one actor type, which replace those of the node's ActorConfig; see there."""
+    """Settings of one actor type, which override the node's; see ActorConfig."""
 
     mailbox_size: int
     idle_timeout: float | None
@@ -45,8 +45,8 @@ class ActorType:
     errors: exceptions that keep their class on the way to the caller. upgrades: of its state. state: how its state is
     kept; None: it has none. make: returns a new instance.
 
-    The class's annotations are read, and `state` and `make` are set, once it is registered: they may name what is
-    defined further down in the program, and instances may need what the program makes later.
+    Registration reads the class's annotations and sets `state` and `make`. Any earlier, annotations might use names
+    that are not yet defined, and instances might need objects that do not yet exist.
     """
 
     name: str
@@ -61,14 +61,14 @@ class ActorType:
     deactivates: bool = False
     """The class has an `on_deactivate`."""
     movable: bool | None = None
-    """As `@actor` got it; see `is_movable`."""
+    """As passed to `@actor`; see `is_movable`."""
     errors: Sequence[type[Exception]] = ()
     upgrades: Sequence[Upgrade] = ()
     state: StateType | None = None
     make: Callable[[], Any] = object
 
     def registered(self, given: Mapping[str, Any]) -> ActorType:
-        """Return the type as a node hosts it. given: what its instances are made with. Raises ConfigurationError."""
+        """Return the type as a node hosts it. given: constructor arguments. Raises ConfigurationError."""
         try:
             inspect.signature(self.cls).bind(**given)
         except TypeError as error:
@@ -146,12 +146,12 @@ def actor(
     - key: the kind of keys; None = any, and then "1" and 1 are different actors.
     - errors: exceptions that callers get as they were raised, if they hold only JSON values. Any other becomes an
       InvocationFailed.
-    - upgrades: functions that turn the fields of older states into those of today, the oldest first; see `state`.
-    - reentrant: calls that a method of the actor causes, through other actors, run while that method waits for them.
-      Otherwise they fail with `DeadlockError`. Not for actors with a `state`.
+    - upgrades: functions that migrate the fields of older states to the current ones, oldest first; see `state`.
+    - reentrant: calls that come back to the actor through other actors run while its method waits for them. Otherwise
+      they fail with `DeadlockError`. Not for actors with a `state`.
     - movable: rebalancing may deactivate the actor, so that its next call activates it on another node. By default only
       actors with a `state` move, unless they have `idle_timeout=None`: others would lose what they keep in memory.
-    - options: replace the node's defaults for this type; `idle_timeout=None` lets actors live as long as their node.
+    - options: override the node's defaults for this type; `idle_timeout=None` lets actors live as long as their node.
 
     Instances get the attribute `context` (ActorContext) before `on_activate` is awaited.
     Raises ConfigurationError for a class that cannot work.
@@ -229,7 +229,7 @@ class ActorRegistry:
         self._types: dict[str, ActorType] = {}
 
     def register(self, cls: type, /, **given: Any) -> ActorType:
-        """Add a class that `@actor` decorates. given: what its instances are made with. A second time has no effect.
+        """Add a class that `@actor` decorates. given: constructor arguments. A second call has no effect.
 
         Raises ConfigurationError for any other class, and for a second class of the same name.
         """

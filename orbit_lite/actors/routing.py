@@ -1,7 +1,7 @@
-"""The decision about a call that reached this node: run it here, pass it on, or refuse it.
+"""The decision about a call that reached this node: run it here, forward it, or refuse it.
 
 Two nodes may disagree on the members for a moment, and each may think that the other hosts the actor. So a request is
-passed on at most `MAX_FORWARDS` times; the count travels with it.
+forwarded at most `MAX_FORWARDS` times; the count travels with it.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from orbit_lite.model.shards import node_of
 
 __all__ = ["MAX_FORWARDS", "MAX_KEY", "MAX_NAME", "Forward", "Moved", "check_names", "refuse_repeat", "route"]
 
-#: How often a request may be passed on, not counting a last hop between two shards of a node.
+#: How often a request may be forwarded, not counting a last hop between two shards of a node.
 MAX_FORWARDS = 3
 
 
-#: Most characters of an actor's key, and of the name of a type or a method: we keep, log and count by them.
+#: Maximum length of an actor's key, and of the name of a type or a method: we keep, log and count by them.
 MAX_KEY = 1_024
 MAX_NAME = 255
 
@@ -48,7 +48,7 @@ class Moved(ChangeRefused):
 
 
 class Forward(NamedTuple):
-    """Pass the request on to `node_id`; attempts: its count of forwards, this one included."""
+    """Forward the request to `node_id`; attempts: its count of forwards, this one included."""
 
     node_id: NodeId
     attempts: int
@@ -57,12 +57,12 @@ class Forward(NamedTuple):
 def route(
     reference: AddressableReference, home: NodeId | None, *, self_id: NodeId, is_hosted: bool, attempts: int
 ) -> Forward | None:
-    """Return where to pass the call on to; None: run it here.
+    """Return where to forward the call; None: run it here.
 
     home: the actor's node as this node sees it. is_hosted: whether this node knows the actor's type. attempts: how
-    often the request was passed on before; peers choose it, so a negative number counts as 0. Raises
+    often the request was forwarded before; peers choose it, so a negative number counts as 0. Raises
     AddressableNotFound when the actor has no home, when its home is here but this node does not know the type, or
-    (retryable) when the request has been passed on MAX_FORWARDS times.
+    (retryable) when the request has been forwarded MAX_FORWARDS times.
     """
     if home == self_id and is_hosted:
         return None
@@ -70,5 +70,5 @@ def route(
     if home is None or home == self_id:
         raise AddressableNotFound(str(reference))
     if attempts >= MAX_FORWARDS + (node_of(home) == node_of(self_id)):
-        raise AddressableNotFound(str(reference), retryable=True)  # nodes disagree, which passes
+        raise AddressableNotFound(str(reference), retryable=True)  # nodes disagree temporarily
     return Forward(home, attempts + 1)

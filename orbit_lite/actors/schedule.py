@@ -1,4 +1,4 @@
-"""When a recorded call is due, and when again. Times are Unix milliseconds."""
+"""When a recorded call is due, and when it repeats. Times are Unix milliseconds."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ def check_time(due: int) -> int:
 
 
 def next_time(every: str, due: int, now: int) -> int:
-    """Return the first time after `due` and `now`; what was missed in between is left out.
+    """Return the first time after `due` and `now`, skipping missed times.
 
-    every: a duration such as "90s", counted from `due`, or a rule of cron such as "0 9 * * MON-FRI", in UTC. Raises
+    every: a duration such as "90s", counted from `due`, or a cron rule such as "0 9 * * MON-FRI", in UTC. Raises
     ParseError.
     """
     after = max(due, now)

@@ -27,7 +27,7 @@ _SEEKING = 0.5
 
 
 class Seeker:
-    """Finds the places of one node's calls."""
+    """Finds where one node's calls run."""
 
     def __init__(
         self,
@@ -44,9 +44,9 @@ class Seeker:
         self._in_flight = in_flight
 
     async def seek(self, call: ActorCall, attempts: int) -> Cell | Forward:
-        """Return the cell in which the call runs, opened if necessary, or the node to pass it on to.
+        """Return the cell in which the call runs, opened if necessary, or the node to forward it to.
 
-        attempts: how often it was passed on before.
+        attempts: how often it was forwarded before.
         """
         check_names(call.reference, call.method)
         actor_type = self._registry.get(call.reference.addressable_type)
@@ -70,7 +70,7 @@ class Seeker:
         return ending
 
     async def seek_in_time(self, call: ActorCall, attempts: int) -> Cell | Forward:
-        """Do as `seek`, but leave the caller time to ask another node: this one may be cut off from the others."""
+        """Like `seek`, but leave the caller time to ask another node: this one may be cut off from the others."""
         deadline, now = call.deadline, asyncio.get_running_loop().time()
         call.deadline = now + (deadline - now) * _SEEKING
         self._in_flight.take_back(call)
@@ -80,7 +80,7 @@ class Seeker:
             call.deadline = deadline
 
     def known_way(self, call: ActorCall, attempts: int) -> Forward | None:
-        """Return the node to pass the call on to, if we know it without waiting and the actor has no cell here."""
+        """Return the node to forward the call to, if we know it without waiting and the actor has no cell here."""
         check_names(call.reference, call.method)
         if (actor_type := self._registry.get(call.reference.addressable_type)) is not None:
             call.reference = actor_type.canonical(call.reference, call.method)
@@ -113,7 +113,7 @@ class Seeker:
             await self._population.make_room()
 
     async def _route(self, call: ActorCall, is_hosted: bool, attempts: int) -> Forward | None:
-        """Return the node to pass the call on to; None: run it here, as this node may run the actor now."""
+        """Return the node to forward the call to; None: run it here, as this node may run the actor now."""
         reference, tenancy = call.reference, self._tenancy
         while True:
             epoch = tenancy.epoch_of(reference)
@@ -127,7 +127,7 @@ class Seeker:
             try:
                 home = await tenancy.home_of(reference, was_forwarded=attempts > 0)
             except OrbitError as error:
-                error.executed = Executed.NO  # the question for its home may have run, but not the call
+                error.executed = Executed.NO  # the home lookup may have run, but not the call
                 raise
             forward = route(reference, home, self_id=self._node_id, is_hosted=is_hosted, attempts=attempts)
             if forward is not None:
@@ -138,7 +138,7 @@ class Seeker:
                 raise self._population.not_ours(reference)
 
     async def _hand_over(self, cell: Cell, call: ActorCall) -> None:
-        """End the actor here before it starts anew, here or elsewhere."""
+        """End the actor here before it restarts, here or elsewhere."""
         call.refuse_circle()
         _log.debug("= %s is to end here", quote(str(cell.reference)))
         call.stage = Stage.MOVING

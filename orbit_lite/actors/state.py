@@ -48,7 +48,7 @@ class StateType:
 
 
 def state_type(actor: type, upgrades: Sequence[Upgrade] = ()) -> StateType | None:
-    """Return how the state is kept that an actor class annotates; None: it has none.
+    """Return the StateType for an actor class's `state` annotation, or None.
 
     Raises ConfigurationError for a state that cannot be kept.
     """
@@ -87,7 +87,7 @@ def show_state(data: bytes, states: StateType | None) -> str:
 
 
 def inherit(old: object, new: object) -> None:
-    """Let a state that replaces another one keep the fields that their class does not know."""
+    """Carry unknown fields over from a state to its replacement."""
     unknown = getattr(old, UNKNOWN, None)
     if unknown is not None and type(new) is type(old):
         vars(new).setdefault(UNKNOWN, unknown)

@@ -20,7 +20,7 @@ class Tenancy:
     def __init__(self, node_id: NodeId, homes: Homes) -> None:
         self._node_id = node_id
         self._homes = homes
-        #: See `Homes.permit`. It is their own method, because each call of an actor needs it.
+        #: See `Homes.permit`. Bound directly, because every actor call needs it.
         self.permit = homes.permit
         self.known_home = homes.known_home
         self._used_up: dict[AddressableReference, int] = {}
@@ -37,7 +37,7 @@ class Tenancy:
     async def home_of(self, reference: AddressableReference, *, was_forwarded: bool) -> NodeId:
         """Return the actor's node; give the actor a home if it has none. Raises OrbitError.
 
-        was_forwarded: another node believes that the actor lives here, so one of the two may have old data.
+        was_forwarded: another node believes that the actor lives here, so one of the two may have stale data.
         """
         if (epoch := self._used_up.get(reference)) is not None:
             await self._release(reference, epoch)
@@ -68,6 +68,6 @@ class Tenancy:
             await self._release(reference, epoch)
 
     async def _release(self, reference: AddressableReference, epoch: int) -> None:
-        await self._homes.release(reference, epoch)  # repeated, it has no effect
+        await self._homes.release(reference, epoch)  # idempotent
         if self._used_up.get(reference) == epoch:
             del self._used_up[reference]

@@ -1,12 +1,12 @@
-"""Finds calls that wait for each other in a circle, also across nodes, and ends one of them.
+"""Detects deadlocks between calls, even across nodes, and ends one of the calls.
 
-Two actors that call each other at the same time would both wait until their time is over. So when an actor has been
-busy for a while and calls wait for it, this node follows the waits: from the method that runs there to the call that
-this method awaits, to the actor for which that call waits, and so on. If the trail comes back to the first actor, it is
-a circle. A transaction in it has to give way, or else the call that has waited the shortest time fails: it has not run.
+Two actors that call each other at the same time would both wait until they time out. So when an actor has been busy for
+a while and calls wait for it, this node follows the waits: from the method that runs there to the call that this method
+awaits, to the actor for which that call waits, and so on. If the trail comes back to the first actor, it is a cycle. A
+transaction in it must yield, or else the call that has waited the shortest time fails: it has not run.
 
-Each search is a chain of questions from node to node (Chandy, Misra, Haas 1983). All searches in a circle choose the
-same victim.
+Each search is a chain of probes from node to node (Chandy, Misra, Haas 1983). All searches in a cycle choose the same
+victim.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ __all__ = ["Circles", "victim_of"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Seconds between two looks at the actors for which calls wait. One that is busy with the same call at two looks in a
-#: row may be stuck. Further searches come after twice the time each.
+#: Seconds between checks of actors with waiting calls. An actor that runs the same call at two consecutive checks may
+#: be stuck. The interval between further searches doubles each time.
 _LOOK = 0.05
-#: Most waits that a search follows.
+#: Maximum waits that a search follows.
 _LONGEST = 32
 
 
@@ -47,7 +47,7 @@ class Busy(Protocol):
     def mailbox(self) -> Mailbox[Any]: ...
 
     def let_in(self, call: ActorCall) -> bool:
-        """Let a call run while the method waits that has caused it. Return whether the actor's class allows that."""
+        """Let a call run while the method that caused it waits. Return whether the actor's class allows that."""
         ...
 
 
@@ -63,9 +63,9 @@ def _priority(wait: Wait) -> tuple[int, str, float, str, int]:
 
 @dataclass(slots=True)
 class _Look:
-    """What was seen of a busy actor: the call that ran, or the transaction that held it.
+    """An observation of a busy actor: the call that ran, or the transaction that held it.
 
-    count: looks that found the same. next: the count at which we search.
+    count: checks with the same result. next: the count at which we search.
     """
 
     culprit: object
@@ -77,8 +77,8 @@ class _Look:
 class Circles:
     """The searches of one node.
 
-    cells: its actors. others: None if there are no other nodes. wound: asks a transaction to give way. spawn: runs a
-    task, and logs its failure.
+    cells: its actors. others: None if there are no other nodes. wound: asks a transaction to yield. spawn: runs a task,
+    and logs its failure.
     """
 
     def __init__(
@@ -104,7 +104,7 @@ class Circles:
     # ------------------------------------------------------------ actors that may be stuck
 
     def watch(self, actor: Busy, call: ActorCall) -> None:
-        """Look after an actor for which a call begins to wait."""
+        """Watch an actor when a call starts waiting for it."""
         call.waits_since = time.time()
         if actor not in self._looks:
             self._looks[actor] = _Look(None)
@@ -112,7 +112,7 @@ class Circles:
                 self._look_later()
 
     def _look_later(self) -> None:
-        # In an empty context: the timer must not keep the call alive that sets it.
+        # Use an empty context, so that the timer does not keep the current call alive.
         self._timer = asyncio.get_running_loop().call_later(_LOOK, self._look, context=contextvars.Context())
 
     def _look(self) -> None:
@@ -198,7 +198,7 @@ class Circles:
         if call.stage is Stage.WAITING:
             wait = Wait(call.reference, call.waits_since, self._node_id, id(call), call.transaction)
             if wait in trail.waits or len(trail.waits) >= _LONGEST:
-                return None  # a circle without the actor where the search began
+                return None  # a cycle without the actor where the search began
             actor = self._cells.get(call.reference)
             if call.reference == trail.goal:
                 if actor is not None and not trail.waits and actor.let_in(call):
@@ -208,10 +208,10 @@ class Circles:
             return None if actor is None else await self._behind(actor, trail)
         if call.stage is Stage.RUNNING and call.transaction is None:
             return await self._after(call, trail)
-        return None  # what the methods of a transaction await are calls of the transaction, too
+        return None  # calls that a transaction's methods await belong to it, too
 
     async def follow(self, call_id: str, trail: Trail) -> Trail | None:
-        """Go on with a call that another node has sent here. Return the circle, if there is one. Raises OrbitError."""
+        """Follow a call that another node has sent here. Return the cycle, if there is one. Raises OrbitError."""
         for call in self._calls_of(call_id):
             if (circle := await self._follow(call, trail)) is not None:
                 self.end_victim(circle)
@@ -229,7 +229,7 @@ class Circles:
         return None
 
     def close(self) -> None:
-        """Stop looking."""
+        """Stop checking."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -2,7 +2,7 @@
 
 The function runs; each of its calls locks an actor and returns what it would change there. The attempt ends in one of
 two ways. Either all changes are proposed to the replicated log, which accepts or refuses them together. Or the attempt
-is given up before that: the function raised, its time is over, its caller is lost, or an older transaction wounded it.
+is abandoned before that: the function raised, it timed out, its caller is lost, or an older transaction wounded it.
 Once the changes are proposed, only the log decides.
 """
 
@@ -18,7 +18,7 @@ __all__ = ["Coordinator", "Signal", "State"]
 
 
 class State(enum.Enum):
-    """Where an attempt is."""
+    """The state of an attempt."""
 
     RUNNING = "running"
     WOUNDED = "wounded"
@@ -71,7 +71,7 @@ class Coordinator:
 
     @property
     def is_running(self) -> bool:
-        """Whether the function's calls count, and its result or exception is the caller's."""
+        """Whether the function's calls are valid, and its result or exception is the caller's."""
         return self.state is State.RUNNING and not self.flaw
 
     @property
@@ -87,7 +87,7 @@ class Coordinator:
     # ------------------------------------------------------------ calls
 
     def begin_call(self) -> None:
-        """Note that a call leaves; `end_call` must follow. Raises TransactionAborted if it would be in vain."""
+        """Note that a call starts; `end_call` must follow. Raises TransactionAborted if it would be futile."""
         if not self.is_running:
             raise self.refusal()
         self._open_calls += 1
@@ -95,8 +95,8 @@ class Coordinator:
     def end_call(self, held: Held | None, flaw: str = "") -> bool:
         """Note the end of a call.
 
-        held: what the attempt holds at the actor; None: nothing, because the call did not reach it. flaw: why nobody
-        knows what the call did. Return whether the actor's node must be told to roll back, because the attempt has
+        held: what the attempt holds at the actor; None: nothing, because the call did not reach it. flaw: why the
+        call's effect is unknown. Return whether the actor's node must be told to roll back, because the attempt has
         ended meanwhile.
         """
         self._open_calls -= 1

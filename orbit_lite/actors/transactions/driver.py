@@ -1,4 +1,4 @@
-"""Transactions of one node: it coordinates those that begin here, and keeps the locks of all on its own actors."""
+"""Transactions of one node: it coordinates those that begin here, and keeps all locks on its own actors."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class Transactions:
         #: The locks on the actors of this node.
         self.locks = Locks(records, self.ask, spawn)
         self._runs: dict[TransactionContext, LocalRun] = {}
-        self._aborted: dict[TransactionContext, None] = {}  # the last ones
+        self._aborted: dict[TransactionContext, None] = {}  # the most recent
         self._numbers = itertools.count(secrets.randbits(48))
         #: How many attempts have reached each state.
         self.tally = Counter[State]()
@@ -143,7 +143,7 @@ class Transactions:
         """Begin an attempt, or return the outcome if the id has committed.
 
         transaction: its id; None: the caller needs none. since: of the first attempt; None: this is the first. name: an
-        id that nobody has used, for a transaction that needs none; empty: draw one.
+        id that nobody has used, for a transaction that needs none; empty: generate one.
         """
         begun = self.records.index if transaction is None else await self.records.begin(transaction)
         if isinstance(begun, Outcome):
@@ -164,14 +164,14 @@ class Transactions:
         return await self.recall(transaction) or await self.records.settle(transaction)
 
     def find(self, attempt: TransactionContext) -> LocalRun:
-        """Return an attempt that this node coordinates. Raises TransactionAborted if it is over."""
+        """Return an attempt that this node coordinates. Raises TransactionAborted if it has ended."""
         run = self._runs.get(attempt)
         if run is None:
             raise TransactionAborted(f"transaction {quote(attempt.id)} has ended", retryable=True)
         return run
 
     def forget(self, attempt: TransactionContext, *, is_aborted: bool) -> None:
-        """Forget an attempt that has ended. A node that missed the end of an aborted one asks for a while."""
+        """Forget an ended attempt. Remember an abort for a while, for nodes that missed it and ask."""
         self._runs.pop(attempt, None)
         if is_aborted:
             self._aborted[attempt] = None
@@ -186,7 +186,7 @@ class Transactions:
 
     @property
     def others(self) -> OtherCoordinators:
-        """The way to other nodes. Raises ConfigurationError if there are none."""
+        """Access to other nodes. Raises ConfigurationError if there are none."""
         if self._others is None:
             raise ConfigurationError(f"node {self.node_id} knows no other nodes that run transactions")
         return self._others
@@ -207,11 +207,11 @@ class Transactions:
         return run.state
 
     def release(self, attempt: TransactionContext) -> bool:
-        """End the attempt's locks on the actors of this node; see `Locks.roll_back`."""
+        """Release the attempt's locks on the actors of this node; see `Locks.roll_back`."""
         return self.locks.roll_back(attempt)
 
     async def roll_back(self, homes: Iterable[NodeId], attempt: TransactionContext) -> bool:
-        """End the attempt's locks on these nodes. Return whether each node held them until now."""
+        """Release the attempt's locks on these nodes. Return whether each node held them until now."""
         answers = await asyncio.gather(*(self._roll_back(home, attempt) for home in homes))
         return all(answers)
 
@@ -221,10 +221,10 @@ class Transactions:
         try:
             return await self.others.roll_back(home, attempt)
         except OrbitError:
-            return False  # the node asks for the attempt's end itself
+            return False  # the node will ask for the outcome itself
 
     def undo(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
-        """Do as `roll_back`, in the background for other nodes."""
+        """Like `roll_back`, but in the background for other nodes."""
         others = [home for home in homes if home != self.node_id]
         self.locks.roll_back(attempt)
         if others:
@@ -234,7 +234,7 @@ class Transactions:
         await self.roll_back(homes, attempt)
 
     def finish(self, attempt: TransactionContext, changes: Sequence[Change]) -> None:
-        """Give the actors of this node what the attempt has committed; see `Locks.commit`."""
+        """Apply the attempt's committed changes to this node's actors; see `Locks.commit`."""
         self.locks.commit(attempt, changes)
 
     def report(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
@@ -245,10 +245,10 @@ class Transactions:
             self.spawn(self._report(home, attempt, changes), f"finish {attempt.id}")
 
     async def _report(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
-        with suppress(OrbitError):  # the node asks for the attempt's end itself
+        with suppress(OrbitError):  # the node will ask for the outcome itself
             await self.others.finish(home, attempt, changes)
 
-    # ------------------------------------------------------------ looking
+    # ------------------------------------------------------------ inspection
 
     def views(self) -> Iterator[TransactionView]:
         """Yield the attempts that this node coordinates, then those that hold its actors. One may be both."""
@@ -257,7 +257,7 @@ class Transactions:
         yield from self.locks.views()
 
     def samples(self) -> Iterator[Sample]:
-        """Yield how the attempts ended that this node coordinates. Wounded ones are among the aborted."""
+        """Yield the outcome counts of attempts coordinated here. Wounded ones also count as aborted."""
         for state in (State.COMMITTED, State.ABORTED, State.WOUNDED):
             yield Sample(f"orbit_tx_{state.value}_total", self.tally[state])
 
@@ -279,7 +279,7 @@ class LocalRun:
 
     @property
     def state(self) -> State:
-        """Where the attempt is."""
+        """The attempt's state."""
         return self._coordinator.state
 
     @property
@@ -292,12 +292,12 @@ class LocalRun:
         return TransactionView.of(self.attempt, self.state.value, self._coordinator.actors)
 
     def enlist(self, actor: Enlisted) -> None:
-        """Let the actor take part whose method has begun the transaction."""
+        """Enlist the actor whose method began the transaction."""
         self._enlisted = actor
         self._coordinator.hold(actor.enlist(self.attempt))
 
     def include(self, target: AddressableReference, operation: str, data: Json) -> None:
-        """Let somebody outside the cluster's log carry out an operation when the attempt commits."""
+        """Let a participant outside the cluster's log carry out an operation when the attempt commits."""
         if self._transactions.commit_outside is None:
             raise ConfigurationError("only nodes with consensus can include others in a transaction")
         self._outside.append(TransactionOperation(str(len(self._outside) + 1), target, operation, data))
@@ -332,7 +332,7 @@ class LocalRun:
                 self._transactions.undo([held.home], self.attempt)
 
     async def _call_interruptibly(self, request: InvocationRequest, timeout: float | None) -> JsonText:
-        """Make the call. `wound` cancels it; take this cancellation back, and raise the reason."""
+        """Make the call. If `wound` cancels it, undo the cancellation and raise the reason."""
         task = asyncio.current_task()
         if task is None:
             raise RuntimeError("a transaction's calls need a task")
@@ -379,7 +379,7 @@ class LocalRun:
         return await self._learn(proposal, changes)
 
     async def _commit_outside(self, changes: ChangeSet) -> None:
-        """Commit the changes once all outside the cluster are ready. Raises as `Records.commit`."""
+        """Commit the changes once all external participants are ready. Raises as `Records.commit`."""
         commit = self._transactions.commit_outside
         if commit is None:
             raise InternalError("somebody outside takes part, and nobody can tell them")
@@ -397,7 +397,7 @@ class LocalRun:
     async def _learn(self, proposal: asyncio.Future[None], changes: ChangeSet) -> Outcome:
         name = changes.transaction
         try:
-            await asyncio.shield(proposal)  # the caller may leave; the proposal goes on
+            await asyncio.shield(proposal)  # the caller may leave; the proposal continues
         except ChangeRefused as error:
             with suppress(OrbitError):  # the next attempt asks again
                 if self._is_named and (known := await self._transactions.recall(name)) is not None:
@@ -420,7 +420,7 @@ class LocalRun:
                 self._transactions.report(home, self.attempt, self._coordinator.changes_at(home))
 
     async def _end_reading(self, result: str) -> Outcome:
-        """End an attempt that has changed nothing. Its reads belong together if all locks lasted until now."""
+        """End an attempt that has changed nothing. Its reads are consistent if all locks lasted until now."""
         self._transactions.forget(self.attempt, is_aborted=True)
         is_whole = await self._transactions.roll_back(self._coordinator.homes, self.attempt)
         self._coordinator.decide(is_committed=is_whole)
@@ -454,7 +454,7 @@ def _lost_lock() -> TransactionAborted:
 
 
 class RemoteRun:
-    """An attempt of another node's, for the calls that an actor of this node makes within it."""
+    """Another node's attempt, for the calls that an actor of this node makes within it."""
 
     def __init__(self, owner: object, others: OtherCoordinators, attempt: TransactionContext) -> None:
         self.owner = owner

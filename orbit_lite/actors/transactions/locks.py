@@ -1,7 +1,7 @@
 """The locks that transactions hold on the actors of one node, and how each of them ends.
 
-Mostly the log says that a transaction has committed, or its coordinator that it is given up. If neither comes, because
-the coordinator or the message is lost, this node asks; and if nobody knows the attempt, an entry of the log aborts it.
+Usually the log reports a commit, or the coordinator reports an abort. If neither arrives, because the coordinator or
+the message is lost, this node asks. If nobody knows the attempt, a log entry aborts it.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ __all__ = ["Locks"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Seconds between two looks at all locks.
+#: Seconds between checks of all locks.
 _LOOK = 0.05
-#: An older transaction leaves a younger one so many times the usual time to end by itself, within these limits in
-#: seconds. That is nearly always enough: only a circle of waiting transactions has to be broken.
+#: An older transaction gives a younger one this multiple of the usual duration to finish, within these limits in
+#: seconds. That is nearly always enough: only a cycle of waiting transactions has to be broken.
 _PATIENCE, _LEAST, _MOST = 4.0, 0.05, 1.0
 #: Seconds after which we ask whether an attempt still runs: when anybody waits for its locks, and when nobody does.
 _SHORT, _LONG = 0.25, 5.0
@@ -35,7 +35,7 @@ _REMEMBERED = ANSWERS_KEPT / 2
 
 
 class _Holding:
-    """The actors that one attempt has locked here. patience: its age at which we ask for it, which doubles."""
+    """The actors that one attempt has locked here. patience: the age at which we ask about it; it doubles."""
 
     __slots__ = ("began", "cells", "is_asked", "number", "patience")
 
@@ -62,7 +62,7 @@ class Locks:
         self._ask = ask
         self._spawn = spawn
         self._held: dict[str, dict[TransactionContext, _Holding]] = {}
-        #: They begin anywhere, so that none is used again after a restart.
+        #: They start at a random value, so none is reused after a restart.
         self._numbers = itertools.count(secrets.randbits(48))
         self._usual = _LEAST / _PATIENCE  # half of all transactions end sooner
         self._timer: asyncio.TimerHandle | None = None
@@ -103,14 +103,14 @@ class Locks:
     # ------------------------------------------------------------ ends
 
     def roll_back(self, attempt: TransactionContext) -> bool:
-        """Undo what an attempt did here. Return False if it had lost a lock, so that its reads may be old."""
+        """Undo what an attempt did here. Return False if it had lost a lock, so that its reads may be stale."""
         if (holding := self._remove(attempt)) is None:
             return False
         were_held = [cell.unlock(attempt, None) for cell in holding.cells]
         return all(were_held)
 
     def commit(self, attempt: TransactionContext, changes: Sequence[Change]) -> None:
-        """Give the attempt's actors what it has committed, and unlock them. No effect if its locks have ended."""
+        """Apply the committed changes to the attempt's actors, and unlock them. No effect if its locks have ended."""
         if (holding := self._remove(attempt)) is None:
             return
         self._usual *= 1.05 if asyncio.get_running_loop().time() - holding.began > self._usual else 0.95
@@ -145,10 +145,10 @@ class Locks:
                 cell.end_life()
         self.roll_back(attempt)
 
-    # ------------------------------------------------------------ locks without an end
+    # ------------------------------------------------------------ stuck locks
 
     def _look_later(self) -> None:
-        # In an empty context: the timer must not keep the call alive that sets it.
+        # Use an empty context, so that the timer does not keep the current call alive.
         self._timer = asyncio.get_running_loop().call_later(_LOOK, self._look, context=contextvars.Context())
 
     def _look(self) -> None:
@@ -189,7 +189,7 @@ class Locks:
             return None
 
     def close(self) -> None:
-        """Stop looking after the locks."""
+        """Stop checking the locks."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -31,11 +31,11 @@ class Lockable(Protocol):
     def mailbox(self) -> Mailbox[Any]: ...
 
     def end_life(self) -> None:
-        """Let the actor read its record anew once it is unlocked."""
+        """Make the actor reload its record once it is unlocked."""
         ...
 
     def unlock(self, transaction: TransactionContext, change: Change | None) -> bool:
-        """End a transaction's lock. change: what was committed; None: the actor is as it was before.
+        """Release a transaction's lock. change: what was committed; None: the actor is as it was before.
 
         Return False if the transaction did not hold the lock any more, or another node may run the actor by now.
         """
@@ -46,38 +46,39 @@ class Enlisted(Protocol):
     """An actor whose method has begun a transaction, in which the actor's own state takes part: a DurableCell."""
 
     def enlist(self, transaction: TransactionContext) -> Held:
-        """Lock the actor while its method goes on. Return what the transaction holds."""
+        """Lock the actor while its method continues. Return what the transaction holds."""
         ...
 
     def written(self, *, is_commit: bool) -> Held:
         """Return what the method has done to the actor up to now.
 
-        is_commit: whether the transaction changes anything else. If it changes anything, the method's call has counted.
+        is_commit: whether the transaction changes anything else. If it changes anything, the method's call takes
+        effect.
         """
         ...
 
 
 class OtherTrails(Protocol):
-    """The way to the searches of other nodes."""
+    """Continues deadlock searches on other nodes."""
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
-        """Go on with a call that was sent to a node. Return the circle, if there is one. Raises OrbitError."""
+        """Follow a call that was sent to a node. Return the cycle, if there is one. Raises OrbitError."""
         ...
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
-        """Go on with what a transaction waits for, at its coordinator. Raises OrbitError."""
+        """Follow what a transaction waits for, at its coordinator. Raises OrbitError."""
         ...
 
 
 class OtherCoordinators(OtherTrails, Protocol):
-    """The way to the coordinators and participants of other nodes."""
+    """Reaches the coordinators and participants of other nodes."""
 
     async def take_part(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float
     ) -> JsonText:
         """Call an actor of another node within the request's transaction. Return a Tentative. Raises OrbitError.
 
-        attempts: how often the request was passed on.
+        attempts: how often the request was forwarded.
         """
         ...
 
@@ -93,7 +94,7 @@ class OtherCoordinators(OtherTrails, Protocol):
         ...
 
     async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
-        """End the attempt's locks on a node. Return whether it held them all the time. Raises OrbitError."""
+        """Release the attempt's locks on a node. Return whether it held them throughout. Raises OrbitError."""
         ...
 
     async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:

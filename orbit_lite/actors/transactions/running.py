@@ -1,7 +1,7 @@
 """Runs a transaction's function until one of its attempts commits: for nodes and clients alike.
 
-A context variable holds the attempt that runs. Calls look there, and so belong to the transaction, also those of tasks
-that the function starts.
+A context variable holds the running attempt. Calls read it to join the transaction, including calls from tasks that the
+function starts.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _Value = TypeVar("_Value")
 
 _RESULT = "the transaction's result"
 
-#: Pauses between two attempts: long enough for the older transaction to go on.
+#: Pauses between two attempts: long enough for the older transaction to proceed.
 _PAUSE = Backoff(0.004, longest=0.25, growth=2.0, low=0.25, high=1.0)
 
 
@@ -57,9 +57,10 @@ class Joined(Protocol):
 
 
 class Run(Joined, Protocol):
-    """One attempt of a transaction, for the one who runs its function.
+    """One attempt of a transaction, for the code that runs its function.
 
-    Both ends raise TransactionAborted if nothing has changed, and the function must run again if it is retryable.
+    `commit` and `roll_back` raise TransactionAborted if nothing has changed, and the function must run again if it is
+    retryable.
     """
 
     @property
@@ -80,7 +81,7 @@ class Run(Joined, Protocol):
         ...
 
     async def abandon(self) -> None:
-        """Undo the attempt if it goes on. No effect after `commit` or `roll_back`."""
+        """Undo the attempt if it is running. No effect after `commit` or `roll_back`."""
         ...
 
 
@@ -89,7 +90,7 @@ current_run: contextvars.ContextVar[Joined | None] = contextvars.ContextVar("orb
 
 
 def refuse_stream(owner: object, reference: AddressableReference, method: str) -> None:
-    """Raise InvocationFailed if a method that gives many values is called within a transaction of this caller."""
+    """Raise InvocationFailed if a streaming method is called within a transaction of this caller."""
     run = current_run.get()
     if run is not None and run.owner is owner and not run.is_over:
         reason = "gives many values, which no transaction can hold"
@@ -97,7 +98,7 @@ def refuse_stream(owner: object, reference: AddressableReference, method: str) -
 
 
 async def join_run(run: Joined, function: Callable[..., Awaitable[_Result]], args: Sequence[object]) -> _Result:
-    """Run a function as a part of the transaction that runs. If it raises, nothing of that commits."""
+    """Run a function within the current transaction. If it raises, the transaction cannot commit."""
     try:
         return await function(*args)
     except Exception as error:
@@ -200,7 +201,7 @@ async def _call(
             raise _Again("its function ran out of time") from error
         await _end(run.roll_back())
         if isinstance(error, OrbitError) and error.retryable and not isinstance(error, builtins.TimeoutError):
-            raise _Again(str(error)) from error  # such as an actor whose node has died, and which will get another
+            raise _Again(str(error)) from error  # for example, an actor's node died and it will get another
         raise
     finally:
         current_run.reset(token)
@@ -220,7 +221,7 @@ def _result_form(function: Callable[..., object]) -> Form | None:
     """Return how the function's result travels as JSON, by its annotation; None: as it is."""
     try:
         return _form_in(function.__module__, function.__annotations__.get("return", Any))
-    except (AttributeError, NameError, TypeError):  # it is no plain function, or it names what exists only at its place
+    except (AttributeError, NameError, TypeError):  # not a plain function, or it uses local names
         return None
 
 
