@@ -1,8 +1,7 @@
-"""The records of durable actors: what the cluster keeps of them, on disk and in its log.
+"""The records of durable actors: their data on disk and in the cluster's log.
 
-`Journal` brings the changes of this node's actors into the log. `RecordsMachine` applies the log on every node. A node
-without consensus has a log of its own, `LoneLog`. The package `postgres` has a database take the place of both log and
-machine.
+`Journal` writes the changes of this node's actors into the log. `RecordsMachine` applies the log on every node. A node
+without consensus has a log of its own, `LoneLog`. The package `postgres` replaces both log and machine with a database.
 """
 
 from orbit_lite.records.administration import RecordsAdministration

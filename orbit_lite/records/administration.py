@@ -1,6 +1,6 @@
-"""What operators ask about the records of durable actors, and what they decide about recorded calls.
+"""Operators' queries about the records of durable actors, and their commands for recorded calls.
 
-With Raft, the answers are those of this node's copy, so they come even while the cluster has no majority.
+With Raft, queries read this node's replica, so they work even while the cluster has no majority.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ __all__ = ["RecordsAdministration"]
 
 #: The kinds of keys, as `actor_to_text` writes them.
 _KINDS = "ilns"
-#: Nodes without Raft keep the last decisions of operators in this record, up to so many bytes of them.
+#: Nodes without Raft keep the last decisions of operators in this record, up to this many bytes.
 _RESOLUTIONS = AddressableReference("TransactionResolutions", StringKey("all"))
 _RESOLUTION_BYTES = 200_000
 
 
 class RecordsAdministration:
-    """Answers for one node."""
+    """Serves operators on one node."""
 
     def __init__(self, journal: Journal, store: Store) -> None:
         self._journal = journal
         self._store = store
 
     async def find(self, addressable_type: str, prefix: str, limit: int) -> list[AddressableReference]:
-        """Return the actors of a type that have a state, sorted. prefix: begins their keys."""
+        """Return the actors of a type that have a state, sorted. prefix: a key prefix."""
         found: list[str] = []
         for kind in _KINDS:
             start = f"{addressable_type}:{kind}:{prefix}"
@@ -47,13 +47,13 @@ class RecordsAdministration:
         return await self._store.read(lambda state: state.record(actor_to_text(actor)))
 
     async def parked(self, limit: int) -> list[AddressableReference]:
-        """Return actors with recorded calls that nobody makes any more."""
+        """Return actors with recorded calls that are no longer retried."""
         calls = await self._store.read(lambda state: state.parked(limit))
         return [actor_from_text(name) for name in dict.fromkeys(name for name, _ in calls)]
 
     async def recorded(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
-        """Return recorded calls with the actors that recorded them: first those that nobody makes any more, then those
-        that are to be made next."""
+        """Return recorded calls with the actors that recorded them: first the calls that are no longer retried, then
+        the calls due next."""
         calls = await self._store.read(lambda state: [*state.parked(limit), *state.due(limit)])
         return [
             (
@@ -64,17 +64,17 @@ class RecordsAdministration:
         ]
 
     def count_recorded(self) -> tuple[int, int]:
-        """Return how many recorded calls there are, and how many of them nobody makes any more."""
+        """Return how many recorded calls there are, and how many of them are no longer retried."""
         counts = self._store.counts()
         return counts.calls, counts.parked
 
     async def cancel(self, actor: AddressableReference, name: str) -> None:
-        """Drop a recorded call, with all its repetitions. An attempt that has begun goes on. Raises OrbitError."""
+        """Drop a recorded call, with all its repetitions. A running attempt continues. Raises OrbitError."""
         for call in await self._chosen(actor, name):
             await self._journal.update(lite.RecordedCallUpdate(number=call.number, is_cancelled=True))
 
     async def retry(self, actor: AddressableReference, name: str, *, only_parked: bool = False) -> None:
-        """Let a recorded call be tried now, and again if it fails, as when it was new. Raises OrbitError."""
+        """Try a recorded call now, and retry it on failure as if it were new. Raises OrbitError."""
         for call in await self._chosen(actor, name):
             if only_parked and call.at_ms:
                 continue
@@ -83,7 +83,7 @@ class RecordsAdministration:
                 due_ms=call.due_ms,
                 next_ms=call.next_ms,
                 at_ms=self._journal.now(),
-                attempts=call.attempts,  # they go on, because each has an id that follows from its number
+                attempts=call.attempts,  # keep counting: an attempt's id derives from its number
                 problem=call.problem,
             )
             await self._journal.update(update)
@@ -111,7 +111,7 @@ class RecordsAdministration:
         return [Resolution(*json.loads(line)) for line in (lines or b"").splitlines()]
 
     def samples(self) -> Iterator[Sample]:
-        """Yield what there is, and what this node has asked of the log."""
+        """Yield metrics on the stored records and this node's requests to the log."""
         counts = self._store.counts()
         late = 0 if counts.next_ms is None else max(0, self._journal.now() - counts.next_ms)
         yield Sample("orbit_actor_records", counts.records)
@@ -122,5 +122,5 @@ class RecordsAdministration:
 
 
 def _after(start: str) -> str:
-    """Return the first text behind all that begin with `start`."""
+    """Return an upper bound for all strings that begin with `start`."""
     return start + chr(0x10FFFF)

@@ -1,9 +1,9 @@
 """Makes the calls that actors have recorded, when they are due. With Raft, the leader does this.
 
-Only the next calls are in memory. A call is made at least once. Where its receiver is durable it counts
-once, because it disappears in the entry that commits the receiver's answer. A call that fails is tried again after
-growing pauses; after `ATTEMPTS` attempts, some 8 hours in all, it stays where it is, and nobody makes it any more. An
-operator can begin as many attempts anew, see `RecordsAdministration`.
+Only the next calls are in memory. A call is made at least once. A durable receiver applies it once, because it
+disappears in the entry that commits the receiver's answer. A failed call is retried with backoff. After `ATTEMPTS`
+attempts, about 8 hours in all, it is parked: kept, but no longer retried. An operator can start another round of
+attempts; see `RecordsAdministration`.
 """
 
 from __future__ import annotations
@@ -35,23 +35,23 @@ _log = logging.getLogger("orbit_lite.records")
 #: How often a recorded call is tried, and the pauses in between.
 ATTEMPTS: Final = 20
 _PAUSE: Final = Backoff(1.0, 3600.0, growth=2.0)
-#: Calls that are made at a time. Those that take longer than `_SLOW` seconds do not count, up to `_MOST` in all: else a
-#: few receivers that hang would keep everybody waiting.
+#: Maximum concurrent calls. Calls that take longer than `_SLOW` seconds do not count, up to `_MOST` in all: else a few
+#: receivers that hang would keep everybody waiting.
 _AT_ONCE: Final = 64
 _SLOW: Final = 2.0
 _MOST: Final = 1_000
-#: Seconds before the tables are asked again, even without news: somebody may have set the clock.
+#: Seconds between polls of the tables without a notification: the clock may have been changed.
 _LONGEST_PAUSE: Final = 60.0
-#: Seconds until a node that does not lead looks whether it does now.
+#: Seconds between a follower's checks of whether it has become leader.
 _TURN: Final = 1.0
-#: Seconds after news before the calls are looked through, so that a busy cluster does not do that for each of them.
+#: Seconds from a notification to the scan of calls, so that a busy cluster does not scan once per call.
 _GATHER: Final = 0.005
-#: Most characters of a problem that are kept.
+#: Maximum length of a stored problem.
 _PROBLEM: Final = 500
 
 
 class Deliveries:
-    """leads: whether this node does the work now. longest_pause: seconds before it looks again without news."""
+    """leads: whether this node does the work now. longest_pause: maximum seconds between polls."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class Deliveries:
         self._now = journal.now
         self._news = asyncio.Event()
         self._under_way: dict[int, asyncio.Task[None]] = {}
-        self._quick: dict[int, float] = {}  # calls under way that began a moment ago, the oldest first
+        self._quick: dict[int, float] = {}  # recently started calls, oldest first
         self._worker: asyncio.Task[None] | None = None
 
     def start(self, calls: InvocationHandler) -> None:
@@ -77,7 +77,7 @@ class Deliveries:
         self._worker = _spawn(self._work(calls), "recorded calls")
 
     async def close(self) -> None:
-        """Make no more calls, and cancel those under way: another node makes them again."""
+        """Make no more calls, and cancel those in flight: another node retries them."""
         self._store.on_recorded = None
         tasks = [*self._under_way.values(), *([] if self._worker is None else [self._worker])]
         for task in tasks:
@@ -159,7 +159,7 @@ class Deliveries:
 
 
 def _spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-    # In an empty context: the task must not inherit the deadline of the present call.
+    # In an empty context: the task must not inherit the deadline of the current call.
     task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
     task.add_done_callback(report_failure)
     return task

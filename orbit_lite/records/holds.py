@@ -1,6 +1,6 @@
 """Actors that take part in transactions of coordinators outside the cluster.
 
-`HoldingJournal` lets no life of an actor begin while such a transaction holds the actor; see `actors.held`.
+`HoldingJournal` blocks new lives of an actor while such a transaction holds the actor; see `actors.held`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from orbit_lite.records.journal import Journal
 
 __all__ = ["ActorResource", "HoldingJournal"]
 
-#: Seconds between two looks for the end of a transaction that holds an actor. They double: it may last for days.
+#: Seconds between polls for the end of a transaction that holds an actor. They double: it may last for days.
 _LOOK, _LONGEST_LOOK = 0.05, 1.0
 
 
@@ -111,5 +111,5 @@ class ActorResource:
         """Give the actor the state from before the operations."""
         if (self._actor, transaction) in self._records.refused:
             self._records.refused.remove((self._actor, transaction))
-            return  # to release the actor would end its life
+            return  # releasing the actor would end its life
         await self._records.release(self._actor, transaction, is_commit=False)

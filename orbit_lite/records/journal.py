@@ -1,9 +1,9 @@
-"""Journal: brings the changes of this node's durable actors into the log.
+"""Journal: writes the changes of this node's durable actors into the log.
 
-One entry is on its way at a time. What waits meanwhile goes into the next one, and several changes of one actor become
-one. So a busy node needs few entries, and a busy actor is not limited to one call for each write.
+One entry is in flight at a time. Changes that arrive meanwhile go into the next entry, merged per actor. So a busy node
+needs few entries, and a busy actor is not limited to one call per write.
 
-An entry that may have got lost is sent again under its number, by which the machine recognises it. So a commit is
+An entry that may have been lost is resent with the same number, so the machine detects duplicates. So a commit is
 either done or refused, unless the cluster does not answer for `_PATIENCE` seconds.
 """
 
@@ -40,11 +40,11 @@ __all__ = ["MOVED", "Journal", "Log"]
 
 _T = TypeVar("_T")
 
-#: Seconds after which an entry that may have got lost is given up, and the pause before each further attempt.
+#: Seconds before giving up on an entry that may be lost, and the pause before each retry.
 _PATIENCE: Final = 30.0
 _PAUSE: Final = 0.05
 MOVED: Final = "the cluster has moved its records to a database: restart this node with the same `state` as the others"
-#: Most bytes of a claim, an abort or an update.
+#: Maximum bytes of a claim, an abort or an update.
 _LONGEST_QUESTION: Final = 16 * 1024
 
 
@@ -68,7 +68,7 @@ class _Commit:
         self.actors = [actor_to_text(change.actor) for change in self.changes]
         self.waiting = [done]
         self.moments: tuple[Moment, ...] = ()
-        #: What the changes of one actor have answered together.
+        #: The combined answers of one actor's merged changes.
         self._answers: dict[str, str] = {}
         self._repeated: dict[str, str] = {}
 
@@ -78,7 +78,7 @@ class _Commit:
         return len(self.changes) == 1 and not self.set.transaction
 
     def take(self, change: Change) -> bool:
-        """Add what the actor did next. Return False if it does not follow."""
+        """Merge the actor's next change. Return False if it does not build on this one."""
         earlier = self.changes[0]
         if change.epoch != earlier.epoch or change.read != earlier.version or earlier.state is None:
             return False
@@ -106,7 +106,7 @@ class _Commit:
         return True
 
     def encode(self) -> bytes:
-        """Return the commit as a part of an entry: messages are joined by joining their bytes.
+        """Return the commit as a part of an entry: concatenating messages merges them.
 
         Raises SerializationError.
         """
@@ -127,7 +127,7 @@ class _Question:
 
 @dataclass(slots=True)
 class _Entry:
-    """An entry on its way. parts: its bytes."""
+    """An entry in flight. parts: its bytes."""
 
     parts: list[bytes]
     commits: list[_Commit] = field(default_factory=list)
@@ -224,7 +224,7 @@ class Journal:
         ]
 
     def samples(self) -> Iterator[Sample]:
-        """Yield what the cluster has decided for this node."""
+        """Yield the counts of this node's commits and claims."""
         yield Sample("orbit_actor_commits_total", self._committed)
         yield Sample("orbit_actor_commits_refused_total", self._refused)
         yield Sample("orbit_actor_claims_total", self._claimed)
@@ -285,7 +285,7 @@ class Journal:
         if self._is_closed:
             self._give_up()
         elif self._sending is None:
-            # In an empty context: the task must not inherit the deadline of the present call.
+            # In an empty context: the task must not inherit the deadline of the current call.
             work = asyncio.get_running_loop().create_task(
                 self._send_all(), name="records", context=contextvars.Context()
             )
@@ -313,7 +313,7 @@ class Journal:
             self._sending = None
 
     def _take(self) -> _Entry:
-        """Return the next entry, with as much of what waits as it can hold."""
+        """Return the next entry, with as much pending work as fits."""
         self._number += 1
         entry = _Entry([bytes(lite.RecordsEntry(self._name, self._number, self._clock()))])
         room = left = self._max_bytes - len(entry.parts[0])
@@ -376,7 +376,7 @@ class Journal:
     # ------------------------------------------------------------ the end
 
     def _lose(self, entry: _Entry, error: OrbitError) -> None:
-        """Fail all that went with an entry, and the later changes of its actors, which build on it."""
+        """Fail everything in an entry, and the later changes of its actors, which build on it."""
         is_unsure = isinstance(error, StateUnknown)
         for commit in entry.commits:
             _fail(commit.waiting, error if is_unsure else _refusal(error.message, retryable=error.retryable))
@@ -394,7 +394,7 @@ class Journal:
                 del self._last[actor]
 
     async def drain(self, limit: float) -> None:
-        """Return when everything is decided that has been asked for, after `limit` seconds at most."""
+        """Wait until all pending requests are decided, for at most `limit` seconds."""
         if self._sending is not None:
             await asyncio.wait([self._sending], timeout=limit)
 

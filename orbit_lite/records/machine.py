@@ -31,19 +31,19 @@ _Answer = TypeVar("_Answer")
 #: The machine's name in the log.
 ACTORS: Final = "actors"
 
-#: Bytes of changes in memory after which they are written, and at which entries wait for the writing.
+#: Bytes of buffered changes that trigger a write, and that make entries wait for the write.
 _WRITE_BYTES: Final = 4 << 20
 _MOST_BYTES: Final = 32 << 20
 #: Bytes of a piece of a snapshot.
 _PIECE: Final = 1 << 20
-#: The clock stops so long after the last entry.
+#: The clock stops this long after the last entry.
 _IDLE_MS: Final = 5_000
 
 
 class RecordsMachine:
     """A LargeStateMachine and a Store: applies entries in the event loop, and writes their effects in a thread.
 
-    folder: has the file, which belongs to `owner`; None: everything is in memory, and the machine has no thread.
+    folder: holds the file, which belongs to `owner`; None: everything is in memory, and the machine has no thread.
     """
 
     reports_commits = True
@@ -55,7 +55,7 @@ class RecordsMachine:
         self._tables = SqliteTables.create(None, owner) if folder is None else open_tables(folder, owner)
         self.state = RecordsState(self._tables, self._tables.head()[0])
         self._thread = None if folder is None else ThreadPoolExecutor(1, "records")
-        self._lock = threading.Lock()  # protects `state`, from which other threads take what must be written
+        self._lock = threading.Lock()  # protects `state`, from which other threads take pending changes
         self._writing: Future[None] = Future()
         self._writing.set_result(None)
         self._clock_ms = self._advanced_ms = 0
@@ -76,8 +76,8 @@ class RecordsMachine:
     def advance_clock(self) -> int:
         """Return the time for the next entry, by which results expire.
 
-        It stays close to that of the last entry. So members agree on it whenever they started, and an outage expires no
-        result that a caller still has to ask for.
+        It stays close to that of the last entry. So members agree on it regardless of when they started, and an outage
+        expires no result that a caller still has to ask for.
         """
         last, now = self.state.head.now_ms, time.monotonic_ns() // 1_000_000
         self._clock_ms = min(max(last, self._clock_ms + now - self._advanced_ms), last + _IDLE_MS)
@@ -85,7 +85,7 @@ class RecordsMachine:
         return self._clock_ms
 
     def apply(self, index: int, data: bytes) -> bytes:
-        """Apply an entry. Raises StoreFailed, StoreCorrupt, ParseError: this node cannot go on then."""
+        """Apply an entry. Raises StoreFailed, StoreCorrupt, ParseError: then this node cannot continue."""
         entry = lite.RecordsEntry.FromString(data)
         last_number = self.state.head.last_number
         self.advance_clock()  # else each member would add the same pause to the clock
@@ -109,7 +109,7 @@ class RecordsMachine:
         return reply
 
     def ask(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
-        """Return what a function finds in the state. Raises as `apply` does."""
+        """Run a query function on the state. Raises as `apply` does."""
         try:
             return question(self.state)
         except (Damaged, sqlite3.Error) as error:
@@ -149,7 +149,7 @@ class RecordsMachine:
         return self.ask(lambda state: state.calls_of(actor))
 
     def _write_soon(self) -> None:
-        """Begin to write what has changed, unless the last writing goes on. Call this with the lock."""
+        """Start writing the changes, unless the last write is still running. The caller must hold the lock."""
         if self._writing.done() or self.state.recent.weight >= _MOST_BYTES:
             self._writing.result()
             self._writing = self._begin_to_write()
@@ -209,7 +209,7 @@ class RecordsMachine:
             self._fail(error)
         finally:
             os.close(descriptor)
-            # Now, because nobody may ever ask for the pieces. Windows keeps open files: the next start deletes them.
+            # Unlink now: the pieces may never be read. Windows keeps open files, so the next start deletes them.
             with suppress(PermissionError):
                 copy.unlink()
         return index, _pieces_of(file)
@@ -258,9 +258,9 @@ def _ends(
     aborts: Sequence[tuple[int, str]],
     reply: lite.RecordsReply,
 ) -> Iterator[TransactionEnd]:
-    """Yield how transactions have ended, which come with their positions in the entry."""
+    """Yield how transactions ended. Commits and aborts come with their positions in the entry."""
     if reply.epoch != index:
-        return  # the entry came before, and has changed nothing now
+        return  # a duplicate entry, which changed nothing
     refused = {commit.position for commit in reply.refused}
     for position, commit in commits:
         if position not in refused:

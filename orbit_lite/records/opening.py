@@ -1,6 +1,6 @@
-"""Open the file of the records, or begin anew if it cannot be trusted.
+"""Open the records file, or create a new one if it cannot be trusted.
 
-The records are not lost then: the log and the other members have them. The file is kept under another name.
+No records are lost: the log and the other members have them. The old file is kept under another name.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ __all__ = ["DRAFT", "distrust", "open_tables"]
 
 _log = logging.getLogger("orbit_lite.records")
 
-#: Begins the names of files that nobody needs after a crash.
+#: Prefix of files that can be deleted after a crash.
 DRAFT: Final = "draft-"
 _FILE: Final = "actors.db"
 _ASIDE: Final = "actors.db.damaged"
-#: Says what was found wrong with the file while it was in use.
+#: Describes damage found while the file was in use.
 _FINDING: Final = "damage.txt"
 #: What SQLite puts beside a database.
 _COMPANIONS: Final = ("", "-wal", "-shm")
 
 
 def open_tables(folder: Path, owner: str) -> SqliteTables:
-    """Open the file in a folder, or create it. owner: whose it must be.
+    """Open the file in a folder, or create it. owner: its expected owner.
 
     Raises StoreFailed; ConfigurationError for a newer format.
     """
@@ -91,6 +91,6 @@ def _noted(folder: Path) -> str:
 
 
 def distrust(folder: Path, problem: str) -> None:
-    """Note that the file is damaged, so that the next `open_tables` begins anew. Raises OSError."""
+    """Note that the file is damaged, so that the next `open_tables` starts afresh. Raises OSError."""
     with replacing(folder / _FINDING) as file:
         file.write(problem.encode())

@@ -1,4 +1,4 @@
-"""What the journal, the deliveries and operators need from the place where records are."""
+"""What the journal, the deliveries and operators need from the store of records."""
 
 from __future__ import annotations
 
@@ -46,10 +46,10 @@ class Store(Protocol):
         """Return what the store holds, as far as this node knows."""
 
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
-        """Return what a function finds in the records. It may run several times, and must change nothing."""
+        """Run a query function on the records. It may run several times, and must change nothing."""
 
     async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> Sequence[StoredCall]:
-        """Return the recorded calls that this node shall make next, the earliest first. Some may not be due yet.
+        """Return the recorded calls that this node should make next, the earliest first. Some may not be due yet.
 
-        under_way: the numbers of those that it makes already.
+        under_way: the numbers of calls already in flight.
         """

@@ -1,12 +1,12 @@
 """The records of all durable actors as of one log entry, and the rules by which an entry changes them.
 
 Recent changes are in memory; everything else is in the tables, which another thread writes. The tables hold the state
-as of an earlier entry, so a look-up asks the changes since then first.
+as of an earlier entry, so a look-up checks the newer changes first.
 
-- **A life** of an actor begins with a claim, and its epoch is the index of the claim's entry. A change counts only if
-  its epoch is that of the actor's latest life, and if it builds on the version that the record has.
-- **An entry counts once.** Its author numbers its entries and sends one after the other, so the last reply to each
-  author is enough to recognise an entry that comes again.
+- **A life** of an actor begins with a claim, and its epoch is the index of the claim's entry. A change is valid only if
+  its epoch is that of the actor's latest life, and if it builds on the record's current version.
+- **An entry applies once.** Its author numbers its entries and sends one at a time, so the last reply to each author is
+  enough to detect a duplicate.
 - **Results** of calls and transactions are kept for two to three spans of `SPAN_MS` by the cluster's clock, which the
   entries carry. So every replica forgets them at the same entry. An attempt to commit a transaction that began before
   the oldest results is refused, because nobody knows any more whether it was aborted.
@@ -41,11 +41,11 @@ __all__ = [
     "delivery_of",
 ]
 
-#: Results are forgotten in groups, each of the results of one span of time.
+#: Results expire in groups, one group per span of time.
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
 _SPANS_KEPT: Final = 2
 
-#: epoch, version, state. Version 0: there is no record yet, but a life.
+#: epoch, version, state. Version 0: the actor has a life but no record yet.
 Record: TypeAlias = tuple[int, int, bytes | None]
 #: Number of the span, index of the entry, result. A result of None: the transaction was aborted.
 Result: TypeAlias = tuple[int, int, str | None]
@@ -57,21 +57,21 @@ StoredCall: TypeAlias = tuple[str, lite.RecordedCall]
 #: The id of a delivery. No number in it is too large for SQLite, since callers can choose their calls' ids.
 _DELIVERY: Final = re.compile(r"@([0-9]{1,18})/([0-9]{1,18})/[0-9]+")
 _DELIVERED: Final = "@"
-#: Fields that most changes lack. To read a list that is not there makes one.
+#: Fields that most changes lack. Reading an absent list creates it.
 _RARE: Final = frozenset({"repeated", "cancelled", "later"})
-#: Bytes that a change takes in memory beside its texts and its state, roughly.
+#: Bytes that a change takes in memory besides its texts and its state, roughly.
 _OVERHEAD: Final = 400
 
 
 @dataclass(slots=True)
 class Head:
-    """What is known beside the rows.
+    """The metadata stored with the rows.
 
     index: of the last entry applied. now_ms: the cluster's clock. horizon: results of entries up to this one may be
-    forgotten. spans: number → index of the span's last entry. last_number: of the recorded calls. authors: who wrote
-    entries lately → number and span of the last one, and the reply. records, calls, parked: how many records and
-    recorded calls there are, and how many of the calls nobody makes any more. moved_to: the id of the database that
-    has the records now; they do not change here any more.
+    forgotten. spans: number → index of the span's last entry. last_number: of the recorded calls. authors: recent
+    author → number and span of its last entry, and the reply. records, calls, parked: how many records and recorded
+    calls there are, and how many of the calls are no longer retried. moved_to: the id of the database that has the
+    records now; they do not change here any more.
     """
 
     index: int = 0
@@ -144,7 +144,7 @@ class Tables(Protocol):
         ...
 
     def parked(self, limit: int) -> Sequence[StoredCall]:
-        """Return recorded calls that nobody makes any more, by number."""
+        """Return recorded calls that are no longer retried, by number."""
         ...
 
     def number(self, actor: str, name: str) -> int | None:
@@ -163,7 +163,7 @@ def delivery_id(call: lite.RecordedCall) -> str:
 
 def delivery_of(call_id: str) -> tuple[int, int] | None:
     """Return the number and due time of a recorded call from the id of its delivery, or None for any other id."""
-    match = _DELIVERY.fullmatch(call_id)  # no match: among others, a call that the delivered one has made
+    match = _DELIVERY.fullmatch(call_id)  # no match: for example, a call made by the delivered one
     return None if match is None else (int(match[1]), int(match[2]))
 
 
@@ -236,7 +236,7 @@ class RecordsState:
         with closing(self._tables.due()) as written:
             for at_ms, number in merge(written, self._before.times, self.recent.times):
                 stored = None if number in found or number in skip else self.call(number)
-                if stored is not None and stored[1].at_ms == at_ms:  # else it has another time by now
+                if stored is not None and stored[1].at_ms == at_ms:  # else it was rescheduled
                     found[number] = stored
                     if len(found) == limit:
                         break
@@ -251,7 +251,7 @@ class RecordsState:
         return [stored[1] for number in there if (stored := self.call(number)) is not None]
 
     def parked(self, limit: int) -> list[StoredCall]:
-        """Return recorded calls that nobody makes any more, by number. Not all, if there are `limit`."""
+        """Return at most `limit` recorded calls that are no longer retried, by number."""
         if not self.head.parked:
             return []
         found: dict[int, StoredCall | None] = {stored[1].number: stored for stored in self._tables.parked(limit)}
@@ -259,7 +259,7 @@ class RecordsState:
         return [stored for _, stored in sorted(found.items()) if stored is not None and not stored[1].at_ms][:limit]
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
-        """Return the actors with a state from `start` up to `end`, sorted. Not all, if there are `limit`."""
+        """Return at most `limit` actors with a state from `start` up to `end`, sorted."""
         recent = {**self._before.records, **self.recent.records}
         changed = {actor: record for actor, record in recent.items() if start <= actor < end}
         found = {*self._tables.names(start, end, limit + len(changed))} - changed.keys()
@@ -321,7 +321,7 @@ class RecordsState:
     # ------------------------------------------------------------ commits
 
     def _commit(self, commit: lite.RecordsCommit) -> str:
-        """Make the changes, all or none. Return why there are none, or an empty text."""
+        """Apply all changes or none. Return the reason for a refusal, or an empty string."""
         changes, transaction = commit.changes, commit.transaction
         if transaction and (problem := self._problem_with(transaction, commit.begun)):
             return problem
@@ -355,7 +355,7 @@ class RecordsState:
             recent.records[actor] = None if state is None else (change.epoch, change.version, state)
             self.head.records += (state is not None) - (change.read > 0)  # version 0: there was none
             recent.weight += _OVERHEAD + len(state or b"")
-        present = vars(change)  # to read a list that is not there makes one
+        present = vars(change)  # reading an absent list creates it
         if answers := present.get("answers"):
             for call, result in zip(answers[::2], answers[1::2], strict=True):
                 if not (call.startswith(_DELIVERED) and self._is_delivery(call, result)):
@@ -391,7 +391,7 @@ class RecordsState:
         self.recent.weight += _OVERHEAD + len(state or b"")
 
     def life(self, actor: str, epoch: int) -> Life | None:
-        """Return the actor's present life; None: it is not that of this epoch any more."""
+        """Return the actor's current life, or None if it no longer has this epoch."""
         record = self.record(actor)
         if record is None or record[0] != epoch:
             return None
@@ -425,7 +425,7 @@ class RecordsState:
             self.recent.weight += _OVERHEAD
 
     def _is_delivery(self, call_id: str, result: str) -> bool:
-        """Note the answer to a recorded call, which need not be kept: the call is gone then, or tried again."""
+        """Note the answer to a recorded call, which need not be kept: the call is then removed or retried."""
         if (delivery := delivery_of(call_id)) is None:
             return False
         if not result.startswith("!"):  # a failure, see `Change.answers`

@@ -1,14 +1,14 @@
 """The SQLite file that holds the records of all durable actors.
 
-One thread writes: many changes at a time, in statements of hundreds of rows, because each statement gives the
-interpreter up and has to wait for it again. Another thread reads beside it, in a connection of its own. The file is in
-WAL mode with `synchronous=NORMAL`: after a crash it holds the state of an earlier write, completely, and the log has
-the entries since.
+One thread writes: many changes at a time, in statements of hundreds of rows, because each statement releases the GIL
+and must reacquire it. Another thread reads concurrently, on its own connection. The file is in WAL mode with
+`synchronous=NORMAL`: after a crash it holds the state of an earlier write, completely, and the log has the entries
+since.
 
-**What is noticed.** The head says whose file this is and to which entry it belongs, and has a checksum. So has each
-record, which is checked when an actor begins a life with it. SQLite notices damaged pages when it uses them. The whole
-file is only checked when it comes from another member, because that takes a second for a million records. A file that
-was found damaged is never used again: see opening.py.
+**What is noticed.** The head names the file's owner and its last entry, and has a checksum. So does each record, which
+is checked when an actor begins a life with it. SQLite detects damaged pages when it uses them. The whole file is only
+checked when it comes from another member, because that takes a second for a million records. A file that was found
+damaged is never used again: see opening.py.
 """
 
 from __future__ import annotations
@@ -61,12 +61,12 @@ _WRITER: Final = (
 _FORGET: Final = (
     "DELETE FROM results WHERE (span, call, actor) IN (SELECT span, call, actor FROM results WHERE span < ? LIMIT ?)"
 )
-#: Rows of one statement. SQLite takes 32766 values.
+#: Rows per statement. SQLite allows 32766 values.
 _ROWS: Final = 500
 
 
 class Damaged(Exception):
-    """The file is not what was written; the text says how."""
+    """The file is corrupt; the message says how."""
 
 
 class SqliteTables:
@@ -112,7 +112,7 @@ class SqliteTables:
     # ------------------------------------------------------------ reading
 
     def head(self) -> tuple[Head, str]:
-        """Return the head, and whose file this is. Raises Damaged; ConfigurationError for a newer format."""
+        """Return the head and the file's owner. Raises Damaged; ConfigurationError for a newer format."""
         return _read_head(self._reader, "main")
 
     def _one(self, query: str, *values: object) -> Any:
@@ -163,10 +163,10 @@ class SqliteTables:
         return [actor for (actor,) in self._reader.execute(query, (start, end, limit)).fetchall()]
 
     def export(self, oldest_span: int) -> Iterator[Recent]:
-        """Yield all rows in batches, of the results those from this span on. Nothing may change meanwhile."""
+        """Yield all rows in batches, omitting results before this span. Nothing may change meanwhile."""
         query = "SELECT span, call, actor, entry, result FROM results WHERE span >= ? ORDER BY span DESC"
         execute = self._reader.execute
-        for rows in _batches(execute(query, (oldest_span,))):  # the last result of an id comes first, and counts
+        for rows in _batches(execute(query, (oldest_span,))):  # the last result of an id comes first, and wins
             batch = Recent()
             batch.results = {(call, actor): (span, entry, text) for span, call, actor, entry, text in reversed(rows)}
             yield batch
@@ -252,7 +252,7 @@ class SqliteTables:
                 sync(file.fileno())
 
     def copy_to(self, path: Path) -> None:
-        """Write a copy to an empty file, in any thread, while others go on reading and writing."""
+        """Write a copy to an empty file, in any thread, while others continue reading and writing."""
         connection = self._writer if self.path is None else _connect(self.path)
         try:
             connection.execute("VACUUM INTO ?", (str(path),)).fetchall()

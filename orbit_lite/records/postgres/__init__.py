@@ -1,1 +1,1 @@
-"""The records of durable actors in a database that speaks PostgreSQL's protocol. store.py tells how it works."""
+"""The records of durable actors in a database that speaks PostgreSQL's protocol. store.py explains it."""

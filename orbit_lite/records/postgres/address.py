@@ -18,7 +18,7 @@ _URL: Final = re.compile(
 )
 _HOST: Final = re.compile(r"(?:\[([0-9A-Fa-f:.]+)\]|([^:\[\]\0]+))(?::([0-9]{1,5}))?")
 _MODES: Final = ("disable", "prefer", "require", "verify-ca", "verify-full")
-#: The parameters of a URL, and the variables that count where it lacks them.
+#: The URL's parameters, and the environment variables that they fall back to.
 _VARIABLES: Final = {
     "host": "PGHOST",
     "port": "PGPORT",
@@ -53,7 +53,7 @@ class Address:
 
     @classmethod
     def parse(cls, url: str, environ: Mapping[str, str]) -> Address:
-        """Read a URL. Raises ValueError, which says what it must be and quotes nothing of it."""
+        """Parse a URL. Raises ValueError, which states the expected form and never quotes the URL."""
         if (match := _URL.fullmatch(url)) is None:
             raise ValueError("postgresql://USER@HOST:PORT/DATABASE, with any @, / or ? in a part percent-encoded")
         parts = match.groupdict("")
@@ -72,7 +72,7 @@ class Address:
         return cls(hosts=hosts, **said)
 
     def read_password(self) -> str | None:
-        """Return the password. Read its file anew each time, so that it can be rotated. Raises OSError."""
+        """Return the password. Reread its file each time, so that it can be rotated. Raises OSError."""
         if self.password_file:
             return Path(self.password_file).read_text(encoding="utf-8").rstrip("\r\n")
         return self.password or None
@@ -88,7 +88,7 @@ class Address:
         if self.sslrootcert not in ("", "system"):
             context.load_verify_locations(self.sslrootcert)
         elif self.sslrootcert or self.sslmode.startswith("verify"):
-            context.check_hostname = True  # public authorities sign for anybody
+            context.check_hostname = True  # public CAs sign for anybody
             context.load_default_certs()
         else:
             context.verify_mode = ssl.CERT_NONE

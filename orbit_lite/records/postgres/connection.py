@@ -29,7 +29,7 @@ Run: TypeAlias = Callable[[str], list[Any]]
 _CONNECT: Final = 5.0  # seconds
 _REDIAL: Final = Backoff(0.05, longest=1.0, growth=2.0)
 _MOST_PREPARED: Final = 64
-#: SQLSTATEs. Another transaction was faster: serialization failure, deadlock, and a key or object that exists.
+#: SQLSTATEs of a lost race: serialization failure, deadlock, and a key or object that exists.
 _CONFLICTS: Final = ("40001", "40P01", "23505", "42P06", "42P07", "42710")
 #: The statement was rolled back: read-only server, refused statement, cancelled, no lock.
 _ROLLED_BACK: Final = ("25", "42", "57014", "55P03")
@@ -38,7 +38,7 @@ _MISCONFIGURED: Final = ("28", "3D", "42501")
 #: A prepared statement is unknown, or exists already: the session is not this connection's own.
 _POOLED: Final = ("26000", "42P05")
 #: Each server gets the settings that it knows. A plan is made once, perhaps for empty tables, and must suit full ones.
-#: The last but one lets CockroachDB change different rows of a table in several parts of a statement.
+#: The second to last lets CockroachDB change different rows of a table in several parts of a statement.
 _SETTINGS: Final = """
 SELECT set_config(name, wanted, false) FROM pg_settings JOIN (VALUES
     ('statement_timeout', '{limit}'), ('idle_in_transaction_session_timeout', '{limit}'), ('bytea_output', 'hex'),
@@ -50,7 +50,7 @@ SELECT set_config(name, wanted, false) FROM pg_settings JOIN (VALUES
 
 
 class Conflict(StateUnavailable):
-    """A statement lost against another transaction, and had no effect."""
+    """A statement conflicted with another transaction, and had no effect."""
 
 
 class _Driver(native.Connection):  # type: ignore[misc]  # it has no types
@@ -105,12 +105,12 @@ class Connection:
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._run, statement, values)
 
     def close(self) -> None:
-        """Interrupt what runs, without waiting for the server."""
+        """Interrupt the running statement, without waiting for the server."""
         if self._is_closed:
             return
         self._is_closed = True
         if (sock := self._socket) is not None:
-            with suppress(OSError):  # it has broken before
+            with suppress(OSError):  # it is already broken
                 sock.shutdown(socket.SHUT_RDWR)
         self._thread.submit(self._disconnect)
         self._thread.shutdown(wait=False)
@@ -124,7 +124,7 @@ class Connection:
         try:
             rows = self._prepare(statement).run(**texts)
             self._driver.check_replicated()
-        except Exception as error:  # the driver lets any error pass that a broken stream causes
+        except Exception as error:  # on a broken stream, the driver may raise anything
             problem = self._translate(error)
             if not isinstance(problem, Conflict):
                 self._fail(problem)
@@ -229,7 +229,7 @@ class Connection:
         self._prepared.clear()
         if sock is not None:
             with sock, suppress(OSError):
-                sock.shutdown(socket.SHUT_RDWR)  # else the driver's farewell could wait for a frozen server
+                sock.shutdown(socket.SHUT_RDWR)  # else the driver's goodbye message could wait for a frozen server
         if driver is not None:
             driver.close()
 

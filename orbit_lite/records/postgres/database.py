@@ -1,4 +1,4 @@
-"""One node's way to its cluster's tables: a connection that writes, one that reads, and the database's clock."""
+"""One node's access to its cluster's tables: a connection that writes, one that reads, and the database's clock."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _log = logging.getLogger("orbit_lite.records")
 
 _Found: TypeAlias = dict[Lookup, list[Row]]
 
-#: Attempts to create the tables. Each one that fails has lost a step to another node.
+#: Attempts to create the tables. Each failure means a lost race with another node.
 _ATTEMPTS: Final = 30
 #: Seconds for which a node extrapolates the database's clock, which stops during an outage.
 _EXTRAPOLATED: Final = 10.0
@@ -33,7 +33,7 @@ class Database:
     """timeout: seconds of silence after which a connection counts as broken. Call `close` at the end."""
 
     def __init__(self, address: Address, cluster_id: str, *, timeout: float = 10.0) -> None:
-        #: Tells these records from all others. Empty until the first connection, unless the node knows which it needs.
+        #: Identifies these records. Empty until the first connection, unless the node expects a specific id.
         self.identity = ""
         self._address = address
         self._schema = address.schema or schema_of(cluster_id)
@@ -44,7 +44,7 @@ class Database:
         self._turn = asyncio.Lock()
 
     def connect(self, timeout: float) -> Connection:
-        """Return a further connection, which the caller closes."""
+        """Return another connection, which the caller closes."""
         return Connection(self._address, self._schema, self._check, timeout)
 
     def _check(self, run: Run) -> None:
@@ -82,7 +82,7 @@ class Database:
         return list(values)
 
     async def load(self, lookups: Collection[Lookup]) -> _Found:
-        """Return rows as they are at some time after the call. Callers that wait share queries. Raises OrbitError."""
+        """Return rows as they are at some time after the call. Concurrent callers share queries. Raises OrbitError."""
         if self._batch is None:
             wanted = set[Lookup]()
             task = asyncio.create_task(self._load(wanted), name="read records", context=contextvars.Context())
@@ -91,7 +91,7 @@ class Database:
             self._batch = wanted, task
         wanted, task = self._batch
         wanted.update(lookups)
-        await asyncio.wait([task])  # it goes on if this caller leaves
+        await asyncio.wait([task])  # it continues if this caller leaves
         if isinstance(error := task.exception(), OrbitError):
             raise type(error)(error.message) from error  # a read has changed nothing, however it failed
         return {lookup: task.result()[lookup] for lookup in lookups}
@@ -117,7 +117,7 @@ class Database:
             return found
 
     async def close(self) -> None:
-        """Close both connections. What waits for them fails."""
+        """Close both connections. Pending requests fail."""
         self.writer.close()
         self.reader.close()
         await asyncio.gather(*self._loading, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""The few rows of the database that one entry or one question needs, as `Tables` for the rules in records/state.py.
+"""The few rows of the database that one entry or one query needs, as `Tables` for the rules in records/state.py.
 
 An excerpt does no I/O. It treats a row that it lacks as absent, and notes it in `missing`. The store loads those rows
 and runs the rules again, until nothing is missing. So only the rules know which rows matter.
@@ -39,7 +39,7 @@ _DUE: Final = f"{_CALLS} WHERE (at_ms, id) > (:a::BIGINT, :b::BIGINT) ORDER BY a
 _NAMES: Final = "SELECT actor FROM $schema.records WHERE id >= :a AND id < :b AND version > 0 ORDER BY id LIMIT :c"
 #: Larger than any index, and than the number of any recorded call.
 _LAST: Final = 1 << 62
-#: Bytes of a key that are kept as they are. An index takes some 2,700.
+#: Bytes of a key that are stored unhashed. An index allows about 2,700.
 _PLAIN: Final = 1024
 
 
@@ -91,7 +91,7 @@ class Excerpt:
         self.missing: set[Lookup] = set()
 
     def state(self) -> RecordsState:
-        """Return the records, to answer a question."""
+        """Return the records, to answer a query."""
         self.missing = set()
         state = RecordsState(self, Head(index=_LAST, now_ms=self.now_ms, last_number=_LAST, parked=_LAST))
         state.head.horizon = state.oldest_span * SPAN_MS * 1000
@@ -100,7 +100,7 @@ class Excerpt:
     # ------------------------------------------------------------ entries
 
     def presume(self, entry: lite.RecordsEntry) -> None:
-        """Take the rows to be as the entry's commits expect them, so that most entries need no read."""
+        """Assume that the rows are as the entry's commits expect, so that most entries need no read."""
         found, claimed = self.found, set(entry.claims)
         found[_BY_ID[JOURNALS], key_of(entry.journal)] = ()
         for commit in entry.commits:
@@ -112,9 +112,9 @@ class Excerpt:
                     found.setdefault((_BY_ID[RECORDS], key), [(key, change.epoch, change.read, None)])
 
     def apply(self, entry: lite.RecordsEntry, last_number: int) -> tuple[bytes, Writes | None]:
-        """Return the reply to an entry, and the writes that make it true; None: it was applied before.
+        """Return the reply to an entry, and the writes that apply it; None: it was applied before.
 
-        Both count only if nothing is `missing`. last_number: recorded calls get the numbers after it.
+        Both are valid only if nothing is `missing`. last_number: recorded calls get the numbers after it.
         """
         state = self.state()
         state.head.last_number = last_number
@@ -153,7 +153,7 @@ class Excerpt:
         return rows[0] if rows else None
 
     def add(self, lookup: Lookup, rows: Sequence[Row]) -> None:
-        """Take the rows that a lookup has found."""
+        """Add the rows that a lookup has found."""
         self.found[lookup] = rows
         if lookup[0] in (_CALLS_OF, _CALL_NAMED, _PARKED, _DUE):
             for row in rows:

@@ -62,7 +62,7 @@ async def move_records(database: Database, log: Log, machine: RecordsMachine, gr
 async def _copy(database: Database, machine: RecordsMachine) -> None:
     batches = machine.export()
     while (recent := await asyncio.to_thread(next, batches, None)) is not None:
-        span = database.now_ms // SPAN_MS  # the log has another clock, so results are kept anew
+        span = database.now_ms // SPAN_MS  # the log has a different clock, so retention restarts
         for actor, answers in recent.repeated.items():
             recent.repeated[actor] = [(span, call, result) for _, call, result in answers]
         tables: dict[Table, list[Row]] = {}

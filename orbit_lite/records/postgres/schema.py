@@ -44,14 +44,14 @@ _CLOCK_MS: Final = f"clock_ms + least(greatest({_WALL_MS} - ticked_ms, 0), 30000
 NOW_MS: Final = f"(SELECT {_CLOCK_MS} FROM $schema.store WHERE id = 1)"
 IS_TICK_DUE: Final = f"{_WALL_MS} - ticked_ms NOT BETWEEN -1000 AND 10000"
 TICK: Final = f"UPDATE $schema.store SET clock_ms = {_CLOCK_MS}, ticked_ms = {_WALL_MS} WHERE {IS_TICK_DUE}"
-#: An entry counts only if it was decided at most so far from the database's clock.
+#: An entry is valid only if its decision time is within this much of the database's clock.
 MAX_SKEW_MS: Final = 30_000
 _NUMBER, _BYTES = "BIGINT", "BYTEA"
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Table:
-    """columns: with their types, the key first. checked: so many of them tell whether a row has changed."""
+    """columns: with their types, the key first. checked: this many of them show whether a row has changed."""
 
     name: str
     columns: Mapping[str, str]
@@ -105,7 +105,7 @@ def _definition(table: Table, further: str = "") -> str:
 
 def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
     """Create what is missing. Each step can be repeated, and the last one says that all are done."""
-    # Even with IF NOT EXISTS this needs a right that the owner of a schema may lack.
+    # Even with IF NOT EXISTS this needs a privilege that the owner of a schema may lack.
     if not run(f"SELECT 1 FROM pg_namespace WHERE nspname = '{schema}'"):
         run("CREATE SCHEMA IF NOT EXISTS $schema")
     index = "CREATE INDEX IF NOT EXISTS {0}_{1} ON $schema.{0} ({1} ASC)".format
@@ -153,7 +153,7 @@ def entry_statement(writes: Writes) -> tuple[str, dict[str, object]]:
 
 
 def import_statement(table: Table, rows: list[Row]) -> tuple[str, dict[str, object]]:
-    """Return the statement that adds missing rows to a store that is not open. It returns a row if that is so."""
+    """Return the statement that adds missing rows to a store that is not open. It returns a row unless it is open."""
     gate = "accepted AS (SELECT 1 FROM $schema.store WHERE NOT is_open FOR UPDATE)"
     insert = f"{_text('insert', table)} ON CONFLICT DO NOTHING RETURNING 1"
     return f"WITH {gate}, added AS ({insert}) SELECT 1 FROM accepted", _values({("insert", table): rows})

@@ -1,8 +1,8 @@
-"""PostgresStore: takes a journal's entries in place of the Raft log, and holds the records in place of the machine.
+"""PostgresStore replaces both the Raft log and the machine: it takes a journal's entries and holds the records.
 
 **Entries.** The node applies an entry to an excerpt of the tables, by the same rules as with Raft. One statement then
 checks that the rows of the excerpt are unchanged, and writes the effects and the reply. If a row has changed, nothing
-is written, and the node reads and decides again. An entry whose connection broke is sent again: it finds its reply, or
+is written, and the node reads and decides again. An entry whose connection broke is resent: it finds its reply, or
 keeps the first statement from taking effect later. Nodes wait for each other only where they touch the same rows.
 
 **Indexes.** There is no log. An entry's index is the database's clock in microseconds, or more: it exceeds the indexes
@@ -38,18 +38,18 @@ __all__ = ["PostgresStore"]
 _Answer = TypeVar("_Answer")
 
 _MARGIN_MS: Final = 60_000 + MAX_SKEW_MS
-#: Attempts to write an entry whose rows others change, before the journal gets its turn; and the pauses in between.
+#: Attempts to write a conflicting entry before the journal takes over the retries, and the pauses in between.
 _ATTEMPTS: Final = 8
 _PAUSE: Final = Backoff(0.002, longest=0.2, growth=2.0)
 #: Seconds for which a read is retried.
 _READ_PATIENCE: Final = 2.0
-#: Lives that wait to be checked, and those that are remembered as ended.
+#: Maximum lives queued for a check, and maximum remembered as ended.
 _MOST_LIVES: Final = 1_000
 _EPOCHS: Final = "SELECT id, epoch FROM $schema.records WHERE id = ANY(:keys::BYTEA[])"
 #: A commit whose wait for the standby was interrupted is visible, and a failover would lose it. A write waits again.
 _CONFIRM: Final = "UPDATE $schema.journals SET span = span WHERE id = :id RETURNING 1"
 
-#: A lease is for one time of a call, `leased_for`. So it ends when the call is put off or repeats.
+#: A lease covers one due time of a call, `leased_for`. So it ends when the call is postponed or repeats.
 _LEASE_MS: Final = 10_000
 #: It returns only numbers: a server that cannot send a long reply to a frozen node would keep its locks.
 _TAKE: Final = f"""
@@ -104,7 +104,7 @@ class PostgresStore:
         return self.counted
 
     def samples(self) -> Iterator[Sample]:
-        """Yield how this node fares with the database."""
+        """Yield this node's database metrics."""
         yield Sample("orbit_actor_database_up", int(not self.problem))
         yield Sample("orbit_actor_database_writes_total", self._writes)
         yield Sample("orbit_actor_database_conflicts_total", self._conflicts)
@@ -135,7 +135,7 @@ class PostgresStore:
     async def _decide(
         self, entry: lite.RecordsEntry, *, has_calls: bool, presumes: bool
     ) -> tuple[bytes, str, dict[str, object]]:
-        """Return the reply, and the statement that makes it true, with its values."""
+        """Return the reply, and the statement that applies the entry, with its values."""
         last_number = 0
         if has_calls or not presumes:
             [last_number] = await self.database.read_clock("nextval('$schema.call_numbers')" if has_calls else "0")
@@ -183,7 +183,7 @@ class PostgresStore:
         return await self._complete(excerpt, lambda: question(excerpt.state()))
 
     async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> list[StoredCall]:
-        """See Store. Of a call that is not due yet, return only the time."""
+        """See Store. For a call that is not due yet, return only the time."""
         database, ours = self.database, list(under_way)
         try:
             if ours and abs(database.now_ms - self._renewed_ms) > _LEASE_MS / 4:

@@ -1,7 +1,7 @@
 """The periodic work on a database, without a leader.
 
-Each node reads one row a second, which also tells it whether the database answers. The row says when results are to be
-expired and rows to be counted next. The node that moves such a time on does the work, on a connection of its own.
+Each node reads one row a second, which also tells it whether the database answers. The row says when to expire results
+and count rows next. The node that advances such a time does the work, on a connection of its own.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _log = logging.getLogger("orbit_lite.records")
 
 _PROBE: Final = 1.0  # seconds
 _TURN_MS: Final = 10_000
-#: Seconds that counting may take, and how many times as long the pause after it is.
+#: Seconds that counting may take, and the pause after it as a multiple of its duration.
 _LONGEST: Final = 300
 _REST: Final = 50
 #: Rows that one statement deletes.
@@ -44,7 +44,7 @@ FROM $schema.calls
 
 
 class Upkeep:
-    """The share of one node."""
+    """One node's share of the periodic work."""
 
     def __init__(self, store: PostgresStore) -> None:
         self._store = store
@@ -56,7 +56,7 @@ class Upkeep:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._tidy_when_due(), name="tidy the database")
             while True:
-                with suppress(OrbitError):  # the store's `problem` tells it
+                with suppress(OrbitError):  # the store's `problem` reports it
                     await self.probe()
                 await asyncio.sleep(_PROBE * random.uniform(0.8, 1.2))
 
@@ -95,7 +95,7 @@ class Upkeep:
         return bool(await self._database.reader.run(statement))
 
     async def _expire(self, connection: Connection) -> None:
-        # One span later than the rules forget them: an entry on its way may have been decided a moment ago.
+        # One span later than the rules forget them: an entry in flight may have been decided a moment ago.
         span = Excerpt(self._database.now_ms).state().oldest_span - 1
         for table in (ANSWERS, TRANSACTIONS, REPEATED, JOURNALS):
             while await connection.run(_EXPIRE.format(table.name), span=span) == [[_ROWS]]:
