@@ -1,4 +1,4 @@
-"""Two-phase commit with those outside the cluster's log."""
+"""Two-phase commit with participants outside the cluster's log."""
 
 from orbit_lite.transactions.conductor import CommitOwn
 from orbit_lite.transactions.driver import TwoPhaseCommit

@@ -1,4 +1,4 @@
-"""Conducts transactions: does what `coordinator` says is due, over the log and the network."""
+"""Conducts transactions: performs the duties that `coordinator` defines, over the log and the network."""
 
 from __future__ import annotations
 
@@ -49,9 +49,9 @@ __all__ = ["CommitOwn", "Conductor"]
 
 _log = logging.getLogger("orbit_lite.transactions")
 
-#: Most transactions that a node conducts at a time.
+#: Maximum transactions that a node conducts at a time.
 MAX_RUNS = 10_000
-#: Seconds in which the log must take a decision, before the caller is told that it is in doubt.
+#: Seconds in which the log must record a decision, before the caller is told that it is in doubt.
 DECISION_TIME = 10.0
 #: Seconds until a participant that has not answered is asked again.
 _PAUSES = Backoff(0.5, longest=60.0, growth=2.0)
@@ -61,7 +61,7 @@ CommitOwn: TypeAlias = Callable[[Change], Awaitable[None]]
 
 
 class _Run:
-    """A transaction under way. outcome: for its caller."""
+    """A transaction in progress. outcome: for its caller."""
 
     def __init__(self, begin: Begin, core: Coordinator) -> None:
         self.begin = begin
@@ -130,7 +130,7 @@ class Conductor:
         timeout: float,
         own: CommitOwn | None,
     ) -> None:
-        """Begin the transaction, and return when it is decided to commit. See `TwoPhaseCommit.commit`."""
+        """Begin the transaction, and return when the commit is decided. See `TwoPhaseCommit.commit`."""
         if len(self._runs) >= MAX_RUNS:
             raise OverloadedError(f"{MAX_RUNS} transactions are under way on this node")
         run = self._runs[begin.transaction.id] = _Run(begin, Coordinator(begin.participants))
@@ -187,7 +187,7 @@ class Conductor:
     # ------------------------------------------------------------ one transaction
 
     async def _conduct(self, run: _Run, *, is_resumed: bool = False) -> None:
-        """Bring a transaction to its end."""
+        """Run a transaction to completion."""
         try:
             if is_resumed and run.core.state is StateType.PREPARING:
                 await self._resume(run)
@@ -202,7 +202,7 @@ class Conductor:
             run.settle(TransactionInDoubt(f"the node stopped while {run.begin.transaction} committed"))
 
     async def _resume(self, run: _Run) -> None:
-        """Find out whether own changes have decided the transaction. If not, nobody counts its votes, so it aborts."""
+        """Check whether our own changes decided the transaction. If not, it aborts: nobody counts its votes."""
         marker = run.begin.marker
         if marker is not None and (await self._claim(marker)).version:
             run.core = Coordinator(run.core.participants, StateType.COMMITTING)
@@ -210,7 +210,7 @@ class Conductor:
             run.give_up("its coordinator has failed")
 
     async def _follow(self, run: _Run) -> bool:
-        """Do the duties of the present state, and return when it has changed. Return True at the end."""
+        """Perform the duties of the current state, and return when it has changed. Return True at the end."""
         core, state = run.core, run.core.state
         if state in (StateType.ABORTING, StateType.ABORTED):
             run.settle(TransactionAborted(core.reason, retryable=not core.refused))
@@ -286,7 +286,7 @@ class Conductor:
     # ------------------------------------------------------------ participants
 
     async def _tell(self, run: _Run, participant: AddressableReference) -> None:
-        """Tell the transaction's state to a participant until it has answered."""
+        """Resend the transaction's state to a participant until it answers."""
         state, failures, may_be_ready = run.core.state, 0, False
         while run.waits_for(participant, state):
             try:
@@ -331,7 +331,7 @@ class Conductor:
     # ------------------------------------------------------------ the marker of own changes
 
     async def _claim(self, marker: AddressableReference) -> Life:
-        """Return the marker's record. A commit of own changes that is still on its way is refused from now on."""
+        """Return the marker's record. An in-flight commit of our own changes is refused from now on."""
         records = self._records_or_fail()
         return await insist(lambda: records.claim(marker))
 

@@ -4,10 +4,10 @@
         │
         └── NO, or silence ─────▶ ABORTING ──── all acknowledge ──▶ ABORTED
 
-In each state the coordinator first writes the state down, then tells it to all participants that have not answered,
-again and again. The first decision in the log counts, so a node that took the coordinator for dead may overrule it.
-Literature: Mohan, Lindsay and Obermarck, "Transaction Management in the R* Distributed Database Management System",
-1986; Gray and Lamport, "Consensus on Transaction Commit", 2006, section 3.
+In each state the coordinator first logs the state, then keeps sending it to all participants that have not answered.
+The first decision in the log wins, so a node that presumed the coordinator dead may overrule it. Literature: Mohan,
+Lindsay and Obermarck, "Transaction Management in the R* Distributed Database Management System", 1986; Gray and
+Lamport, "Consensus on Transaction Commit", 2006, section 3.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ __all__ = ["DUTIES", "FINAL", "Coordinator", "Duty", "Signal"]
 
 
 class Duty(enum.Enum):
-    """What a coordinator owes in a state."""
+    """A step that a coordinator must perform in a state."""
 
     BEGIN = "write down the transaction and its participants"
     DECIDE = "write down the outcome"
@@ -44,7 +44,7 @@ FINAL = frozenset({StateType.COMMITTED, StateType.ABORTED})
 
 
 class Signal(enum.Enum):
-    """What moves a coordinator."""
+    """An event that changes a coordinator's state."""
 
     LAST_YES = "all participants have voted YES"
     NO = "a participant cannot commit, or has not voted in time"
@@ -72,7 +72,7 @@ class Coordinator:
     """
 
     def __init__(self, participants: Iterable[AddressableReference], state: StateType = StateType.PREPARING) -> None:
-        """participants: at least one. state: where to go on, for a transaction that another coordinator began."""
+        """participants: at least one. state: where to resume, for a transaction that another coordinator began."""
         self.participants = frozenset(participants)
         self.state = state
         self.reason = ""

@@ -45,7 +45,7 @@ __all__ = ["TwoPhaseCommit"]
 
 _log = logging.getLogger("orbit_lite.transactions")
 
-#: Seconds between two searches for work that nobody does.
+#: Seconds between sweeps for orphaned work.
 SWEEP = 2.0
 
 
@@ -54,9 +54,9 @@ class TwoPhaseCommit:
 
     Args:
         log: the consensus in which `machine` applies the entries.
-        is_alive: returns whether a node of this cluster runs, as far as this one knows.
-        actors: returns what takes part for an actor of this cluster, or None.
-        check: raises OrbitError for a transaction of which nobody could tell the outcome; None: there is none.
+        is_alive: returns whether a node of this cluster is up, as far as this one knows.
+        actors: returns the resource for an actor of this cluster, or None.
+        check: raises OrbitError for a transaction whose outcome nobody could report; None: no check.
         records: the records of this cluster's actors, for transactions that change them, too.
 
     It is the TransactionHandler for all messages of `OrbitTransactionService`.
@@ -101,15 +101,15 @@ class TwoPhaseCommit:
     async def commit(
         self, operations: Sequence[TransactionOperation], *, timeout: float = 30.0, own: CommitOwn | None = None
     ) -> None:
-        """Carry out all operations or none, and return when that is decided. Participants may still be at work then.
+        """Carry out all operations or none, and return when that is decided. Participants may still be working.
 
         Args:
             timeout: seconds in which all participants must vote.
             own: commits changes of this cluster's actors, together with the change that it is given, in one entry of
-                the log. It is called when all participants are ready, and decides.
+                the log. It is called when all participants are ready, and decides the outcome.
 
-        Raises TransactionAborted: nothing has changed. TransactionInDoubt: the cluster was lost in the moment of the
-        decision; `machine.state` will tell it.
+        Raises TransactionAborted: nothing has changed. TransactionInDoubt: the cluster became unreachable during the
+        decision; `machine.state` will show the outcome.
         """
         shares: dict[AddressableReference, tuple[TransactionOperation, ...]] = {}
         for operation in operations:
@@ -124,7 +124,7 @@ class TwoPhaseCommit:
     # ------------------------------------------------------------ messages
 
     async def handle(self, target: AddressableReference, message: TransactionMessage, *, sender: NodeId) -> None:
-        """Take a message; TransactionHandler. It may come any number of times."""
+        """Handle a message; TransactionHandler. It may arrive any number of times."""
         match message:
             case Prepare() | Commit() | Abort():
                 await self._participants.take(message, target, sender)
@@ -136,7 +136,7 @@ class TwoPhaseCommit:
                 await self._participants.learn(message, sender)
 
     async def _tell(self, transaction: TransactionId, target: AddressableReference, sender: NodeId) -> None:
-        """Answer a participant that asks for the outcome. Read the log first: what it does not hold has aborted."""
+        """Answer a participant that asks for the outcome. Read the log first: no entry means aborted."""
         await self._log.read()
         if (state := self.machine.answer(transaction, self.node_id)) is None:
             raise ClusterError(f"nothing is known of {transaction} here")
@@ -154,7 +154,8 @@ class TwoPhaseCommit:
         """Decide for a coordinator that is lost for good. Return how many participants of this cluster waited.
 
         Participants elsewhere may have the other outcome. reason, operator: stay in the log. Raises ClusterError if an
-        operator has decided otherwise before, and OrbitError if a participant cannot follow now; it follows later.
+        operator has decided otherwise before, and OrbitError if a participant cannot apply the decision now; it does so
+        later.
         """
         held = self.machine.held_in(transaction_id)
         if held:
@@ -178,7 +179,7 @@ class TwoPhaseCommit:
             raise ClusterError(f"an operator has decided otherwise: {counts}")
 
     def views(self) -> Iterator[TransactionView]:
-        """Yield the transactions that wait for their end, as operators see them."""
+        """Yield the unfinished transactions, as operators see them."""
         machine = self.machine
         for begin in machine.begun.values():
             yield self._view(begin.transaction, begin.participants)
@@ -228,7 +229,7 @@ class TwoPhaseCommit:
         task.add_done_callback(report_failure)
 
     async def close(self) -> None:
-        """Stop. Another node, or this one when it is back, finishes what is under way."""
+        """Stop. Another node, or this one after a restart, finishes the open transactions."""
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
@@ -236,7 +237,7 @@ class TwoPhaseCommit:
         await self._participants.close()
 
     def samples(self) -> Iterator[Sample]:
-        """Yield what waits for an end."""
+        """Yield metrics on open and in-doubt transactions."""
         held = self.machine.held.values()
         now = time.time()
         oldest = max((now - hold.since / 1000 for hold in held), default=0.0)

@@ -1,6 +1,6 @@
-"""What the cluster writes down about transactions with participants outside its log.
+"""The cluster's log entries about transactions with participants outside its log.
 
-Each entry becomes a JSON list: the name of its class, then its fields. The reply to an entry is the entry that counts:
+Each entry becomes a JSON list: the name of its class, then its fields. The reply to an entry is the entry in effect:
 the entry itself, or the one that came first.
 """
 
@@ -26,8 +26,8 @@ __all__ = ["Begin", "Close", "Decide", "End", "Entry", "Hold", "Refused", "decod
 class Begin:
     """A coordinator of this cluster begins a transaction.
 
-    marker: the actor record that the coordinator's own changes write when they commit. It decides then. None: the
-    transaction has no changes of this cluster's actors.
+    marker: the actor record that the coordinator's own changes write when they commit. That write decides the outcome.
+    None: the transaction has no changes of this cluster's actors.
     """
 
     transaction: TransactionId

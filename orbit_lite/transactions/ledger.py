@@ -24,7 +24,7 @@ _Result = TypeVar("_Result")
 
 
 async def insist(work: Callable[[], Awaitable[_Result]]) -> _Result:
-    """Repeat a question to the cluster until it is answered. Raises errors that will not pass."""
+    """Retry a request to the cluster until it is answered. Raises permanent errors."""
     failures = 0
     while True:
         try:
@@ -42,7 +42,7 @@ class Ledger:
         self._log = log
 
     async def write(self, entry: Entry) -> Entry:
-        """Write the entry, and return the one that counts; it is durable, and this node has applied it.
+        """Write the entry, and return the one in effect; it is durable, and this node has applied it.
 
         An entry may be written twice: the second one has no effect. Raises OrbitError only if the log can never take
         it, for example because the entry is too large.

@@ -1,17 +1,16 @@
 """The transactions of a cluster with participants outside its log, the same on every member.
 
 It is a state machine over the log, so any node can finish what another one began. The first decision about a
-transaction counts. A coordinator that was taken for dead, and still lives, finds the transaction aborted when it wants
-to commit.
+transaction wins. A live coordinator that was presumed dead finds the transaction aborted when it tries to commit.
 
 A transaction is kept until all its participants have acknowledged the outcome, however long that takes. After that, and
-if it never began, it counts as aborted: no participant can ask for it that has committed.
+if it never began, it counts as aborted: no participant that has committed can still ask about it.
 
 A participant that has finished stays known, so that an old message about its transaction changes nothing. When there
 are too many, the oldest is forgotten. Then everything that its coordinator began before counts as finished, by the
 coordinator's own clock.
 
-What an operator decides is written down first. Then any node can let the participants follow it.
+An operator's decision is logged first. Then any node can make the participants apply it.
 """
 
 from __future__ import annotations
@@ -41,10 +40,10 @@ from orbit_lite.transactions.participant import BranchState, branch_name
 
 __all__ = ["Branch", "DecisionMachine"]
 
-#: Most transactions and participants that wait for an end, and most bytes of their operations.
+#: Maximum open transactions and participants, and maximum bytes of their operations.
 MAX_OPEN: Final = 100_000
 MAX_BYTES: Final = 64 * 1024 * 1024
-#: Finished ones that stay known.
+#: How many finished ones are remembered.
 MAX_FINISHED: Final = 100_000
 #: Decisions of operators that are kept.
 _MAX_RESOLVED: Final = 1_000
@@ -86,7 +85,7 @@ class DecisionMachine:
         self._members: dict[str, dict[AddressableReference, None]] = {}  # transaction → participants, held or closed
         self._resolved: dict[str, Resolution] = {}  # oldest first
 
-    # ------------------------------------------------------------ what is asked
+    # ------------------------------------------------------------ queries
 
     @property
     def begun(self) -> Mapping[str, Begin]:
@@ -128,7 +127,7 @@ class DecisionMachine:
         return BranchState.UNKNOWN
 
     def state(self, transaction: str) -> tuple[StateType, tuple[AddressableReference, ...]] | None:
-        """Return how far a transaction is, and its known participants. None: nothing is known of it."""
+        """Return a transaction's state and its known participants. None: nothing is known of it."""
         begun, decision = self._begun.get(transaction), self.decision(transaction)
         if begun is not None:
             if decision is None:
@@ -160,10 +159,10 @@ class DecisionMachine:
             return StateType.ABORTED
         return None if known is None else known[0]
 
-    # ------------------------------------------------------------ what is told
+    # ------------------------------------------------------------ updates
 
     def apply(self, index: int, data: bytes) -> bytes:
-        """Apply an entry, and return the one that counts. Never raises."""
+        """Apply an entry, and return the one in effect. Never raises."""
         try:
             entry = decode(data)
         except ParseError as error:
@@ -193,7 +192,7 @@ class DecisionMachine:
         return entry
 
     def _resolve(self, entry: Resolution) -> Resolution:
-        """Return the decision that counts: an operator cannot reverse an earlier one."""
+        """Return the decision in effect: an operator cannot reverse an earlier one."""
         earlier = self._resolved.get(entry.id, entry)
         if earlier.is_commit is not entry.is_commit:
             return earlier
@@ -212,7 +211,7 @@ class DecisionMachine:
         return self._begun.setdefault(id, entry)
 
     def _hold(self, entry: Hold, size: int) -> Entry:
-        """Return the hold that counts, without its operations, or how the participant has ended."""
+        """Return the hold in effect, without its operations, or how the participant has ended."""
         branch = entry.transaction.id, entry.participant
         match self.branch(entry.transaction, entry.participant):
             case BranchState.COMMITTED | BranchState.ABORTED:

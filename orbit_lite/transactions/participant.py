@@ -1,9 +1,9 @@
 """What a participant of a transaction does with each order of its coordinator: two-phase commit with presumed abort.
 
-`DUTIES` is the whole protocol. A participant writes down that it takes part before it prepares anything, so that a
-crash leaves nothing behind that nobody remembers. Only the node that has written this votes. It votes YES when the
-changes survive a crash, and from then on only the coordinator decides. What has ended stays known, so an order that
-arrives late or twice changes nothing.
+`DUTIES` is the whole protocol. A participant logs that it takes part before it prepares anything, so that a crash
+leaves nothing behind that nobody remembers. Only the node that has written this votes. It votes YES once the changes
+would survive a crash, and from then on only the coordinator decides. Finished transactions are remembered, so an order
+that arrives late or twice changes nothing.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Order(enum.Enum):
 
 
 class Duty(enum.Enum):
-    """One step of what follows from an order."""
+    """One step in carrying out an order."""
 
     HOLD = "write down that it takes part"
     PREPARE = "let the resource prepare"
@@ -53,7 +53,7 @@ class Duty(enum.Enum):
 
 _S, _O, _D = BranchState, Order, Duty
 
-#: The duties, in their order, for each state and order.
+#: The sequence of duties for each state and order.
 DUTIES: dict[tuple[BranchState, Order], tuple[Duty, ...]] = {
     (_S.UNKNOWN, _O.PREPARE): (_D.HOLD, _D.PREPARE, _D.VOTE_YES),
     (_S.UNKNOWN, _O.REFUSE): (_D.CLOSE_ABORTED, _D.VOTE_NO),

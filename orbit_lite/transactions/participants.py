@@ -1,4 +1,4 @@
-"""Takes part in the transactions of other coordinators: does what `participant` says is due."""
+"""Takes part in the transactions of other coordinators: performs the duties that `participant` defines."""
 
 from __future__ import annotations
 
@@ -51,11 +51,11 @@ _log = logging.getLogger("orbit_lite.transactions")
 
 #: Seconds in which a participant must be ready, unless its coordinator gives it less.
 LONGEST_PREPARATION = 300.0
-#: Most orders that a node carries out at a time.
+#: Maximum orders that a node carries out at a time.
 MAX_WORK = 10_000
-#: Most questions that begin at the same time.
+#: Maximum status queries started at once.
 MOST_QUESTIONS = 500
-#: Seconds between questions for the outcome of a transaction.
+#: Seconds between queries for the outcome of a transaction.
 _PATIENCE = Backoff(5.0, longest=60.0, growth=2.0)
 
 _ORDERS = {
@@ -86,7 +86,7 @@ class _Task:
 
 
 class Participants:
-    """The participants' side of a node. find: returns what takes part for an actor, or None."""
+    """The participants' side of a node. find: returns the resource for an actor, or None."""
 
     def __init__(
         self,
@@ -111,14 +111,14 @@ class Participants:
     async def take(self, message: Prepare | Commit | Abort, participant: AddressableReference, sender: NodeId) -> None:
         """Carry out a coordinator's order, and return when the coordinator has the answer.
 
-        Raises OrbitError if the order must come again.
+        Raises OrbitError if the order must be resent.
         """
         task = _Task(message.transaction_id, participant, sender)
         if isinstance(message, Prepare):
             self._resource(participant)
             if self._check is not None:
                 await self._check(message.transaction_id)
-            # Orbit-RS sends each participant the operations of all.
+            # Orbit-RS sends every participant all operations.
             task.operations = tuple(item for item in message.operations if item.target_actor == participant)
             task.time_limit = min(message.timeout or LONGEST_PREPARATION, LONGEST_PREPARATION)
             await self._carry_out(Order.PREPARE, task)
@@ -126,7 +126,7 @@ class Participants:
             await self._carry_out(Order.COMMIT if isinstance(message, Commit) else Order.ABORT, task)
 
     async def learn(self, message: StatusResponse, sender: NodeId) -> None:
-        """Follow the outcome that a coordinator reports. Raises OrbitError if it must come again."""
+        """Apply the outcome that a coordinator reports. Raises OrbitError if it must be resent."""
         if (order := _ORDERS.get(message.state.type)) is None:
             return
         tasks = []
@@ -144,7 +144,7 @@ class Participants:
         return resource
 
     async def _carry_out(self, order: Order, task: _Task) -> None:
-        """Carry out one order after the other for each participant, even if the caller leaves."""
+        """Carry out each participant's orders one at a time, even if the caller leaves."""
         branch = task.transaction.id, task.participant
         while (running := self._working.get(branch)) is not None:
             await asyncio.wait([running])
@@ -177,7 +177,7 @@ class Participants:
                 return
 
     async def _do(self, duty: Duty, state: BranchState, task: _Task) -> tuple[BranchState, Order] | None:
-        """Do one duty. Return None, or the row of the table that takes the place of the remaining duties."""
+        """Do one duty. Return None, or the row of the table that replaces the remaining duties."""
         branch = task.transaction.id, task.participant
         match duty:
             case Duty.HOLD:

@@ -17,7 +17,7 @@ class Resource(Protocol):
     """Something that can take part in a transaction: a database, or the actors of a type.
 
     transaction: at most 38 letters, digits and '-', the same in all three calls, and unique. Each call may be repeated,
-    also on another node after a crash; then it must have no further effect.
+    even on another node after a crash; then it must have no further effect.
     """
 
     async def prepare(self, transaction: str, operations: Sequence[TransactionOperation]) -> None:

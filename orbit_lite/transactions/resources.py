@@ -1,4 +1,4 @@
-"""Calls of resources, and their errors."""
+"""Calls to resources, and their errors."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _log = logging.getLogger("orbit_lite.transactions")
 
 
 async def attempt(work: Awaitable[None], participant: AddressableReference, timeout: float | None = None) -> None:
-    """Await a call of a resource. timeout: seconds; None: any time. Raises OrbitError for any error."""
+    """Await a call to a resource. timeout: seconds; None: no limit. Raises OrbitError for any error."""
     try:
         async with asyncio.timeout(timeout):
             await work
