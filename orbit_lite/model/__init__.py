@@ -1,4 +1,4 @@
-"""The terms of the system as plain values: no wire, no task, no clock, no randomness."""
+"""The system's vocabulary as plain values: no wire format, tasks, clock or randomness."""
 
 from orbit_lite.model.identifiers import (
     DEFAULT_NAMESPACE,

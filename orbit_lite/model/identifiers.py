@@ -256,7 +256,7 @@ class NoKey(Key):
 
 
 class _Hashed:
-    """Room for a hash. It is no field, because texts have another hash in each process."""
+    """Slots for cached hashes. They are not fields, because string hashes differ between processes."""
 
     __slots__ = ("_checksum", "_hash")
 
@@ -292,7 +292,7 @@ class AddressableReference(_Hashed):
             raise ParseError("addressable reference: the type is empty")
         if not isinstance(self.key, Key):
             raise ParseError(f"addressable reference: key {self.key!r} is not a Key; write AddressableReference.of(…)")
-        # Each call looks for its actor several times.
+        # Each call looks up its actor several times.
         object.__setattr__(self, "_hash", hash((self.addressable_type, self.key.value)))
 
     @classmethod
@@ -346,7 +346,7 @@ class TransactionId:
 
     @classmethod
     def new(cls, coordinator: NodeId, *, id: uuid.UUID | str, created_at: datetime) -> TransactionId:
-        """Return an id for a coordinator's transaction, with `created_at` cut to milliseconds.
+        """Return an id for a coordinator's transaction, with `created_at` truncated to milliseconds.
 
         The caller supplies the random id and the time.
         """

@@ -1,6 +1,6 @@
-"""Who a certificate speaks for: a name within a cluster, and what it may do there.
+"""The identity in a certificate: a name within a cluster, and its permissions there.
 
-The identity stands in the certificate as a URI among its subject's alternative names:
+The certificate stores the identity as a URI among its subject alternative names:
 
     orbit://CLUSTER/NAME?roles=voter+node
 
@@ -25,28 +25,28 @@ __all__ = ["Identity", "Role"]
 _SCHEME: Final = "orbit://"
 _ROLES: Final = "?roles="
 
-#: Characters of an identity's text. A node id has at most 255 characters, which can need 12 each in percent-encoding.
+#: Maximum length of the URI. A node id has at most 255 characters, which can need 12 each in percent-encoding.
 LONGEST_URI: Final = 4096
 
 
 class Role(enum.Enum):
-    """What an identity may do. Each role stands for itself: an operator is not a node."""
+    """What an identity may do. Roles are independent: an operator is not a node."""
 
     VOTER = "voter"
-    """Take part in the log of consensus, as a voter or a learner."""
+    """Take part in the consensus log, as a voter or a learner."""
     NODE = "node"
     """Be a member of the cluster, and host actors."""
     CLIENT = "client"
     """Call actors."""
     OPERATOR = "operator"
-    """Look into the cluster and change it."""
+    """Inspect and change the cluster."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
     """A name within a cluster, with at least one role.
 
-    name: the node id as text for a node, else free. cluster: the name of the cluster. Both are not empty.
+    name: the node id as text for a node, else any text. cluster: the name of the cluster. Neither may be empty.
     """
 
     cluster: str
@@ -67,19 +67,19 @@ class Identity:
 
     @classmethod
     def of_node(cls, cluster: str, node_id: NodeId, *roles: Role) -> Identity:
-        """Return the identity of a node. roles: what it is besides a node."""
+        """Return the identity of a node. roles: its additional roles."""
         is_plain = node_id.namespace == DEFAULT_NAMESPACE and ":" not in node_id.key
         name = node_id.key if is_plain else f"{node_id.namespace}:{node_id.key}"
         return cls(cluster, name, frozenset({Role.NODE, *roles}))
 
     @classmethod
     def named(cls, cluster: str, name: str, roles: frozenset[Role]) -> Identity:
-        """Return the identity of somebody who wants this name. A node's id can be written in several ways."""
+        """Return the identity for a requested name. A node id has several spellings."""
         return cls.of_node(cluster, NodeId.parse(name), *roles) if Role.NODE in roles else cls(cluster, name, roles)
 
     @property
     def node_id(self) -> NodeId | None:
-        """The node that this identity is of, or None for clients and operators."""
+        """The node that has this identity, or None for clients and operators."""
         return NodeId.parse(self.name) if self.roles & {Role.NODE, Role.VOTER} else None
 
     @property
@@ -108,7 +108,7 @@ class Identity:
 
     @classmethod
     def of_certificate(cls, certificate: Mapping[str, Any] | None) -> Identity | None:
-        """Return the identity in a verified certificate, or None if it has none, as those of other authorities.
+        """Return the identity in a verified certificate, or None if it has none, like those from other CAs.
 
         certificate: the result of `ssl.SSLSocket.getpeercert`. Raises ParseError if the identity is malformed, or not
         the only one.
@@ -125,5 +125,5 @@ class Identity:
         return f"{self.name} ({', '.join(role.value for role in Role if role in self.roles)})"
 
 
-#: The same few peers come again and again.
+#: Cached: the same few peers keep connecting.
 _parsed_once = lru_cache(1_000)(Identity.parse)

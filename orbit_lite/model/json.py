@@ -75,10 +75,10 @@ def _refuse_value(value: object) -> NoReturn:
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 _make_parts: Callable[[Any, int], tuple[str, ...]] | None = None
 if (_make_encoder := getattr(encoder, "c_make_encoder", None)) is not None:
-    # `JSONEncoder.encode` makes one of these for each call, which takes longer than a small value.
+    # `JSONEncoder.encode` creates one per call, which takes longer than encoding a small value.
     _make_parts = _make_encoder(None, _refuse_value, encoder.encode_basestring, None, ":", ",", False, False, False)
 
 
 def write_json(value: Any) -> str:
-    """Return compact JSON text. Raises TypeError, ValueError and RecursionError for what is not a JSON value."""
+    """Return compact JSON text. Raises TypeError, ValueError and RecursionError for non-JSON values."""
     return _ENCODER.encode(value) if _make_parts is None else "".join(_make_parts(value, 0))

@@ -31,21 +31,21 @@ __all__ = [
 #: A JSON value as the standard library's json module reads it.
 Json: TypeAlias = "dict[str, Json] | list[Json] | str | int | float | bool | None"
 
-#: A JSON value as text, or as that text in UTF-8. Nodes pass it on unparsed.
+#: A JSON value as text, or as that text in UTF-8. Nodes forward it unparsed.
 JsonText: TypeAlias = str | bytes
 
 _INT64 = 1 << 63
 
 
 class InvocationReason(enum.Enum):
-    """Why an invocation reaches a node: the caller sent it, or a node that does not host the actor passed it on."""
+    """Why an invocation reaches a node: the caller sent it, or a node that does not host the actor forwarded it."""
 
     INVOCATION = 0
     REROUTED = 1
 
 
 class Attempt(enum.IntEnum):
-    """What is known about earlier attempts of a call. A durable actor counts a call once, however often it comes."""
+    """What is known about earlier attempts of a call. A durable actor applies a repeated call only once."""
 
     FIRST = 0
     """None has run."""
@@ -93,11 +93,10 @@ class InfoResponse:
 
 @dataclass(slots=True, unsafe_hash=True)  # a frozen one would take three times as long to create
 class InvocationRequest:
-    """Call `method` of an actor. Never changed.
+    """Call `method` of an actor. Never mutated.
 
-    arguments: a JSON array of raw values or `{"value", "type_name"}` objects.
-    transaction: the one to which the call belongs; the result is a `Tentative` then. call_id: names the call in all its
-    attempts; empty: there is only one.
+    arguments: a JSON array of raw values or `{"value", "type_name"}` objects. transaction: the call's transaction,
+    which makes the result a `Tentative`. call_id: identifies the call across attempts; empty: there is only one.
     """
 
     reference: AddressableReference
@@ -134,8 +133,8 @@ class Message:
     """One message of an actor stream.
 
     message_id: int64, unique among the requests of one stream. An answer repeats it; answers may come in any order.
-    source, target: None when the peer omitted them (Orbit-RS clients send no source).
-    attempts: int64, how often the message was passed on.
+    source, target: None when the peer omitted them (Orbit-RS clients send no source). attempts: int64, how often the
+    message was forwarded.
     """
 
     message_id: int

@@ -1,4 +1,4 @@
-"""What calls and their replies carry of a transaction, and what operators see of it and decide."""
+"""The transaction data that calls and replies carry, and the views and decisions of operators."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class TransactionContext:
     """One attempt to run a transaction, as the calls of the attempt carry it.
 
     since: when the first attempt began, Unix time in milliseconds. id: the transaction's. begun: as in ChangeSet.
-    coordinator: the node through which all its calls go. number: tells the attempts of one coordinator apart.
+    coordinator: the node through which all its calls go. number: distinguishes one coordinator's attempts.
     """
 
     since: int
@@ -39,9 +39,9 @@ class Held:
     """What an attempt holds at one actor.
 
     home: the node that has locked the actor. lock: the number of the attempt's locks there; a new one shows that the
-    locks were lost in between. change: what the attempt has done to it up to now; None: the actor keeps
-    no record. turn: counts the attempt's calls there, because replies may overtake each other; 0: a call that failed,
-    and so left the actor as it was.
+    locks were lost in between. change: the attempt's changes so far; None: the actor keeps no record. turn: counts the
+    attempt's calls there, because replies may overtake each other; 0: a call that failed, and so left the actor as it
+    was.
     """
 
     home: NodeId
@@ -67,7 +67,7 @@ class Tentative(str):
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """A call that waits for an actor. since: Unix time. node_id, number: tell it from all others.
+    """A call that waits for an actor. since: Unix time. node_id, number: identify it uniquely.
 
     transaction: the one to which it belongs, or None.
     """
@@ -81,7 +81,7 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class Trail:
-    """Calls that wait for each other, in their order. goal: the actor where the search began; the circle ends there."""
+    """Calls that wait for each other, in order. goal: the actor where the search began; the cycle ends there."""
 
     goal: AddressableReference
     waits: tuple[Wait, ...] = ()
@@ -105,9 +105,9 @@ class Resolution:
 class TransactionView:
     """A transaction as operators see it.
 
-    state: empty if only its coordinator knows. since: when it began, Unix time in milliseconds. actors: those that take
-    part, as far as known. waiting: calls that wait for them. is_in_doubt: actors of this cluster wait for the word of a
-    coordinator outside. resolution: what an operator has decided.
+    state: empty if only its coordinator knows. since: when it began, Unix time in milliseconds. actors: the known
+    participants. waiting: calls that wait for them. is_in_doubt: actors of this cluster wait for an external
+    coordinator's decision. resolution: what an operator has decided.
     """
 
     id: str
@@ -123,7 +123,7 @@ class TransactionView:
     def of(
         cls, attempt: TransactionContext, state: str, actors: tuple[AddressableReference, ...], waiting: int = 0
     ) -> TransactionView:
-        """Return an attempt of a transaction of this cluster's own."""
+        """Return the view of an attempt that this cluster coordinates."""
         return cls(attempt.id, state, str(attempt.coordinator), attempt.since, actors, waiting)
 
     @property
@@ -132,7 +132,7 @@ class TransactionView:
         return self.state not in ("committed", "aborted")
 
     def joined(self, other: TransactionView) -> TransactionView:
-        """Return what this view and another node's view of the same transaction say together."""
+        """Merge this view with another node's view of the same transaction."""
         return replace(
             self,
             state=self.state or other.state,

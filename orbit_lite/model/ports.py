@@ -107,7 +107,7 @@ class Invoker(Protocol):
     ) -> JsonText:
         """Return the method's result as the other node wrote it; `parse_result` reads it.
 
-        attempts: how often the request was passed on before. timeout: seconds; None = the node's `invocation_timeout`.
+        attempts: how often the request was forwarded before. timeout: seconds; None = the node's `invocation_timeout`.
         Raises OrbitError: the error that the actor or node returned, or NetworkError or TimeoutError, whose `executed`
         says whether the method may have run.
         """
@@ -120,7 +120,7 @@ class InvocationHandler(Protocol):
     async def handle(
         self, request: InvocationRequest, *, source: NodeId | None, attempts: int = 0, timeout: float | None = None
     ) -> JsonText:
-        """Run the invocation here or pass it on, and return the method's result. Raises OrbitError."""
+        """Run the invocation here or forward it, and return the method's result. Raises OrbitError."""
         ...
 
 
@@ -166,9 +166,9 @@ class PassingHandler(Protocol):
         timeout: float | None = None,
         pass_on: PassOn | None = None,
     ) -> str | Awaitable[JsonText] | None:
-        """Begin an invocation, and return its result if it has ended. Return None if it did not begin: use `handle`.
+        """Start an invocation, and return its result if it has finished. None: it did not start, so use `handle`.
 
-        Await anything else before you do something else: the invocation goes on in the present task.
+        Await a returned awaitable immediately: the invocation continues in the current task.
         """
         ...
 

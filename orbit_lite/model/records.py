@@ -1,8 +1,8 @@
-"""What a cluster keeps of its durable actors, and the changes that it commits.
+"""The records of a cluster's durable actors, and the changes that it commits.
 
 Each life of a durable actor begins with a claim, a log entry that gives the life its epoch. Until the next claim, only
-changes of this epoch count, and only if they build on the version that the record has. So a commit that arrives late
-does no harm, and a commit that is sent twice counts once.
+changes of this epoch are valid, and only if they build on the record's current version. So a commit that arrives late
+does no harm, and a commit sent twice takes effect once.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ __all__ = [
     "TransactionEnd",
 ]
 
-#: Seconds that the answers of calls are kept at least.
+#: Minimum seconds to keep the answers of calls.
 ANSWERS_KEPT = 600.0
-#: Answers to calls that came more than once, which each life of an actor gets.
+#: How many answers to repeated calls each life of an actor inherits.
 MOST_REPEATED = 1_000
 
 
@@ -50,10 +50,10 @@ class LaterCall:
 
 @dataclass(frozen=True, slots=True)
 class RecordedCall:
-    """A recorded call as the cluster has it.
+    """A recorded call as the cluster stores it.
 
-    at: when it is tried next, Unix time in milliseconds; None: no more, because too many attempts have failed.
-    problem: how the last attempt failed; empty: none has.
+    at: when it is tried next, Unix time in milliseconds; None: never, because too many attempts have failed. problem:
+    how the last attempt failed; empty: none has.
     """
 
     call: LaterCall
@@ -64,10 +64,10 @@ class RecordedCall:
 
 @dataclass(frozen=True, slots=True)
 class Life:
-    """What a claim returns: the epoch of the actor's new life, and all that its record holds.
+    """A claim's result: the epoch of the actor's new life, and the contents of its record.
 
-    version: counts the commits; 0: there is no record. state: as the actor's class wrote it; None: nothing.
-    repeated: what `Change.repeated` of earlier lives said: the last MOST_REPEATED, unless older than ANSWERS_KEPT.
+    version: counts the commits; 0: there is no record. state: as the actor's class wrote it; None: nothing. repeated:
+    `Change.repeated` from earlier lives: the last MOST_REPEATED, unless older than ANSWERS_KEPT.
     """
 
     epoch: int
@@ -85,10 +85,10 @@ class Change:
     record is deleted, which ends the life; the answers stay. later: calls to record; one of the same name is replaced.
     cancelled: names of recorded calls to drop.
 
-    answers: results by call id, which `Records.answer` finds; "!" begins that of a call that failed. There may be
-    millions of them, so a claim does not return them. repeated: the same for the few calls that came a second time.
-    Each later life gets them from its claim: the first attempt of such a call may still be on its way, and must not run
-    any more.
+    answers: results by call id, which `Records.answer` finds; a failed call's result starts with "!". There may be
+    millions of them, so a claim does not return them. repeated: the same for the few calls that arrived twice. Each
+    later life gets them from its claim: the first attempt of such a call may still be in flight, and must not run any
+    more.
     """
 
     actor: AddressableReference
@@ -149,17 +149,17 @@ class Records(Protocol):
 
     @property
     def reports_commits(self) -> bool:
-        """Whether `on_transaction` tells every node of commits. If not, coordinators tell the actors' nodes."""
+        """Whether `on_transaction` notifies every node of commits. If not, coordinators notify the actors' nodes."""
         ...
 
     def now(self) -> int:
-        """Return the Unix time in milliseconds, from which actors count when their recorded calls are due."""
+        """Return the Unix time in milliseconds, from which actors compute when their recorded calls are due."""
         ...
 
     def on_transaction(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
         """Tell the listener how transactions end, in the event loop, in the order in which this node applies the ends.
 
-        wanted: the ids that count; it may change at any time.
+        wanted: the ids to report; it may change at any time.
         """
         ...
 
@@ -170,7 +170,7 @@ class Records(Protocol):
     def is_alive(self, actor: AddressableReference, epoch: int) -> bool:
         """Return whether the actor's life of this epoch is its latest one, as far as this node knows.
 
-        Remote records say True while they do not know, and find out for the next time.
+        Remote records return True if they do not know yet, and look it up for the next call.
         """
         ...
 
@@ -179,11 +179,11 @@ class Records(Protocol):
         ...
 
     def commit(self, changes: ChangeSet) -> Awaitable[None]:
-        """Begin to make changes durable. Changes to one actor take effect in the order of the calls.
+        """Start making changes durable. Changes to one actor take effect in the order of the calls.
 
-        The result is done when they are durable and applied on this node; it need not be awaited. It raises
-        ChangeRefused when nothing has changed, and StateUnknown when nobody knows. A transaction whose id has committed
-        before is refused, too; `recall` then has its outcome.
+        The result completes when they are durable and applied on this node; it need not be awaited. It raises
+        ChangeRefused when nothing has changed, and StateUnknown when the outcome is unknown. A transaction whose id has
+        committed before is refused, too; `recall` then has its outcome.
         """
         ...
 

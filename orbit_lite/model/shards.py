@@ -27,7 +27,7 @@ _SHARD: Final = re.compile(r"(.*[^)])/shard-([1-9][0-9]{0,2})", re.DOTALL)
 def shard_of(reference: AddressableReference, count: int) -> int:
     """Return the shard that runs the actor on a node with `count` shards: the CRC-32 of `Type:key`, modulo `count`.
 
-    The kind of key does not count, because callers may send a 32-bit key as a 64-bit one.
+    The kind of key is ignored, because callers may send a 32-bit key as a 64-bit one.
     """
     return reference.checksum() % count
 
