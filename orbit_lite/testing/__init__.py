@@ -1,11 +1,11 @@
 """Tools for users' own tests. A running node loads none of this.
 
-- `MemoryNode` and `virtual_time`: your actors without a port, a file or a wait.
-- `MemoryCluster`: the same on several nodes, which fail when a test wants it.
-- `orbit_lite.testing.plugin`: both as fixtures of pytest.
+- `MemoryNode` and `virtual_time`: run your actors without ports, files or waiting.
+- `MemoryCluster`: the same on several nodes, which fail on demand.
+- `orbit_lite.testing.plugin`: both as pytest fixtures.
 - `orbit_lite.testing.strategies`: Hypothesis strategies for domain values and messages
   (`pip install "orbit-lite[testing]"`).
-- `orbit_lite.testing.log_store_contract`: checks of what every LogStore promises, to run against your own.
+- `orbit_lite.testing.log_store_contract`: the LogStore contract tests, to run against your own store.
 - `orbit_lite.testing.simulation`: whole clusters in virtual time, and a linearizability checker.
 - `orbit_lite.testing.processes`: whole clusters of processes, to kill, suspend and resume.
 - `orbit_lite.testing.etcd`: a real etcd on this machine.

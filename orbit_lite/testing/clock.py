@@ -8,7 +8,7 @@
 
 When nothing is left to run, the clock jumps to the next timer. Without a timer nothing can ever happen again, which
 raises `Deadlock`. Work for other threads (`run_in_executor`) runs in the loop's own thread, also in virtual time:
-`work_time` seconds after the call, one job of an executor after the other. This loop does not support sockets.
+`work_time` seconds after the call, one job at a time per executor. This loop does not support sockets.
 """
 
 from __future__ import annotations
@@ -55,8 +55,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
     ) -> asyncio.TimerHandle:
         """Schedule a timer on a whole nanosecond, rounded up, so that it never fires early.
 
-        Otherwise a callback that checks the clock might find its time not reached by a rounding error, and wait again
-        forever.
+        Otherwise a callback that checks the clock might seem early because of a rounding error, and wait again forever.
         """
         if math.isfinite(when):
             ticks = math.ceil(when / _TICK)
@@ -122,7 +121,7 @@ def run(scenario: Coroutine[Any, Any, _T], *, work_time: float = 0.0) -> _T:
 
 @runtime_checkable
 class Stage(Protocol):
-    """An argument of a test that wants to run it: a MemoryNode or a MemoryCluster."""
+    """A test argument that runs the test: a MemoryNode or a MemoryCluster."""
 
     def play(self, work: Coroutine[Any, Any, _T]) -> _T:
         """Run the coroutine to its end in virtual time."""
@@ -130,7 +129,7 @@ class Stage(Protocol):
 
 
 def virtual_time(test: Callable[_P, Coroutine[Any, Any, _T]]) -> Callable[_P, _T]:
-    """Turn an async test into one that runs in virtual time. It needs no plugin of pytest, and may use fixtures.
+    """Turn an async test into one that runs in virtual time. It needs no pytest plugin, and may use fixtures.
 
     A MemoryNode or MemoryCluster among its arguments runs as long as the test.
     """

@@ -6,8 +6,8 @@ async def test_money_survives_the_loss_of_a_node(cluster) -> None:   # cluster =
     cluster.kill("n1")
     assert await cluster.actor(Account, "alice").balance() == 500
 
-The nodes run the code that ships, between a simulated network and a simulated log. `simulation.actors` lets the same
-nodes suffer many more faults.
+The nodes run the production code on a simulated network and a simulated log. `simulation.actors` injects many more
+faults into the same nodes.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ __all__ = ["MemoryCluster"]
 _ActorClass = TypeVar("_ActorClass", bound=type)
 _Result = TypeVar("_Result")
 
-#: Virtual seconds that a test may take, that a call may take, and between two attempts.
+#: In virtual seconds: the time limit of a test, that of a call, and the pause between attempts.
 _LONGEST, _PATIENCE, _PAUSE = 24 * 3600.0, 30.0, 0.1
 
 
 class MemoryCluster(ActorAccess):
-    """Nodes n1, n2, … with durable actors. The test is a client outside: it calls them by `actor` and `transact`.
+    """Nodes n1, n2, … with durable actors. The test is an external client that uses `actor` and `transact`.
 
-    actors: classes that every node hosts. seed: draws all delays, so that a run can be repeated.
+    actors: classes that every node hosts. seed: determines all delays, so runs are reproducible.
     """
 
     def __init__(self, nodes: int = 3, *, actors: Iterable[type] = (), seed: int = 0) -> None:
@@ -60,9 +60,9 @@ class MemoryCluster(ActorAccess):
             self.register(cls)
 
     def register(self, cls: _ActorClass, /, **given: Any) -> _ActorClass:
-        """Host an actor class on every node. given: what its instances are made with.
+        """Host an actor class on every node. given: its constructor's arguments.
 
-        Raises ConfigurationError after the first call, since then the nodes have started.
+        Raises ConfigurationError after the first call, which starts the nodes.
         """
         if self._members:
             raise ConfigurationError("the nodes run already: register actors before the first call")
@@ -119,12 +119,12 @@ class MemoryCluster(ActorAccess):
         self._processes.append(member.process)
 
     def kill(self, name: str) -> None:
-        """End a node at once, as by `kill -9`. Its log stays on its disk."""
+        """Kill a node, as `kill -9` does. Its log stays on its disk."""
         self._member(name).kill()
         self._log.look_soon()
 
     def restart(self, name: str) -> None:
-        """Start a node again, after killing it if it runs."""
+        """Restart a node, killing it first if it is running."""
         self.kill(name)
         self._start(NodeId(name))
 
@@ -148,7 +148,7 @@ class MemoryCluster(ActorAccess):
 
 
 class _Client:
-    """The test's own process. It asks one node after the other, as `OrbitClient` does."""
+    """The test's own process. It tries the nodes in turn, as `OrbitClient` does."""
 
     def __init__(self, network: Network[Member], names: Sequence[NodeId], ensure_started: Callable[[], None]) -> None:
         self.node_id = NodeId("test")
@@ -217,7 +217,7 @@ class _Client:
         async def run(_: Attempt, member: Member) -> tuple[_Result | None, Exception | None]:
             try:
                 return await member.system.run_transaction(function, args, id=name, timeout=timeout), None
-            except Exception as error:  # the function's own are raised at the caller
+            except Exception as error:  # the function's own errors reach the caller
                 if isinstance(error, OrbitError) and not isinstance(error, InvocationFailed):
                     error.peer = None
                     raise

@@ -34,7 +34,7 @@ def find_etcd() -> str | None:
 
 
 class LocalEtcd:
-    """The members of an etcd as processes, numbered from 0. `async with` starts them, and kills them in the end.
+    """An etcd cluster of local processes, numbered from 0. `async with` starts them, and kills them on exit.
 
     folder: for their data and logs. program: None = the one on PATH. options: more flags for each member.
     election_timeout: seconds; etcd's own default is 1. The shortest lease is 1.5 times this, rounded up.
@@ -83,11 +83,11 @@ class LocalEtcd:
 
     @property
     def pids(self) -> list[int]:
-        """The process ids of the members that run."""
+        """The process ids of the running members."""
         return [child.pid for child in self._children.values()]
 
     async def start(self, *members: int) -> None:
-        """Start members with the data that they have. If a majority runs then, wait until it has a leader."""
+        """Start members with their existing data. If a majority is then running, wait for a leader."""
         for member in set(members) - self._children.keys():
             self._spawn(member)
         if len(self._children.keys() - self._paused) > len(self._members) / 2:
@@ -109,12 +109,12 @@ class LocalEtcd:
         self._paused.add(member)
 
     def resume(self, member: int) -> None:
-        """Let a paused member go on."""
+        """Resume a paused member."""
         self._children[member].send_signal(signal.SIGCONT)
         self._paused.discard(member)
 
     async def leader(self) -> int:
-        """Wait until each member that runs has a leader, and return the leader."""
+        """Wait until each running member has a leader, and return the leader."""
         running, end = sorted(self._children.keys() - self._paused), time.monotonic() + PATIENCE
         while running and time.monotonic() < end and all(child.poll() is None for child in self._children.values()):
             said = {member: await asyncio.to_thread(self._metrics, member) for member in running}
@@ -171,13 +171,13 @@ class LocalEtcd:
             f"--listen-client-urls={clients}",
             f"--advertise-client-urls={clients}",
         ]
-        # The variables of the user's own etcd must not reach this one. Old versions need that one variable on Arm.
+        # The user's own etcd variables must not leak in. Old versions need this variable on Arm.
         environment = {"ETCD_UNSUPPORTED_ARCH": "arm64"}
         self._folder.mkdir(parents=True, exist_ok=True)
         with (self._folder / f"{name}.log").open("ab") as log:
             self._children[member] = subprocess.Popen(  # noqa: S603  # the caller names the program
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, start_new_session=True
             )
-        # Kills the member when this process ends without `close`, which closes the pipe.
+        # If this process exits without `close`, the pipe closes and the guard kills the member.
         guard = ["/bin/sh", "-c", f"read line; kill -9 {self._children[member].pid}"]
         self._guards[member] = subprocess.Popen(guard, stdin=subprocess.PIPE, start_new_session=True)  # noqa: S603

@@ -1,4 +1,4 @@
-"""Checks of what every LogStore promises, to run against your own.
+"""The LogStore contract tests, to run against your own store.
 
     @pytest.mark.parametrize("check", CONTRACT, ids=lambda check: check.__name__)
     def test_my_store_keeps_the_contract(check, tmp_path):

@@ -42,7 +42,7 @@ _ID = NodeId("memory")
 
 
 class _NoOthers:
-    """The way to other nodes, of which there are none."""
+    """The invoker of a node that has no peers."""
 
     async def invoke(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None
@@ -86,7 +86,7 @@ class _Caller:
 class MemoryNode(ActorAccess):
     """Hosts actors as an `OrbitNode` does, with state, transactions and recorded calls. Use it as `async with`.
 
-    actors: classes to host, as `register` takes them. The node's clock begins at the present time and follows the event
+    actors: classes to host, as `register` takes them. The node's clock starts at the current time and follows the event
     loop's.
     """
 
@@ -102,7 +102,7 @@ class MemoryNode(ActorAccess):
             self.register(cls)
 
     def register(self, cls: _ActorClass, /, **given: Any) -> _ActorClass:
-        """Host an actor class. given: what each instance is made with, as in `register(Account, mailer=mailer)`."""
+        """Host an actor class. given: constructor arguments, as in `register(Account, mailer=mailer)`."""
         self._registry.register(cls, **given)
         info = NodeInfo(_ID, "", 0, NodeCapabilities(self._registry.types))
         self._directory.table.set_self(info)
@@ -113,7 +113,7 @@ class MemoryNode(ActorAccess):
 
     @property
     def system(self) -> ActorSystem:
-        """The actors of the node's present life. Raises ConfigurationError if the node does not run."""
+        """The actors of the node's current life. Raises ConfigurationError if the node is not running."""
         if self._system is None:
             raise ConfigurationError(
                 "the node does not run: put @virtual_time on the test, or use `async with MemoryNode(…) as node`"
@@ -133,7 +133,7 @@ class MemoryNode(ActorAccess):
         return run(scene())
 
     async def restart(self) -> None:
-        """End all actors and begin anew. Only what they have saved is left."""
+        """Stop all actors and restart the node. Only saved state survives."""
         await self._stop()
         await self._start()
 

@@ -1,4 +1,4 @@
-"""The pytest plugin: fixtures for tests of actors. pytest finds it by itself where orbit-lite is installed.
+"""The pytest plugin: fixtures for tests of actors. pytest discovers it wherever orbit-lite is installed.
 
 Every run of pytest in such an environment imports this module, so it imports nothing at the top, and has no hooks.
 """
@@ -33,7 +33,7 @@ def orbit_cluster() -> MemoryCluster:
 
 @pytest.fixture
 def free_port() -> int:
-    """A TCP port of 127.0.0.1 that nobody uses at the moment."""
+    """A TCP port on 127.0.0.1 that is currently free."""
     import socket  # noqa: PLC0415
 
     with socket.create_server(("127.0.0.1", 0)) as listener:

@@ -19,12 +19,12 @@ __all__ = ["LocalPostgres", "find_postgres"]
 
 _START = 50.0  # seconds until it must answer
 _PAUSE = 0.02  # seconds
-#: The superuser of the database, and the account that runs the server in place of root, which it refuses.
+#: The database superuser, and the account that runs the server instead of root, which PostgreSQL refuses.
 _USER = "postgres"
 
 
 def find_postgres() -> Path | None:
-    """Return the folder with the server's programs: by PATH, or the newest where Debian has them."""
+    """Return the folder with the server's programs: from PATH, or else Debian's newest version."""
     if (found := shutil.which("postgres")) is not None:
         return Path(found).resolve().parent
     folders = [program.parent for program in Path("/usr/lib/postgresql").glob("*/bin/postgres")]
@@ -34,8 +34,8 @@ def find_postgres() -> Path | None:
 class LocalPostgres:
     """A running server that trusts everybody on this machine. Use `with`, or call `close`. Its methods block.
 
-    settings: of postgresql.conf. url: for a node's `state`. folder: has its Unix socket, `data` and `log`.
-    Raises ConfigurationError if PostgreSQL is not installed, IoError if it does not start.
+    settings: as in postgresql.conf. url: for a node's `state`. folder: holds its Unix socket, `data` and `log`. Raises
+    ConfigurationError if PostgreSQL is not installed, IoError if it does not start.
     """
 
     def __init__(self, **settings: str) -> None:
@@ -77,7 +77,7 @@ class LocalPostgres:
         command += [f"--{name}={value}" for name, value in self._settings.items()]
         deadline, log = time.monotonic() + _START, self.folder / "log"
         while time.monotonic() < deadline:
-            if self._child is None or self._child.poll() is not None:  # it ends while processes of the last one live
+            if self._child is None or self._child.poll() is not None:  # it exits while old processes remain
                 with log.open("ab") as out:
                     self._child = subprocess.Popen(command, stdout=out, stderr=out, user=self._user, cwd=self.folder)
             time.sleep(_PAUSE)
@@ -87,7 +87,7 @@ class LocalPostgres:
         raise IoError(f"postgres does not answer: {log.read_text(encoding='utf-8', errors='replace')[-500:]}")
 
     def pids(self) -> list[int]:
-        """Return the server's processes, the first one first. It has one for each connection."""
+        """Return the server's process ids, the parent first. Each connection has a process."""
         if self._child is None:
             return []
         listed = subprocess.run(["ps", "-A", "-o", "pid=", "-o", "ppid="], check=True, capture_output=True)  # noqa: S607
@@ -106,18 +106,18 @@ class LocalPostgres:
         self._signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Let a frozen server go on."""
+        """Resume a frozen server."""
         self._signal(signal.SIGCONT)
 
     def kill(self) -> None:
-        """End the server as kill -9 does. `start` lets it recover."""
+        """Kill the server as kill -9 does. `start` lets it recover."""
         self._signal(signal.SIGKILL)
         if self._child is not None:
             self._child.wait()
         self._child = None
 
     def close(self) -> None:
-        """End the server, and delete its folder."""
+        """Stop the server, and delete its folder."""
         if self._child is not None:
             self._child.send_signal(signal.SIGQUIT)  # at once, but it frees its shared memory
             self._child.send_signal(signal.SIGCONT)

@@ -6,7 +6,7 @@
     def test_my_handler(message): ...
 
 Each function returns a strategy of valid values: their converter can write and read them. Text is any Unicode that
-UTF-8 has, and numbers reach the ends of their ranges. Arguments narrow what is drawn.
+UTF-8 can encode, and numbers reach the ends of their ranges. Arguments narrow what is drawn.
 """
 
 from __future__ import annotations
@@ -154,7 +154,7 @@ _words = st.text(min_size=1, max_size=20)
 _phrases = st.text(max_size=40)
 
 
-# Who is who
+# Identifiers
 
 
 def node_ids() -> SearchStrategy[NodeId]:
@@ -416,7 +416,7 @@ def pre_vote_responses() -> SearchStrategy[PreVoteResponse]:
 
 
 def install_snapshot_requests() -> SearchStrategy[InstallSnapshotRequest]:
-    """Draw chunks at any offset, also empty ones."""
+    """Draw chunks at any offset, including empty ones."""
     return st.builds(InstallSnapshotRequest, _uint64, node_ids(), snapshot_metas(), _uint64, st.binary(max_size=40))
 
 
