@@ -1,7 +1,7 @@
-"""What configuration classes are made of: fields that say their default, what they take, and where a node is told.
+"""Building blocks of configuration classes: fields that declare their default, valid values and sources.
 
 Each package has its settings in a `config.py`: frozen dataclasses that inherit from `Config`. Every field has a kind,
-which reads a value as it is written in a program, in a file, in a variable or on the command line, and refuses what is
+which reads a value as it is written in a program, in a file, in a variable or on the command line, and rejects values
 out of range. So `5.0`, `"5s"` and `ORBIT_…_TIMEOUT=5s` mean the same everywhere.
 """
 
@@ -39,10 +39,10 @@ YEAR = 366 * 86_400.0
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """How the values of a setting are written, and which there are.
+    """The syntax and the valid values of a setting.
 
-    name: for documentation. read: returns the value; raises ValueError with what it must be. show: the form of a value
-    in a file, which `read` takes back. none: the word for None, where None can be written.
+    name: for documentation. read: returns the value; raises ValueError with what it expects. show: formats a value for
+    a file, as `read` accepts it. none: the word for None, where None can be written.
     """
 
     name: str
@@ -52,7 +52,7 @@ class Kind:
 
 
 class Config:
-    """The parent of all configuration classes: checks each field that has a kind, then what the fields say together.
+    """The base of all configuration classes: validates each field that has a kind, then their combination.
 
     Raises ConfigurationError, which names the field, its value, and what it must be.
     """
@@ -93,7 +93,7 @@ class SecretUrl(str):
 
 
 def shown(value: object) -> str:
-    """Return a value as TOML and people write it, for a message."""
+    """Format a value for a message, as TOML and people write it."""
     if isinstance(value, bool):
         return str(value).lower()
     return repr(quote(SecretUrl(value).shown)) if isinstance(value, str) else quote(SecretUrl(repr(value)).shown)
@@ -123,9 +123,9 @@ def setting(
     """Declare a field. default: `dict` for an empty one.
 
     key: its dotted path in the file; "": its name, in the table of its class. variable: the environment variable that
-    sets it; "": made of the class's prefix and the field's name; None: there is none. also: further variables.
-    fallbacks: variables that other programs set, which count less than the file. reloadable: a running node can take a
-    new value.
+    sets it; "": derived from the class's prefix and the field's name; None: there is none. also: further variables.
+    fallbacks: variables that other programs set; the file overrides them. reloadable: a running node can take a new
+    value.
     """
     places = {"key": key, "variable": variable, "also": also, "fallbacks": fallbacks, "reloadable": reloadable}
     metadata = {"kind": kind, **places}
@@ -137,7 +137,7 @@ def setting(
 def section(cls: type[Config], *, key: str = "", prefix: str = "", without: tuple[str, ...] = ()) -> Any:
     """Declare a field that holds another configuration.
 
-    key: its table in the file; prefix: how the variables of its fields begin; "": both follow from the field's name.
+    key: its table in the file; prefix: the prefix of its fields' variables; "": both derive from the field's name.
     without: fields that are set elsewhere.
     """
 
@@ -173,7 +173,7 @@ def size(default: int | None, low: int, high: int, *, none: str | None = None, *
 
 
 def flag(default: bool, **places: Any) -> Any:
-    """Declare what is true or false."""
+    """Declare a boolean."""
     return setting(default, FLAG, **places)
 
 
@@ -257,7 +257,7 @@ def choice(options: Mapping[str, str]) -> Kind:
 
 
 def optional(kind: Kind, *, word: str = "off") -> Kind:
-    """The same, and `word` for None."""
+    """Extend a kind to read `word` as None."""
 
     def read(value: object) -> Any:
         if value is None or (isinstance(value, str) and value.lower() == word):
@@ -314,7 +314,7 @@ def _show_size(value: int) -> str | int:
 
 
 def words(value: object, expected: str) -> list[str]:
-    """Read an array of text, or text with commas. Raises ValueError(expected)."""
+    """Read an array of strings, or a comma-separated string. Raises ValueError(expected)."""
     if isinstance(value, str):
         value = [word.strip() for word in value.split(",") if word.strip()]
     if not isinstance(value, list | tuple | frozenset | set):

@@ -70,7 +70,7 @@ QUOTE_LIMIT = 200
 
 _UNSAFE = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 
-#: The token by which a machine joins a cluster. Its beginning says which one, and the rest is secret.
+#: The token that a machine uses to join a cluster. Its prefix identifies it, and the rest is secret.
 _TOKEN = re.compile(r"(ORB1-[^\s@,-]{0,8})[^\s@,]*")
 
 
@@ -78,7 +78,7 @@ def quote(text: str, limit: int = QUOTE_LIMIT) -> str:
     """Return a peer's text in a form that is safe within one line of a log or an error message.
 
     Control characters, line separators and bidirectional controls become escapes, so the text can neither break the
-    line nor disguise itself. At most `limit` characters are kept, and none of the secrets in tokens.
+    line nor disguise itself. At most `limit` characters are kept, and the secrets in tokens are redacted.
     """
     shown = text[: limit + 1]
     if "ORB1-" in shown:
@@ -186,7 +186,7 @@ class OrbitError(Exception):
             self.retryable = retryable
 
     def at(self, *, peer: str | None = None, method: str | None = None, attempt: int | None = None) -> OrbitError:
-        """Fill in the place of the error where it is not known yet, and return the error itself."""
+        """Fill in peer, method and attempt where they are missing, and return the error itself."""
         self.peer = self.peer or peer
         self.method = self.method or method
         self.attempt = self.attempt if attempt is None else attempt
@@ -283,7 +283,7 @@ class AddressableNotFound(ClusterError):
 
 
 class LeaseExpired(ClusterError):
-    """A lease ran out before it was renewed. Another node does the work then."""
+    """A lease expired before it was renewed. Another node takes over the work."""
 
     prefix = "Lease expired: "
     orb_code = "ORB-1303"
@@ -322,7 +322,7 @@ class ChangeRefused(ClusterError):
 
 
 class StateUnknown(ClusterError):
-    """The cluster did not say whether a change was committed. Repeat the call under the same id to learn it."""
+    """It is unknown whether a change was committed. Retry the call with the same id to find out."""
 
     code = Status.UNAVAILABLE
     orb_code = "ORB-1309"
@@ -330,7 +330,7 @@ class StateUnknown(ClusterError):
 
 
 class StateUnavailable(ClusterError):
-    """The database with the state of actors cannot be used now."""
+    """The database that stores actor state is unavailable."""
 
     code = Status.UNAVAILABLE
     orb_code = "ORB-1330"
@@ -345,7 +345,7 @@ class TransactionAborted(ClusterError):
 
 
 class TransactionInDoubt(ClusterError):
-    """The cluster was lost while a transaction committed. Ask for its outcome by its id."""
+    """The cluster became unreachable during a transaction's commit. Look up its outcome by id."""
 
     code = Status.UNAVAILABLE
     orb_code = "ORB-1311"
@@ -355,7 +355,7 @@ class TransactionInDoubt(ClusterError):
 class DeadlockError(ClusterError):
     """A call waited for an actor that waited for the caller, directly or through others. It did not run.
 
-    A retry helps only after the method that made the call has ended, so let the error out of it.
+    A retry helps only after the method that made the call has ended, so let the error propagate.
     """
 
     code = Status.ABORTED
@@ -369,7 +369,7 @@ class InvocationFailed(OrbitError):
     An actor raises `InvocationFailed.because(reason)` to tell its caller the reason, or an exception that its class
     registers. For any other exception the caller learns only the name of its class.
 
-    raised: a registered exception as text, from which callers who have the actor's class make the exception again.
+    raised: a registered exception as text, from which callers who have the actor's class rebuild the exception.
     """
 
     raised: str = ""
