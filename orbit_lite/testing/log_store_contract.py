@@ -282,6 +282,7 @@ def closing_twice_does_nothing(shelf: Shelf) -> None:
 CONTRACT: Final[tuple[Callable[[Shelf], None], ...]] = (
     a_new_store_holds_nothing,
     its_identity_stays,
+    each_life_is_later_than_the_one_before,
     term_vote_and_entries_stay,
     every_kind_of_command_stays,
     a_store_is_written_to_without_being_read_first,
