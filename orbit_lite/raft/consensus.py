@@ -390,7 +390,7 @@ class RaftConsensus:
             driver.wake()
         return await answer
 
-    async def propose_forwarded(self, commands: Sequence[RaftCommand]) -> tuple[int, int]:
+    async def propose_forwarded(self, commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
         """Append commands for a follower, and return (term, index of the first).
 
         Raises NotLeader, ProposalDropped, and ParseError for commands that followers may not propose: a configuration
@@ -403,7 +403,7 @@ class RaftConsensus:
                 raise ParseError(f"{self.node_id} refuses the command: {problem}")
         driver = self._running()
         driver.replica.check_room()
-        position = driver.core.propose(commands, driver.now(), timestamp_ms=unix_ms())
+        position = driver.core.propose(commands, driver.now(), timestamp_ms=unix_ms(), sender=sender)
         driver.follow_write(position[1])
         driver.wake()
         return position

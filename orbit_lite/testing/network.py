@@ -152,7 +152,9 @@ class MemoryTransport:
         return response
 
     async def forward_proposal(self, target: NodeId, commands: Sequence[RaftCommand]) -> tuple[int, int]:
-        return await self._network.carry(self._node_id, target, lambda node: node.propose_forwarded(commands))
+        return await self._network.carry(
+            self._node_id, target, lambda node: node.propose_forwarded(commands, self._node_id)
+        )
 
     async def fetch_state(self, target: NodeId, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
         async def send(node: RaftConsensus) -> AsyncGenerator[StatePiece, None]:

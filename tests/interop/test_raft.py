@@ -99,7 +99,7 @@ class Node:
     def send_state(self, machine: str, index: int) -> Any:
         raise NotImplementedError
 
-    async def propose_forwarded(self, commands: Sequence[RaftCommand]) -> tuple[int, int]:
+    async def propose_forwarded(self, commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
         raise NotImplementedError
 
     def introduction(self) -> Introduction:

@@ -55,8 +55,8 @@ _NOOP = LiteCommand(LiteKind.NOOP, "", 0, b"")
 #: Bytes for a command without its data. RaftConfig leaves 64 KiB of an AppendEntries for everything but data.
 _NAMES_LIMIT = 32 * 1024
 
-#: Share of the heartbeat interval after which idle followers are told of a commit: soon enough for callers that wait
-#: there for their own proposals, late enough to report many commits at once.
+#: Share of the heartbeat interval after which idle followers are told of a commit, so that one message reports many.
+#: A follower that has forwarded a proposal is told at once.
 _COMMIT_NOTICE = 1 / 15
 #: Longest wait of new entries for earlier ones to commit, as a fraction of the heartbeat interval.
 _TOGETHER = 1 / 5
@@ -154,6 +154,12 @@ def begin_rounds_and_replicate(raft: RaftState) -> None:
                 raft.next_deadline = min(raft.next_deadline, leadership.release_due)
         for progress in leadership.progress.values():
             replication.replicate(raft, progress, leadership.released)
+            # `heartbeat` reports no commit to a follower whose last entry was compacted.
+            if (
+                progress.commit_sent < min(progress.awaited, raft.commit, progress.match_index)
+                and progress.match_index >= raft.log.base_index
+            ):
+                replication.heartbeat(raft, progress)
 
 
 def wants_to_send(raft: RaftState) -> bool:
@@ -181,7 +187,9 @@ def _follow_configuration(raft: RaftState, leadership: Leadership, next_index: i
 # ---------------------------------------------------------------- proposals
 
 
-def propose(raft: RaftState, commands: Sequence[RaftCommand], timestamp_ms: int) -> tuple[int, int]:
+def propose(
+    raft: RaftState, commands: Sequence[RaftCommand], timestamp_ms: int, sender: NodeId | None
+) -> tuple[int, int]:
     """Append commands. Raises NotLeader, ProposalDropped; ParseError for a command that is too large."""
     leadership = leadership_of(raft)
     if leadership.transfer is not None:
@@ -192,6 +200,8 @@ def propose(raft: RaftState, commands: Sequence[RaftCommand], timestamp_ms: int)
         term = raft.term
         raft.log.append([LogEntry(term, first + at, command, timestamp_ms) for at, command in enumerate(commands)])
         leadership.must_replicate = True
+        if sender is not None and (progress := leadership.progress.get(sender)) is not None:
+            progress.awaited = raft.log.last_index
     return raft.term, first
 
 

@@ -228,13 +228,16 @@ class RaftCore(RaftState):
         if self.role is Role.FOLLOWER:
             self.wait_for_leader()
 
-    def propose(self, commands: Sequence[RaftCommand], now: float, *, timestamp_ms: int = 0) -> tuple[int, int]:
+    def propose(
+        self, commands: Sequence[RaftCommand], now: float, *, timestamp_ms: int = 0, sender: NodeId | None = None
+    ) -> tuple[int, int]:
         """Append commands to the log. Return (term, first index); an entry committed at that index decides their fate.
 
+        sender: the follower that has forwarded them.
         Raises NotLeader, ProposalDropped, or ParseError for a command that is too large; nothing is appended then.
         """
         self._set_clock(now)
-        return leader.propose(self, commands, timestamp_ms)
+        return leader.propose(self, commands, timestamp_ms, sender)
 
     def change(self, member: Member | None, node_id: NodeId, now: float, *, timestamp_ms: int = 0) -> tuple[int, int]:
         """Add, promote, demote or move the node, or remove it (None). Return (term, index) as `propose` does.

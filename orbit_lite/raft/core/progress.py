@@ -31,6 +31,7 @@ class Progress:
         "_flights",
         "_is_waiting",
         "_retry_at",
+        "awaited",
         "commit_sent",
         "has_snapshot",
         "inflight_bytes",
@@ -51,6 +52,7 @@ class Progress:
         self.next_index = next_index
         self.round = 0  # the latest heartbeat round that it answered
         self.last_contact = now  # seconds; when it answered anything
+        self.awaited = 0  # the last entry that it has forwarded: a caller there waits for the commit
         self.commit_sent = 0  # the commit index that it was last told
         self.snapshot: SnapshotMeta | None = None  # the snapshot that it is receiving
         self.snapshot_offset = 0  # how much of it the follower has, in bytes

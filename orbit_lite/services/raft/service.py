@@ -82,7 +82,7 @@ class RaftNode(Protocol):
         """Yield the state of a large machine, with the entry at index. Raises ClusterError when it cannot."""
         ...
 
-    async def propose_forwarded(self, commands: Sequence[RaftCommand]) -> tuple[int, int]:
+    async def propose_forwarded(self, commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
         """Append for a follower; return the term and the first index. Raises NotLeader, ProposalDropped."""
         ...
 
@@ -126,13 +126,13 @@ class _Gate:
             self._log_once(error, call.peer.host)
             raise
 
-    async def check(self, claimed: NodeId | None) -> None:
-        """Check the caller of the call that is being served. claimed: the sender that its message names.
+    async def check(self, claimed: NodeId | None) -> NodeId | None:
+        """Check and return the caller, if identities are required. claimed: the sender that its message names.
 
         Raises ClusterMismatch, WipedNode, or what `meet` raises.
         """
         if not self._require_identity:
-            return
+            return None
         call = current_call()
         if call is None:
             raise InternalError("no call is being served")
@@ -147,6 +147,7 @@ class _Gate:
         except (ClusterMismatch, WipedNode) as error:
             self._log_once(error, call.peer.host)
             raise
+        return sender
 
     def _introduced(self, call: CallContext) -> tuple[NodeId, str]:
         """Return the caller's node and store if its introduction is valid. The same introduction is checked once."""
@@ -247,12 +248,12 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
 
     async def propose(self, propose_request: lite.ProposeRequest) -> lite.ProposeResponse:
         commands = convert.CommandsConverter.from_proto(propose_request)
-        await self._gate.check(None)
+        sender = await self._gate.check(None)
         for command in commands:
             if isinstance(command, LiteCommand) and command.kind in self._voters_only:
                 check_voter(f"change the cluster's {command.kind} state")
         try:
-            term, index = await self._gate.node.propose_forwarded(commands)
+            term, index = await self._gate.node.propose_forwarded(commands, sender)
         except NotLeader as error:
             leader = None if error.leader is None else str(error.leader)
             return lite.ProposeResponse(not_leader=True, leader_id=leader, reason=error.message)

@@ -184,6 +184,19 @@ def test_neither_heartbeats_nor_reads_keep_an_entry_back(solo: MakeSolo, steps: 
         assert all(index <= arrived for index in due if due[index] < node.now)
 
 
+@pytest.mark.parametrize("order", [(N2, N3), (N3, N2)])
+def test_only_the_follower_that_forwarded_a_proposal_learns_of_its_commit_at_once(
+    solo: MakeSolo, order: tuple[NodeId, ...]
+) -> None:
+    node = solo().lead()
+    _, index = node.core.propose([data("a")], node.now, sender=N2)
+    sent = {one.to: one for one in node.settle()}
+    [notice] = [one for peer in order for one in node.reply(sent[peer], node.success(sent[peer]))]
+    assert isinstance(notice.request, AppendEntriesRequest)
+    assert (notice.to, notice.request.leader_commit) == (N2, index)
+    assert node.reply(notice, node.success(notice)) == []
+
+
 def test_a_change_of_the_members_does_not_wait(solo: MakeSolo) -> None:
     """The entries before it may need the majority that it brings."""
     node = solo(size=2).lead()

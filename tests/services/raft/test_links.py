@@ -107,7 +107,7 @@ class Node:
     def send_state(self, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
         raise NotImplementedError
 
-    async def propose_forwarded(self, commands: Sequence[RaftCommand]) -> tuple[int, int]:
+    async def propose_forwarded(self, commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
         return 2, 5
 
     def introduction(self) -> Introduction:

@@ -85,8 +85,9 @@ class Double:
         self.asked.append((request, transfer))
         return self.answers[type(request)]
 
-    async def propose_forwarded(self, commands: Sequence[RaftCommand]) -> tuple[int, int]:
+    async def propose_forwarded(self, commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
         self.asked.append(tuple(commands))
+        self.sender = sender
         if isinstance(self.position, Exception):
             raise self.position
         return self.position
@@ -181,7 +182,7 @@ async def test_each_request_arrives_as_it_was_and_so_does_its_answer(pair: Pair)
 async def test_proposals_are_forwarded_and_refusals_come_back_as_they_are(pair: Pair) -> None:
     commands = (LiteCommand(LiteKind.DATA, "c", 1, b"x"), HeartBeat())
     assert await pair.transport.forward_proposal(OTHER, commands) == (3, 8)
-    assert pair.other.asked[-1] == commands
+    assert (pair.other.asked[-1], pair.other.sender) == (commands, ME)
     pair.other.position = NotLeader("not me", leader=ME)
     with pytest.raises(NotLeader) as refused:
         await pair.transport.forward_proposal(OTHER, commands)
