@@ -24,6 +24,7 @@ from benchmarks.raft_side import PutClient, PutMachine, PutService
 from benchmarks.side import Command, serve, usage
 from orbit_lite import ActorContext, NodeId, OrbitClient, OrbitNode, actor
 from orbit_lite.actors import ActorAccess
+from orbit_lite.cli.pauses import limit_pauses
 from orbit_lite.records.state import Recent
 from orbit_lite.records.tables import SqliteTables, dump_head
 from orbit_lite.rpc import Server
@@ -217,4 +218,6 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
+    if sys.argv[1] == "node":
+        limit_pauses()  # as `orbit-lite serve` does
     asyncio.run(main())
