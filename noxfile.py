@@ -103,7 +103,7 @@ def runs(python: str) -> bool:
 @nox.session
 def pure(session: nox.Session) -> None:
     """Check that a node and its client load no compiled extension from outside the standard library."""
-    session.install(".")
+    session.install(".[postgres]")
     session.run("python", "tests/architecture/loaded_extensions.py", env={"MULTIDICT_NO_EXTENSIONS": "1"})
 
 

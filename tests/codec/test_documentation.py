@@ -11,7 +11,7 @@ PAGE = (Path(__file__).parents[2] / "docs" / "guides" / "codec.md").read_text(en
 
 
 def test_the_limit_in_the_text_is_the_default() -> None:
-    assert f"messages inside each other, {CodecLimits().max_depth} by default" in " ".join(PAGE.split())
+    assert f"maximum nesting depth, {CodecLimits().max_depth} by default" in " ".join(PAGE.split())
 
 
 def test_the_codes_are_those_of_the_errors() -> None:

@@ -8,6 +8,7 @@ The word behind a block's fence says what it is:
     console Hello   the same, and the reader types "Hello" where the output has it
     sh              commands only, one a line; each must succeed
     toml            settings, which `orbit-lite config` must accept
+    json            data, which must parse
     yaml            a configuration of Prometheus, or probes of Kubernetes
     text            nothing to run: output, a picture
 
@@ -27,6 +28,7 @@ with ^C below it. Comments say what happens between the blocks:
 from __future__ import annotations
 
 import ast
+import json
 import re
 import subprocess
 import sys
@@ -80,6 +82,8 @@ def test_a_page_can_be_followed(page: Path, reader: Any, request: pytest.Fixture
         elif language == "toml":
             reader.save("settings.toml", code)
             reader.run(place, "orbit-lite config --config settings.toml", None)
+        elif language == "json":
+            json.loads(code)
         elif language == "yaml":
             check(reader, place, code)
         else:

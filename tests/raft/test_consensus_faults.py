@@ -244,9 +244,9 @@ async def test_proposals_to_the_leader_travel_in_requests_that_a_peer_takes(lab:
     forwarded: list[int] = []
     take = leader.propose_forwarded
 
-    async def taking(commands: Sequence[RaftCommand]) -> tuple[int, int]:
+    async def taking(commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
         forwarded.append(sum(len(command.data) for command in commands if isinstance(command, LiteCommand)))
-        return await take(commands)
+        return await take(commands, sender)
 
     leader.propose_forwarded = taking  # type: ignore[method-assign]
     await asyncio.gather(*(lab.followers()[0].propose("data", bytes(700_000)) for _ in range(12)))

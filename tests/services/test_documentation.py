@@ -11,7 +11,7 @@ PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "services.md").read_t
 
 
 async def test_the_table_names_the_services_of_a_node(tmp_path: Path) -> None:
-    node = OrbitNode(new_cluster=True, node_id="node-1", data_dir=tmp_path)
+    node = OrbitNode(new_cluster=True, node_id="node-1", data_dir=tmp_path, directory="etcd://localhost")
     try:
         served = {path.split("/")[1] for service in node._parts.services for path in service.__mapping__()}
     finally:
