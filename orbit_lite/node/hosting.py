@@ -87,7 +87,7 @@ class Hosting:
         self._server: Server | None = None
         allow, transactions = protection.allow, self.actors.transactions
         self._calls = ActorsService(shard, self.actors, self.peers, allow)
-        self._coordination = TransactionsService(transactions, allow)
+        self._coordination = TransactionsService(transactions, allow, routes.locate)
         self._connections = OrbitConnectionService(shard, self.actors, relay=self.peers, allow=allow)
         self._transactions: list[Any] = [
             self._coordination,

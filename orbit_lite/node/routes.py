@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
-from orbit_lite.errors import NodeNotFound, ParseError
+from orbit_lite.errors import NodeNotFound, OrbitError, ParseError
 from orbit_lite.model import AddressableReference, Homes, NodeId, NodeInfo, NodeResolver, NodeView
 from orbit_lite.model.shards import read_ports, shard_id, shard_of, split_shard
 from orbit_lite.rpc import ConnectionPool
@@ -56,6 +56,7 @@ class Routes:
         self.release = directory.release
         self.awaited = directory.awaited
         self.refresh = directory.refresh
+        self._shard = shard
         self._node_id, self._index = split_shard(shard)
         self._own = [shard_id(self._node_id, index) for index in range(count)] if count > 1 else []
         self._directory = directory
@@ -155,6 +156,13 @@ class Routes:
             return None if port is None else (shard, port.url)
         known = self._sharded.get(node)
         return node, endpoint if known is None else known.url
+
+    async def locate(self, shard: NodeId) -> tuple[NodeId, str] | None:
+        """Return the home that a reply names for an actor of another shard or node; None if it is this one, or gone."""
+        try:
+            return None if shard == self._shard else self.home_for_callers(shard, await self.resolve_node(shard))
+        except OrbitError:
+            return None
 
     def _port(self, node: NodeId, index: int) -> ShardPort | None:
         known = self._sharded.get(node)

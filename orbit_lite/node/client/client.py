@@ -20,6 +20,7 @@ from orbit_lite.actors.transactions.running import current_run, join_run, refuse
 from orbit_lite.converters.actors import read_result, with_attempt, write_call
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, Json, Outcome
+from orbit_lite.node.client.homes import Way
 from orbit_lite.node.client.nodes import Failover, Nodes
 from orbit_lite.node.tracing import in_span, in_transaction_span
 from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, PooledChannel, TransportConfig
@@ -258,7 +259,7 @@ class OrbitClient(ActorAccess):
         async def begin(since: int | None) -> ClientRun | Outcome:
             run = ClientRun(self, id, since, deadline)
             if id is not None and since is not None:  # the reason may be that the id has committed before
-                known = await self._ask_any(partial(self._begin, run), deadline)
+                known, _ = await self._ask_any(partial(self._begin, run), deadline)
                 return known if known.is_committed else run
             if not self._attendance:
                 await self.coordinator(None, deadline)  # raises at once if no node can be reached
@@ -270,23 +271,25 @@ class OrbitClient(ActorAccess):
     async def _begin(self, run: ClientRun, url: str, timeout: float) -> Outcome:
         return await run.begin(await self._attendance.find(url, timeout))
 
-    async def coordinator(self, key: Hashable, deadline: float) -> Coordinator:
-        """Return a node that coordinates transactions: the home of the actor `key`, if it is known."""
-        return await self._ask_any(self._attendance.find, deadline, key)
+    async def coordinator(self, key: Hashable, deadline: float) -> tuple[Coordinator, Callable[[str, str], None]]:
+        """Return a node that coordinates transactions; see `attendance.Client`."""
+        found, way = await self._ask_any(self._attendance.find, deadline, key)
+        return found, partial(self._nodes.passed_on, key, way)
 
     async def outcome(self, id: str) -> Outcome:
         """Return how a transaction ended; see `ActorAccess.outcome`."""
-        return await self._ask_any(partial(self._attendance.settle, id), monotonic() + self._request_timeout)
+        found, _ = await self._ask_any(partial(self._attendance.settle, id), monotonic() + self._request_timeout)
+        return found
 
     async def _ask_any(
         self, ask: Callable[[str, float], Awaitable[_Result]], deadline: float, key: Hashable = None
-    ) -> _Result:
-        """Return the answer of the first node that gives one. ask: takes the node's URL and the seconds left."""
+    ) -> tuple[_Result, Way[ShardedPeer]]:
+        """Return the first answer of any node, and that node. ask: takes the node's URL and the seconds left."""
         failover = Failover(self._nodes, key, now := monotonic())
         way = self._nodes.known(key, now) or await self._nodes.pick(deadline)
         while True:
             try:
-                return await ask(way.peer.shard_for(key).url, deadline - monotonic())
+                return await ask(way.peer.shard_for(key).url, deadline - monotonic()), way
             except OrbitError as error:
                 way = await failover.after(way, error, deadline)
 

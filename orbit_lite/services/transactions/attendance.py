@@ -11,14 +11,14 @@ import contextvars
 import itertools
 import logging
 import secrets
-from collections.abc import Coroutine, Hashable, Sequence
+from collections.abc import Callable, Coroutine, Hashable, Sequence
 from time import monotonic
 from typing import Any, Protocol, TypeVar
 
 from orbit_lite.actors.arguments import parse_result, render_arguments
 from orbit_lite.converters.actors import write_call
 from orbit_lite.converters.participation import OutcomeConverter
-from orbit_lite.converters.presence import fields, text, uint64
+from orbit_lite.converters.presence import fields, is_present, uint64
 from orbit_lite.errors import (
     ConnectError,
     Executed,
@@ -153,8 +153,11 @@ class Attendance:
 class Client(Protocol):
     """The client whose function runs. Its calls of actors belong to the transaction."""
 
-    async def coordinator(self, key: Hashable, deadline: float) -> Coordinator:
-        """Return a coordinator: the home of the actor `key`, if it is known. Raises OrbitError."""
+    async def coordinator(self, key: Hashable, deadline: float) -> tuple[Coordinator, Callable[[str, str], None]]:
+        """Return a coordinator: the home of the actor `key`, if it is known. Raises OrbitError.
+
+        Call the function with the id and URL of the home if the coordinator names another one.
+        """
         ...
 
     async def outcome(self, id: str) -> Outcome:
@@ -209,19 +212,29 @@ class ClientRun:
         if (beginning := self._beginning) is not None:
             async with beginning:
                 if self._beginning is not None:
-                    self._use(await self._client.coordinator(reference, self._deadline))
+                    node, learn_home = await self._client.coordinator(reference, self._deadline)
+                    self._use(node)
                     call.id, call.since, call.is_named = self._id, self.since or 0, self._is_named
                     try:
-                        return await self._call(call, method, timeout)
+                        return await self._call(call, method, timeout, learn_home)
                     finally:
                         self._beginning = None
         return await self._call(call, method, timeout)
 
-    async def _call(self, call: lite.TransactedCall, method: str, timeout: float | None) -> Json:
+    async def _call(
+        self,
+        call: lite.TransactedCall,
+        method: str,
+        timeout: float | None,
+        learn_home: Callable[[str, str], None] | None = None,
+    ) -> Json:
         if (node := self._node) is None:
             raise TransactionAborted("the transaction has ended", retryable=True)
         call.client, call.number = node.client, self._number
-        return parse_result(text(fields(await node.stub.invoke(call, timeout=timeout)), "value"), method=method)
+        reply = await node.stub.invoke(call, timeout=timeout)
+        if learn_home is not None and is_present(reply, "home"):
+            learn_home(reply.home.node_id, reply.home.url)
+        return parse_result(reply.value, method=method)
 
     def spoil(self, flaw: str) -> None:
         """See `Joined.spoil`."""
@@ -232,7 +245,8 @@ class ClientRun:
         if self._flaw:
             raise TransactionAborted(self._flaw, retryable=False)
         if self._node is None and self._is_named:  # its function has called nobody, but the cluster keeps its result
-            known = await self.begin(await self._client.coordinator(None, self._deadline))
+            coordinator, _ = await self._client.coordinator(None, self._deadline)
+            known = await self.begin(coordinator)
             if known.is_committed:
                 return known
         node, self._node = self._node, None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Protocol
 
 from orbit_lite.converters.actors import read_call
@@ -21,7 +21,7 @@ from orbit_lite.errors import (
     TransactionAborted,
     quote,
 )
-from orbit_lite.model import ANSWERS_KEPT, InvocationRequest, JsonText, Outcome, TransactionContext
+from orbit_lite.model import ANSWERS_KEPT, InvocationRequest, JsonText, NodeId, Outcome, Tentative, TransactionContext
 from orbit_lite.rpc import current_call, current_deadline
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import AllowCall, check_invocation, check_node
@@ -99,8 +99,17 @@ class _Client:
 class TransactionsService(ClosingService, lite.TransactionsBase):
     """Dispatches client requests to the node's transactions."""
 
-    def __init__(self, transactions: Coordinators, allow: AllowCall | None = None) -> None:
-        """allow: raises AuthenticationError if the caller may not call a method of an actor type."""
+    def __init__(
+        self,
+        transactions: Coordinators,
+        allow: AllowCall | None = None,
+        locate: Callable[[NodeId], Awaitable[tuple[NodeId, str] | None]] | None = None,
+    ) -> None:
+        """allow: raises AuthenticationError if the caller may not call a method of an actor type.
+
+        locate: returns the id and URL by which clients reach another node or shard, or None.
+        """
+        self._locate = locate
         self._transactions = transactions
         self._allow = allow
         self._clients: dict[int, _Client] = {}
@@ -182,7 +191,12 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
                 result = await self._transactions.find(request.transaction).call(request, timeout=timeout)
         except OrbitError as error:
             raise for_caller(error)  # noqa: B904  # it is the same error
-        return lite.TransactedResult(result if isinstance(result, str) else result.decode())
+        reply = lite.TransactedResult(result if isinstance(result, str) else result.decode())
+        if transacted_call.id and isinstance(result, Tentative) and self._locate:  # only a first call has the id
+            home = await self._locate(result.held.home)
+            if home is not None:
+                reply.home = lite.ActorHome(str(home[0]), home[1])
+        return reply
 
     async def _call_for_client(self, state: Fields, timeout: float | None) -> JsonText:
         client, number, name = self._client(state), uint64(state, "number"), text(state, "id", MAX_ID)

@@ -118,6 +118,9 @@ class Feed:
         yield 1
         yield 2
 
+    async def count(self) -> int:
+        return 2
+
 
 async def test_a_client_that_only_streams_learns_the_home() -> None:
     async with (
@@ -132,6 +135,20 @@ async def test_a_client_that_only_streams_learns_the_home() -> None:
             assert [value async for value in client.actor(Feed, "news").read()] == [1, 2]
             made += 1
             assert made < 200
+
+
+async def test_a_client_that_only_runs_transactions_learns_the_home() -> None:
+    async with (
+        OrbitNode(port=0, actors=[Feed]) as home,
+        OrbitNode(port=0, seed_nodes={home.node_id: home.url}) as desk,
+        OrbitClient(desk.url) as client,
+    ):
+        await desk.wait_for_members(2)
+        for _ in range(200):
+            assert await client.transact(client.actor(Feed, "news").count) == 2
+            if home.actors.transactions.tally:
+                return
+        pytest.fail("the home has coordinated no transaction")
 
 
 async def test_a_call_that_may_have_run_does_not_run_again(start: Any) -> None:

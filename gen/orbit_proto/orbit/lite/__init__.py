@@ -1264,10 +1264,12 @@ class TransactedCall(orbit_lite.codec.Message):
 class TransactedResult(orbit_lite.codec.Message):
     """
     value: the result as JSON. held: what the transaction holds at the actor. Only coordinators receive it.
+     home: where the actor lives, if a client's first call was forwarded. Beginning there saves a hop.
     """
 
     value: str = betterproto.string_field(1)
     held: "Held" = betterproto.message_field(2)
+    home: "ActorHome" = betterproto.message_field(3)
 
 
 @dataclass(eq=False, repr=False)
