@@ -18,7 +18,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 TABLE = Path(__file__).with_name("mutants.toml")
-MOST_SEEDS = 1_000
+MOST_SEEDS = 5_000  # the rarest mutant needs about 1,700
 
 
 @dataclass(frozen=True, slots=True)
