@@ -35,11 +35,11 @@ def next_time(every: str, due: int, now: int) -> int:
             start = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=after)
             return int(next(CronSim(every, start)).timestamp() * 1000)
         except (CronSimError, StopIteration, OverflowError) as error:
-            raise ParseError(f"every={quote(every)!r}: no rule of cron: {error}") from error
+            raise ParseError(f"every={quote(every)!r}: not a cron rule: {error}") from error
     try:
         period = int(DURATION.read(every) * 1000)
     except ValueError as error:
-        raise ParseError(f"every={quote(every)!r}: must be a duration, or a rule of cron") from error
+        raise ParseError(f"every={quote(every)!r}: must be a duration or a cron rule") from error
     if period < _SHORTEST:
         raise ParseError(f"every={quote(every)!r}: must be at least 1 s")
     return check_time(due + ((after - due) // period + 1) * period)

@@ -173,9 +173,9 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-1312": Explanation(
         "DeadlockError",
-        "Actors call each other in a circle: this one waits for an actor that waits for its caller.",
-        "The message names the actors of the circle.",
-        "Let the error leave the method, then the caller may try again. Better break the circle: call without awaiting "
+        "Actors call each other in a cycle: this one waits for an actor that waits for its caller.",
+        "The message names the actors of the cycle.",
+        "Let the error leave the method, then the caller may try again. Better break the cycle: call without awaiting "
         "the answer, by `context.later`, or let one side return what the other needs.",
     ),
     "ORB-1320": Explanation(

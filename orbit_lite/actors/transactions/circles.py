@@ -130,7 +130,7 @@ class Circles:
             if last.count >= last.next and not last.is_searched and mailbox.has_plain_calls:
                 last.is_searched = True
                 last.next = 2 * last.count
-                self._spawn(self._search(actor, last), f"search for a circle at {actor.reference}")
+                self._spawn(self._search(actor, last), f"search for a cycle at {actor.reference}")
         if self._looks:
             self._look_later()
 
@@ -144,7 +144,7 @@ class Circles:
                 await self._wound(victim.transaction)
             self.end_victim(circle)
         except OrbitError as error:
-            _log.info("the search for a circle at %s failed: %s", quote(str(actor.reference)), error)
+            _log.info("the search for a cycle at %s failed: %s", quote(str(actor.reference)), error)
         finally:
             look.is_searched = False
 
@@ -155,7 +155,7 @@ class Circles:
             return
         for call in self._in_flight:
             if id(call) == victim.number and call.stage is Stage.WAITING:
-                call.cut(f"it would wait in a circle: {circle}", DeadlockError)
+                call.cut(f"it would wait in a cycle: {circle}", DeadlockError)
 
     # ------------------------------------------------------------ the trail
 
