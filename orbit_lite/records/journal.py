@@ -202,6 +202,8 @@ class Journal:
         return max(self.index, result[1]) if result[2] is None else Outcome(is_committed=True, result=result[2])
 
     async def recall(self, transaction: str) -> Outcome | None:
+        if self._is_closed:
+            raise DrainingError("the node has stopped: ask another one for the outcome")
         result = await self._store.read(lambda state: state.result(transaction))
         if result is None:
             return None

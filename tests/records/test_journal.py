@@ -167,3 +167,9 @@ async def test_questions_that_wait_together_share_entries_as_far_as_they_fit(jou
     assert (outcomes, journal.index - before) == ([Outcome(is_committed=False)] * 200, 2)
     with pytest.raises(ParseError, match="at most"):
         await journal.settle("x" * 20_000)
+
+
+async def test_a_stopped_node_says_so_when_it_is_asked_for_an_outcome(journal: Journal) -> None:
+    await journal.close()
+    with pytest.raises(DrainingError, match="has stopped"):
+        await journal.recall("order-1")
