@@ -78,7 +78,7 @@ class Hosting:
             invoker=self.peers,
             directory=routes,
             records=records,
-            coordinators=TransactionPeers(routes, pool),
+            coordinators=TransactionPeers(self.peers, pool),
             config=config.actor_system.per_shard(count),
         )
         self._config = config

@@ -62,6 +62,11 @@ class KnownHomes(Generic[P]):
         self.of_actor[key] = home
         return None
 
+    def forget(self, way: Way[P]) -> None:
+        """Forget which actors live on a node."""
+        for key in [key for key, home in self.of_actor.items() if home is way]:
+            del self.of_actor[key]
+
     def learn(self, url: str, endpoint: Endpoint, peer: P) -> Way[P]:
         """Remember a node. Calls go there once its `away_until` is 0."""
         way = self.learned[url] = Way(endpoint, peer, is_entrance=False, away_until=inf)

@@ -18,6 +18,7 @@ from orbit_lite.errors import (
     ChangeRefused,
     ClusterError,
     ConnectError,
+    ConnectionLost,
     DeadlockError,
     Executed,
     LoadShed,
@@ -239,6 +240,8 @@ class Failover:
             return True
         if nodes.homes.of_actor.get(self._key) is way:
             del nodes.homes.of_actor[self._key]
+            if isinstance(error, ConnectError | ConnectionLost):  # else each of its actors costs a wait for a dial
+                nodes.homes.forget(way)
         if isinstance(error, OverloadedError):
             return False  # the actor is overloaded, whichever node takes the call
         if not isinstance(error, DeadlockError | ChangeRefused):  # those are about the actor

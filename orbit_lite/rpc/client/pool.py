@@ -208,8 +208,12 @@ class ConnectionPool:
                 self._unwanted.discard(known)
 
     def give_up(self, endpoint: str, reason: str) -> None:
-        """Drop the connections to an endpoint that is gone. Its running calls fail with ConnectionLost."""
+        """Drop the connections to an endpoint that is gone.
+
+        Its running calls fail with ConnectionLost, and those that wait for a connection with ConnectError.
+        """
         if (known := self._endpoints.get(endpoint)) is not None:
+            known.refuse_waiting(reason)
             known.give_up(reason)
 
     def drop(self, is_refused: Callable[[Peer], bool]) -> None:

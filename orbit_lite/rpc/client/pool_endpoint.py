@@ -273,6 +273,11 @@ class PoolEndpoint:
         self.assignment.retire(time.monotonic(), max_idle)
         self.carry_out()
 
+    def refuse_waiting(self, reason: str) -> None:
+        """Fail the calls that wait for a connection."""
+        for waiter in self.assignment.abandon():
+            _settle(self._line[waiter], ConnectError(reason, peer=self.endpoint.url))
+
     def give_up(self, reason: str, is_refused: Callable[[Peer], bool] = lambda _: True) -> None:
         """Drop every connection, or those to some peers, without waiting for the peer. The next call dials again."""
         for connection in list(self._dialer.connections):

@@ -107,6 +107,11 @@ class PeerStreams:
         home = self._name_home(node_id, endpoint) if peer.speaks_actors else None
         return reply if home is None else with_home(reply, *home)
 
+    async def resolve_node(self, node_id: NodeId) -> str:
+        """Return a node's endpoint for other calls through the pool, so that `forget` ends those, too."""
+        endpoint, _ = await self._find(node_id)
+        return endpoint
+
     async def _find(self, node_id: NodeId) -> tuple[str, ActorPeer]:
         endpoint = await self._resolver.resolve_node(node_id)
         if self._is_closed:

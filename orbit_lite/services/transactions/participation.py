@@ -24,12 +24,12 @@ from orbit_lite.model import (
     InvocationRequest,
     JsonText,
     NodeId,
-    NodeResolver,
     Trail,
     TransactionContext,
 )
 from orbit_lite.rpc import Channel, PooledChannel, ServerCall, current_deadline
 from orbit_lite.rpc.wire.details import StatusDetail
+from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import addressed_to, caller_metadata, check_node
 from orbit_proto.orbit import lite
@@ -122,12 +122,12 @@ class ChannelSource(Protocol):
 class TransactionPeers:
     """Calls the coordinators and participants on other nodes. Implements OtherCoordinators."""
 
-    def __init__(self, resolver: NodeResolver, pool: ChannelSource) -> None:
-        self._resolver = resolver
+    def __init__(self, peers: PeerStreams, pool: ChannelSource) -> None:
+        self._peers = peers
         self._pool = pool
 
     async def _channel(self, node_id: NodeId) -> Channel | PooledChannel:
-        return self._pool.channel(await self._resolver.resolve_node(node_id), retry=False)
+        return self._pool.channel(await self._peers.resolve_node(node_id), retry=False)
 
     async def _peer(self, node_id: NodeId) -> lite.TransactionPeerStub:
         return lite.TransactionPeerStub(await self._channel(node_id), metadata=addressed_to(node_id))

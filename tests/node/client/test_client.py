@@ -35,6 +35,8 @@ class Node:
     is_durable: whether its actors remember the calls that they answered. ids: those of its calls.
     """
 
+    server: Server
+
     def __init__(self, name: str, *, has_actors: bool = True) -> None:
         self.node_id = NodeId(name)
         self.calls = 0
@@ -90,7 +92,7 @@ async def start(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Callable[..., 
 
         async def begin(name: str, **options: Any) -> Node:
             node = Node(name, **options)
-            server = await stack.enter_async_context(Server(node.services))
+            server = node.server = await stack.enter_async_context(Server(node.services))
             await server.start("127.0.0.1", 0)
             node.url = f"http://127.0.0.1:{server.port}"
             return node
@@ -198,6 +200,22 @@ async def test_later_calls_go_to_the_actors_home(start: Any) -> None:
                 pass  # until the two have met
         entrance.error = Unavailable("it is asked no more")
         assert await call(client) == "home"
+
+
+async def test_all_actors_of_an_unreachable_home_are_forgotten_at_once(start: Any) -> None:
+    """Otherwise a call for each of them waits for another dial."""
+    entrance, home = await start("entrance"), await start("home")
+    entrance.home = home
+    async with OrbitClient(entrance.url) as client:
+        for key in "ab":
+            while await client.actor("Account", key).invoke("get") != "home":
+                pass  # until the two have met
+        entrance.home = None
+        home.server.close()
+        await home.server.wait_closed()
+        entrance.is_durable = True  # the call may still be sent on the closed connection
+        assert await call(client) == "entrance"
+        assert not client._nodes.homes.of_actor
 
 
 async def test_another_node_at_the_address_of_a_home_gets_no_call(start: Any, caplog: pytest.LogCaptureFixture) -> None:

@@ -12,12 +12,12 @@ import pytest
 
 from orbit_lite.actors import ActorConfig
 from orbit_lite.converters.actors import write_result
-from orbit_lite.errors import ConnectionLost, Executed, NodeNotFound
-from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId
+from orbit_lite.errors import ConnectError, ConnectionLost, Executed, NodeNotFound
+from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId, TransactionContext
 from orbit_lite.rpc import CallContext, Channel, ConnectionPool, Metadata, Peer, current_call, current_metadata
 from orbit_lite.rpc.context import call_scope
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
-from orbit_lite.services import ActorsService, OrbitConnectionService, PeerStreams
+from orbit_lite.services import ActorsService, OrbitConnectionService, PeerStreams, TransactionPeers
 
 SELF, PEER = NodeId("n1"), NodeId("n2")
 
@@ -152,6 +152,23 @@ async def test_a_forgotten_node_may_come_back(cluster: Cluster, peers: PeerStrea
         await peers.invoke(PEER, request())
         peers.forget(PEER)
     assert len(cluster.dialled) == 2
+
+
+async def test_a_transaction_stops_waiting_for_a_connection_to_a_node_that_is_gone() -> None:
+    class Nowhere:
+        async def resolve_node(self, node_id: NodeId) -> str:
+            return "http://127.0.0.1:1"
+
+    resolver: Any = Nowhere()
+    async with ConnectionPool() as pool:
+        peers = PeerStreams(SELF, resolver, pool)
+        attempt = TransactionContext(1, "order-1", 0, SELF, 1)
+        waiting = asyncio.create_task(TransactionPeers(peers, pool).roll_back(PEER, attempt))
+        await asyncio.sleep(0)
+        peers.forget(PEER)
+        with pytest.raises(ConnectError, match="is gone"):
+            await waiting
+        await peers.close()
 
 
 async def test_closing_ends_all_streams_and_refuses_new_calls(cluster: Cluster, peers: PeerStreams, until: Any) -> None:

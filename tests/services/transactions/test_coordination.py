@@ -138,7 +138,7 @@ async def bank(serve: Serve, stack: AsyncExitStack) -> AsyncIterator[Bank]:
             invoker=peers,
             directory=homes,
             records=journal,
-            coordinators=TransactionPeers(homes, pool),
+            coordinators=TransactionPeers(peers, pool),
         )
         nodes.append(await stack.enter_async_context(system))
         service = TransactionsService(system.transactions)
