@@ -25,8 +25,8 @@ from orbit_lite.security.signing import can_sign, sign
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 
 # Examples take as long as the machine is busy, so no deadline and no complaint about slow generation:
-# the time limit of a test is pytest's.
-_COMMON = settings(deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
+# the time limit of a test is pytest's. Where CI is set, Hypothesis would derandomize, and ignore the run's seed.
+_COMMON = settings(deadline=None, derandomize=False, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
 # PyPy compiles what runs often, and few examples are not often: each takes several times as long there.
 _EXAMPLES = 10 if sys.implementation.name == "pypy" else 30
 settings.register_profile("default", _COMMON, max_examples=_EXAMPLES)
@@ -63,7 +63,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if config.option.hypothesis_seed is None:
-        config.option.hypothesis_seed = str(secrets.randbelow(2**32))
+        config.option.hypothesis_seed = os.environ.setdefault("HYPOTHESIS_SEED", str(secrets.randbelow(2**32)))
 
 
 @pytest.hookimpl(optionalhook=True)  # without pytest-xdist there is no such hook
