@@ -159,7 +159,7 @@ def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
     (tmp_path / "typed_calls.py").write_text((ROOT / "tests/actors/typed_calls.py").read_text("utf-8"), "utf-8")
     lenient = ["--allow-untyped-defs", "--allow-incomplete-defs", "--allow-untyped-calls"]
     mypy = [sys.executable, "-m", "mypy", "--strict", *lenient, "--config-file=", f"--cache-dir={tmp_path / 'cache'}"]
-    outcome = subprocess.run([*mypy, tmp_path], stdout=PIPE, text=True)
+    outcome = subprocess.run([*mypy, tmp_path], cwd=tmp_path, stdout=PIPE, text=True)
     assert outcome.returncode == 0, outcome.stdout
 
 

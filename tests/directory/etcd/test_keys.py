@@ -13,7 +13,7 @@ from orbit_lite.directory.etcd.keys import OWNERS, Entry, Member, Owner, partiti
 from orbit_lite.errors import ParseError
 
 PAGE = (Path(__file__).parents[3] / "docs/reference/etcd-keys.md").read_text(encoding="utf-8")
-MEMBER, PARTITIONS = map(json.loads, re.findall(r"```text\n(.*?)```", PAGE, re.DOTALL))
+MEMBER, PARTITIONS = map(json.loads, re.findall(r"```json\n(.*?)```", PAGE, re.DOTALL))
 KEY = "members/default:node-1"
 
 
