@@ -1,6 +1,6 @@
 """Building blocks of configuration classes: fields that declare their default, valid values and sources.
 
-Each package has its settings in a `config.py`: frozen dataclasses that inherit from `Config`. Every field has a kind,
+Each package has its settings in `*_config.py`: frozen dataclasses that inherit from `Config`. Every field has a kind,
 which reads a value as it is written in a program, in a file, in a variable or on the command line, and rejects values
 out of range. So `5.0`, `"5s"` and `ORBIT_…_TIMEOUT=5s` mean the same everywhere.
 """

@@ -37,7 +37,7 @@ from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality, Handler
 
 from orbit_lite.errors import NetworkError
-from orbit_lite.http2.config import Http2Config
+from orbit_lite.http2.http2_config import Http2Config
 from orbit_lite.rpc import (
     Cancelled,
     Channel,

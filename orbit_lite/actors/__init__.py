@@ -1,7 +1,7 @@
 """Actors: their types, their homes, and their calls, which run one at a time."""
 
+from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.arguments import parse_arguments, parse_result, render_arguments
-from orbit_lite.actors.config import ActorConfig
 from orbit_lite.actors.driver import ActorSystem
 from orbit_lite.actors.methods import read_only
 from orbit_lite.actors.ports import ActorCaller

@@ -18,9 +18,9 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Any, ClassVar, TypeVar
 
+from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.arguments import parse_arguments, parsed_size, render_json
 from orbit_lite.actors.calls import ActorCall, Stage, current_call
-from orbit_lite.actors.config import ActorConfig
 from orbit_lite.actors.in_flight import InFlight
 from orbit_lite.actors.mailbox import Mailbox, MailboxState
 from orbit_lite.actors.places import Places

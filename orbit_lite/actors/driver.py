@@ -20,11 +20,11 @@ from time import monotonic
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.arguments import hold_arguments, json_copy, parse_result, render_arguments, render_json
 from orbit_lite.actors.at_once import Begun, run_at_once
 from orbit_lite.actors.calls import ActorCall, Stage, call_ids, current_call
 from orbit_lite.actors.cell import Cell
-from orbit_lite.actors.config import ActorConfig
 from orbit_lite.actors.durable_cell import DurableCell
 from orbit_lite.actors.in_flight import InFlight
 from orbit_lite.actors.population import Population

@@ -14,9 +14,9 @@ from collections.abc import Callable, Coroutine, Iterable
 from itertools import islice
 from typing import Any
 
+from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.calls import ActorCall, Stage
 from orbit_lite.actors.cell import Cell, Surroundings
-from orbit_lite.actors.config import ActorConfig
 from orbit_lite.actors.durable_cell import DurableCell
 from orbit_lite.actors.in_flight import InFlight
 from orbit_lite.actors.places import Places

@@ -14,7 +14,7 @@ from functools import partial
 from types import FunctionType
 from typing import Any, TypedDict, TypeVar, Unpack
 
-from orbit_lite.actors.config import ActorConfig
+from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.held import PREPARE, holding, prepare_method
 from orbit_lite.actors.methods import Method, refusal
 from orbit_lite.actors.state import StateType, Upgrade, state_type

@@ -39,7 +39,7 @@ def _data_dir(function: _Function) -> _Function:
 
 
 def _store(data_dir: Path) -> Path:
-    from orbit_lite.node.settings.config import raft_directory
+    from orbit_lite.node.settings.node_config import raft_directory
 
     return raft_directory(data_dir)
 

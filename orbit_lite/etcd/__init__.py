@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from orbit_lite.errors import LeaseExpired
 from orbit_lite.etcd.client import Etcd
-from orbit_lite.etcd.config import EtcdConfig
 from orbit_lite.etcd.errors import Compacted
+from orbit_lite.etcd.etcd_config import EtcdConfig
 from orbit_lite.etcd.lease import Lease
 from orbit_lite.etcd.lock import Lock
 from orbit_lite.etcd.mirror import Mirror

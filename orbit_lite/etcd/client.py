@@ -10,9 +10,9 @@ from typing import Self, SupportsInt
 
 from orbit_lite.errors import ConfigurationError, OrbitError, quote
 from orbit_lite.etcd import methods
-from orbit_lite.etcd.config import EtcdConfig
 from orbit_lite.etcd.credentials import CertificateFiles
 from orbit_lite.etcd.errors import Compacted, translate
+from orbit_lite.etcd.etcd_config import EtcdConfig
 from orbit_lite.etcd.failover import Failover
 from orbit_lite.etcd.lease import Lease, grant, hold
 from orbit_lite.etcd.lock import Lock, acquire

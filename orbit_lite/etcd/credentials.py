@@ -11,7 +11,7 @@ import time
 from math import inf
 
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
-from orbit_lite.etcd.config import EtcdConfig
+from orbit_lite.etcd.etcd_config import EtcdConfig
 from orbit_lite.etcd.methods import AUTHENTICATE
 from orbit_lite.rpc.client.pool import PooledChannel
 from orbit_lite.rpc.tls import FixedCredentials

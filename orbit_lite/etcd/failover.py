@@ -16,13 +16,13 @@ from typing import TypeVar
 
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConnectError, Executed, OrbitError
-from orbit_lite.etcd.config import EtcdConfig
 from orbit_lite.etcd.credentials import Login
 from orbit_lite.etcd.errors import translate
+from orbit_lite.etcd.etcd_config import EtcdConfig
 from orbit_lite.etcd.methods import STATUS, Method
 from orbit_lite.rpc.client.pool import ConnectionPool, PooledChannel
-from orbit_lite.rpc.config import BreakerConfig, TransportConfig
 from orbit_lite.rpc.context import current_deadline
+from orbit_lite.rpc.rpc_config import BreakerConfig, TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.wire.errors import Unauthenticated
 from orbit_proto import etcdserverpb as pb

@@ -11,8 +11,8 @@ stream (MadeYouReset, CVE-2025-8671) have no good reason, so their budget is far
 
 from __future__ import annotations
 
-from orbit_lite.http2.config import Http2Config
 from orbit_lite.http2.errors import ConnectionFault, ErrorCode
+from orbit_lite.http2.http2_config import Http2Config
 
 __all__ = ["Budgets"]
 

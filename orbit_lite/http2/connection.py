@@ -15,10 +15,10 @@ from orbit_lite.http2 import frames as wire
 from orbit_lite.http2 import settings as names
 from orbit_lite.http2.abuse import Budgets
 from orbit_lite.http2.blocks import ReadyBlock
-from orbit_lite.http2.config import DEFAULT_WINDOW, Http2Config
 from orbit_lite.http2.errors import ConnectionFault, ErrorCode, LocalProtocolError
 from orbit_lite.http2.fields import Fields, HeaderEncoder, HeaderMemory
 from orbit_lite.http2.frames import END_HEADERS, END_STREAM, HEAD
+from orbit_lite.http2.http2_config import DEFAULT_WINDOW, Http2Config
 from orbit_lite.http2.lending import Lending, first_window
 from orbit_lite.http2.settings import LARGEST_WINDOW, PeerSettings
 from orbit_lite.http2.streams import Stream

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 
-from orbit_lite.http2.config import DEFAULT_WINDOW, Http2Config
+from orbit_lite.http2.http2_config import DEFAULT_WINDOW, Http2Config
 
 __all__ = ["Lending", "first_window"]
 

@@ -17,8 +17,8 @@ from pathlib import Path
 
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, NodeId
-from orbit_lite.node.settings.config import CLUSTER_FILE, NodeConfig, raft_directory
 from orbit_lite.node.settings.identity import kept_identity
+from orbit_lite.node.settings.node_config import CLUSTER_FILE, NodeConfig, raft_directory
 from orbit_lite.rpc import Endpoint
 from orbit_lite.security import ClusterFile, SecurityRecord
 from orbit_lite.security.authority import Authority, draw_serial

@@ -15,7 +15,7 @@ from orbit_lite.model.shards import node_of
 from orbit_lite.node.parts import Part
 from orbit_lite.node.protection import Protection
 from orbit_lite.node.routes import Located, Routes
-from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.tracing import traced
 from orbit_lite.rpc import ConnectionPool, DrainResult, Server, ServerCall
 from orbit_lite.rpc.tracing import CallTracing

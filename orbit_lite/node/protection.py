@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from orbit_lite.errors import AuthenticationError, ConfigurationError
 from orbit_lite.model import Identity, NodeId, TransactionMessage
-from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, Peer, Server, ServerCall, ServerConfig
 from orbit_lite.rpc.server.routes import Guard as ServerGuard
 from orbit_lite.rpc.server.routes import Servable

@@ -11,7 +11,7 @@ from typing import Protocol, Self
 
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
-from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig
 
 __all__ = ["Signals"]
 

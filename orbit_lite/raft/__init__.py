@@ -3,9 +3,6 @@
 from orbit_lite.raft.consensus import (
     RaftConsensus,
 )
-from orbit_lite.raft.core.config import (
-    RaftConfig,
-)
 from orbit_lite.raft.core.configurations import (
     bootstrap_state,
     decode_configuration,
@@ -56,6 +53,9 @@ from orbit_lite.raft.core.node import (
 )
 from orbit_lite.raft.core.progress import (
     ProgressState,
+)
+from orbit_lite.raft.core.raft_config import (
+    RaftConfig,
 )
 from orbit_lite.raft.core.status import (
     FollowerStatus,

@@ -14,10 +14,10 @@ from typing import TypeVar
 
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
 from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand
-from orbit_lite.raft.core.config import RaftConfig
 from orbit_lite.raft.core.errors import NotLeader
 from orbit_lite.raft.core.messages import Member, Request, Response, Role, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore
+from orbit_lite.raft.core.raft_config import RaftConfig
 from orbit_lite.raft.core.status import RaftStatus
 from orbit_lite.raft.driver import Driver, unix_ms
 from orbit_lite.raft.identity import Introduction

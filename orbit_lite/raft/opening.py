@@ -8,11 +8,11 @@ from collections.abc import Mapping
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId
-from orbit_lite.raft.core.config import RaftConfig
 from orbit_lite.raft.core.configurations import bootstrap_state, founding_id
 from orbit_lite.raft.core.errors import ClusterMismatch
 from orbit_lite.raft.core.messages import Configuration, Member
 from orbit_lite.raft.core.node import RaftCore
+from orbit_lite.raft.core.raft_config import RaftConfig
 from orbit_lite.raft.ports import LogStore
 from orbit_lite.raft.store_thread import StoreThread
 

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
-from orbit_lite.rpc.config import BreakerConfig, PoolConfig, RetryConfig, ServerConfig, TransportConfig
 from orbit_lite.rpc.context import CallContext, Peer, current_call, current_deadline, current_metadata, deadline_scope
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.method import Cardinality, Method
+from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, RetryConfig, ServerConfig, TransportConfig
 from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.server.failures import status_of
 from orbit_lite.rpc.server.serving import DrainResult, Server

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.http2.config import Http2Config
 from orbit_lite.http2.connection import Connection
 from orbit_lite.http2.events import DataReceived, HeadersReceived
+from orbit_lite.http2.http2_config import Http2Config
 from orbit_lite.http2.lending import Lending, first_window
 from orbit_lite.http2.streams import Stream
 from orbit_lite.http2.windows import PROBE

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit_lite.http2.config import Http2Config
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import DataReceived, HeadersReceived, RequestReceived, StreamReset
+from orbit_lite.http2.http2_config import Http2Config
 
 if TYPE_CHECKING:
     from tests.http2.conftest import Wire

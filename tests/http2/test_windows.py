@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.http2.config import Http2Config
 from orbit_lite.http2.events import DataReceived
+from orbit_lite.http2.http2_config import Http2Config
 from orbit_lite.http2.windows import PROBE, BandwidthProbe
 
 if TYPE_CHECKING:

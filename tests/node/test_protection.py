@@ -22,9 +22,9 @@ from orbit_lite.node.state import NodeState
 from orbit_lite.raft.identity import introduce
 from orbit_lite.rpc import Channel, ConnectionPool, ServerConfig, current_call
 from orbit_lite.security.authority import Authority
-from orbit_lite.security.config import SecurityConfig
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.permissions import METHODS
+from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.services import AdminClient, Announcement
 from orbit_lite.services.actors.peer import ActorPeer
 from orbit_lite.services.callers import CLUSTER_METADATA

@@ -16,9 +16,9 @@ from orbit_lite.node.settings.values import Contact
 from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_lite.security import ClusterFile, JoinToken
 from orbit_lite.security.clusters import credentials_of
-from orbit_lite.security.config import SecurityConfig
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.enrolment import EnrolmentClient, join
+from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.services import ActivityClient, DiagnosisClient
 
 TOKEN, WRONG = "canary-in-the-file-of-tokens", "canary-that-nobody-knows"

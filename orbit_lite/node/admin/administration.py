@@ -23,7 +23,7 @@ from orbit_lite.model import AddressableReference, Directory, NodeInfo, NodeStat
 from orbit_lite.node.parts import DrainReport
 from orbit_lite.node.protection import Protection
 from orbit_lite.node.readiness import Verdict
-from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.records import RecordsAdministration
 from orbit_lite.rpc import ConnectionPool, current_call
 from orbit_lite.services import (

@@ -16,7 +16,7 @@ import orbit_lite
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Directory, NodeId, NodeView
 from orbit_lite.node.readiness import Verdict
-from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import ConnectionPool, Unimplemented
 from orbit_lite.services import AdminClient, Contact, DiagnosisClient, Examination

@@ -23,7 +23,7 @@ from orbit_lite.node.listening import listen, listen_near
 from orbit_lite.node.parts import Part
 from orbit_lite.node.protection import Protection
 from orbit_lite.node.readiness import Verdict
-from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.settings.values import is_wildcard
 from orbit_lite.raft import RaftConsensus
 from orbit_lite.records import RecordsAdministration

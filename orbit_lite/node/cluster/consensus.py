@@ -21,8 +21,8 @@ from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.cluster.voters import Voters
 from orbit_lite.node.parts import Part
 from orbit_lite.node.readiness import ConsensusFacts
-from orbit_lite.node.settings.config import NodeConfig, raft_directory
 from orbit_lite.node.settings.identity import Identity, check_identity, keep_identity, kept_identity
+from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.node.settings.values import derived_seed_id
 from orbit_lite.raft import FoundedApart, JoinRefused, RaftConsensus, StateMachines
 from orbit_lite.records import ACTORS, RecordsMachine

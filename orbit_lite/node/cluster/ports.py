@@ -11,7 +11,7 @@ from orbit_lite.model import Directory, NodeId, NodeInfo, Records
 from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.parts import Part
 from orbit_lite.node.readiness import Facts
-from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.records import RecordsAdministration
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.services import Announcement, Contact, OrbitTransactionService, PeerStreams

@@ -19,7 +19,7 @@ from orbit_lite.directory import Placement
 from orbit_lite.errors import LeaseExpired, OrbitError
 from orbit_lite.model import AddressableReference, Directory, NodeId
 from orbit_lite.node.parts import Part
-from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.services.admin.rebalancing import Progress, RebalancingService
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.logs import report_failure

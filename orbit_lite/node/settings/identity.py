@@ -16,7 +16,7 @@ from urllib.parse import quote as percent_encoded
 
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError
 from orbit_lite.model import NodeId
-from orbit_lite.node.settings.config import NodeConfig, raft_directory
+from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.storage.files import replacing
 
 __all__ = ["Identity", "check_identity", "identified", "keep_identity", "kept_identity", "with_raft"]

@@ -18,7 +18,7 @@ from typing import Any
 from orbit_lite.config import Config, shown, suggestion
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import Json
-from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.settings.table import SETTINGS, Setting
 
 __all__ = ["SEARCH_PATH", "LoadedConfig", "Reload", "load_config", "reloadable"]

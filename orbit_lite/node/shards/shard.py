@@ -27,7 +27,7 @@ from orbit_lite.node.hosting import Hosting, make_pool
 from orbit_lite.node.parts import Part, Parts
 from orbit_lite.node.process import process_samples
 from orbit_lite.node.protection import Protection
-from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.logs import Forwarder, set_levels
 from orbit_lite.node.shards.program import Registration, load

@@ -23,7 +23,7 @@ from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.hosting import Hosting
 from orbit_lite.node.listening import listen
 from orbit_lite.node.parts import Part
-from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.shards.carriers import carrier_of
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.logs import levels

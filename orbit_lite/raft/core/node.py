@@ -37,7 +37,6 @@ from orbit_lite.model import (
     VoteResponse,
 )
 from orbit_lite.raft.core import candidate, follower, leader
-from orbit_lite.raft.core.config import RaftConfig
 from orbit_lite.raft.core.messages import (
     Configuration,
     HardState,
@@ -58,6 +57,7 @@ from orbit_lite.raft.core.messages import (
     TimeoutNowRequest,
     TimeoutNowResponse,
 )
+from orbit_lite.raft.core.raft_config import RaftConfig
 from orbit_lite.raft.core.state import RaftState
 from orbit_lite.raft.core.status import FollowerStatus, RaftStatus
 

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from orbit_lite.model import NodeId
-from orbit_lite.raft.core.config import RaftConfig
 from orbit_lite.raft.core.duties import Duties
 from orbit_lite.raft.core.errors import StoreCorrupt
 from orbit_lite.raft.core.log import RaftLog
@@ -27,6 +26,7 @@ from orbit_lite.raft.core.messages import (
     Stored,
 )
 from orbit_lite.raft.core.progress import Progress
+from orbit_lite.raft.core.raft_config import RaftConfig
 from orbit_lite.raft.core.reads import PendingRead, ReadQueue, Rounds
 
 __all__ = ["LARGEST_INDEX", "MOST_TERMS_AHEAD", "IncomingSnapshot", "Leadership", "RaftState", "Transfer"]

@@ -20,7 +20,7 @@ from orbit_lite.errors import BreakerOpen, LoadShed, OrbitError, OverloadedError
 from orbit_lite.rpc.client.assignment import MAX_WAITING
 from orbit_lite.rpc.client.breaker import Breaker, is_fault
 from orbit_lite.rpc.client.limit import ConcurrencyLimit
-from orbit_lite.rpc.config import BreakerConfig
+from orbit_lite.rpc.rpc_config import BreakerConfig
 from orbit_lite.rpc.wire.overload import was_shed
 from orbit_lite.telemetry.metrics import Sample
 

@@ -25,7 +25,7 @@ from typing import Generic, Protocol, TypeVar
 
 from orbit_lite.backoff import Backoff, Redial
 from orbit_lite.errors import OverloadedError
-from orbit_lite.rpc.config import PoolConfig
+from orbit_lite.rpc.rpc_config import PoolConfig
 
 __all__ = ["MAX_WAITING", "Assignment", "Connectable", "Postponed", "Slot", "Waiter"]
 

@@ -37,9 +37,9 @@ from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.handover import PATIENCE, Inbox, Outbox
-from orbit_lite.rpc.config import TransportConfig
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
+from orbit_lite.rpc.rpc_config import TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.wire.errors import Cancelled
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike

@@ -14,7 +14,7 @@ from math import inf
 
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConnectError, ConnectionLost, OrbitError, OverloadedError
-from orbit_lite.rpc.config import BreakerConfig
+from orbit_lite.rpc.rpc_config import BreakerConfig
 from orbit_lite.rpc.wire.errors import CODE_METADATA, EXECUTED_METADATA
 
 __all__ = ["Breaker", "BreakerState", "is_fault"]

@@ -22,7 +22,6 @@ from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
 from orbit_lite.rpc.client.target import Target
 from orbit_lite.rpc.client.unary import reply_of
-from orbit_lite.rpc.config import TransportConfig
 from orbit_lite.rpc.context import Peer, call_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
@@ -30,6 +29,7 @@ from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.method import CardinalityLike, method_of
+from orbit_lite.rpc.rpc_config import TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.metadata import NOTHING, Headers, Metadata, MetadataLike, as_metadata

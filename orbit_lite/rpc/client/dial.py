@@ -17,14 +17,14 @@ from functools import lru_cache, partial
 from typing import TypeAlias, TypeVar, cast
 
 from orbit_lite.errors import AuthenticationError, ConnectError
-from orbit_lite.http2.config import Http2Config
+from orbit_lite.http2.http2_config import Http2Config
 from orbit_lite.rpc.client.credentials import Credentials
-from orbit_lite.rpc.config import TransportConfig
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.endings import ConnectionEnded
 from orbit_lite.rpc.link.secure import SecureTransport
 from orbit_lite.rpc.link.settings import ConnectionSettings
+from orbit_lite.rpc.rpc_config import TransportConfig
 
 __all__ = ["Dialer"]
 

@@ -21,11 +21,11 @@ from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.pool_endpoint import EndpointStats, PoolEndpoint
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
 from orbit_lite.rpc.client.retry import RetryPolicy
-from orbit_lite.rpc.config import BreakerConfig, PoolConfig, RetryConfig, TransportConfig
 from orbit_lite.rpc.context import Peer, deadline_scope
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
+from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, RetryConfig, TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.metadata import MetadataLike

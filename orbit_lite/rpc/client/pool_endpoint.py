@@ -23,13 +23,13 @@ from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
 from orbit_lite.rpc.client.target import Target
-from orbit_lite.rpc.config import BreakerConfig, PoolConfig, TransportConfig
 from orbit_lite.rpc.context import Peer, current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, TransportConfig
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.headers import OK
 from orbit_lite.telemetry.metrics import GRPC, CallStats, MethodStats, Sample

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError, TimeoutError
-from orbit_lite.rpc.config import RetryConfig, TransportConfig
+from orbit_lite.rpc.rpc_config import RetryConfig, TransportConfig
 from orbit_lite.rpc.wire.errors import RpcError
 from orbit_lite.rpc.wire.metadata import PUSHBACK_METADATA
 from orbit_lite.rpc.wire.overload import was_shed

@@ -9,11 +9,11 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from orbit_lite.rpc.client.credentials import Credentials
-from orbit_lite.rpc.config import TransportConfig, check_compression
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.timers import Timers
 from orbit_lite.rpc.method import UNARY, Method, method_of
+from orbit_lite.rpc.rpc_config import TransportConfig, check_compression
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.framing import framer
 from orbit_lite.rpc.wire.headers import RequestHeads

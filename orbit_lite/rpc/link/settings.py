@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import lru_cache
 
-from orbit_lite.http2.config import Http2Config
 from orbit_lite.http2.fields import HeaderMemory
+from orbit_lite.http2.http2_config import Http2Config
 
 __all__ = ["ConnectionSettings", "client_memory"]
 

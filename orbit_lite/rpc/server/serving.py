@@ -24,7 +24,6 @@ from orbit_lite.errors import ConfigurationError, DrainingError, Status
 from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.fields import HeaderBlock, HeaderMemory
-from orbit_lite.rpc.config import ServerConfig
 from orbit_lite.rpc.context import Peer, enter_call
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
@@ -33,6 +32,7 @@ from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.link.timers import Expiry
 from orbit_lite.rpc.link.waiting import Load
+from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.eager import ParkedTask
 from orbit_lite.rpc.server.failures import status_of

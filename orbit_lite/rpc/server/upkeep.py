@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Protocol
 
-from orbit_lite.rpc.config import ServerConfig
+from orbit_lite.rpc.rpc_config import ServerConfig
 
 __all__ = ["Upkeep", "affordable_connections"]
 

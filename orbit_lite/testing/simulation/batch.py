@@ -12,10 +12,10 @@ from typing import Any, TypeAlias
 
 from orbit_lite.raft import StateMachine
 from orbit_lite.testing.simulation.adversary import ATTACKS
-from orbit_lite.testing.simulation.config import KINDS, SimulationConfig
 from orbit_lite.testing.simulation.machine import KeyValueMachine, Workload
 from orbit_lite.testing.simulation.run import Plan, Report, Simulation
 from orbit_lite.testing.simulation.shrink import shrink
+from orbit_lite.testing.simulation.simulation_config import KINDS, SimulationConfig
 
 __all__ = ["EFFECTS", "Summary", "explain", "run_seed", "run_seeds"]
 

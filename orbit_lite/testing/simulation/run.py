@@ -13,7 +13,6 @@ from orbit_lite.model import NodeId
 from orbit_lite.raft import Configuration, Member, RaftConfig, Role, StateMachine, bootstrap_state
 from orbit_lite.testing.simulation.adversary import Adversary, worst_config
 from orbit_lite.testing.simulation.client import SimulatedClient
-from orbit_lite.testing.simulation.config import SimulationConfig
 from orbit_lite.testing.simulation.disk import SimulatedDisk
 from orbit_lite.testing.simulation.faults import Action, Faults, draw_actions, duration, weather
 from orbit_lite.testing.simulation.invariants import Invariants
@@ -21,6 +20,7 @@ from orbit_lite.testing.simulation.linearizability import Call, check_linearizab
 from orbit_lite.testing.simulation.machine import KeyValueMachine, KeyValueWorkload, Workload
 from orbit_lite.testing.simulation.network import Network
 from orbit_lite.testing.simulation.node import CLUSTER, SimulatedNode
+from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 from orbit_lite.testing.simulation.world import Violation, World
 
 __all__ = ["Plan", "Report", "Simulation"]

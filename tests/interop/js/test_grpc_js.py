@@ -19,7 +19,7 @@ from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality, Handler
 from hyperframe.frame import Frame, GoAwayFrame, PingFrame, RstStreamFrame
 
-from orbit_lite.http2.config import Http2Config
+from orbit_lite.http2.http2_config import Http2Config
 from orbit_lite.rpc import (
     Channel,
     ClientCall,

@@ -20,8 +20,8 @@ from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitErro
 from orbit_lite.etcd import Etcd
 from orbit_lite.node import NodeConfig
 from orbit_lite.rpc import Channel
-from orbit_lite.security.config import SecurityConfig
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
+from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
 
 #: For tests that must wait for a lease.

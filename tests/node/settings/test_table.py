@@ -5,7 +5,7 @@ import operator
 from collections.abc import Iterator
 
 from orbit_lite.config import Config
-from orbit_lite.node.settings.config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.settings.table import SETTINGS
 
 

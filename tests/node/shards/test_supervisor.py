@@ -42,9 +42,9 @@ from orbit_lite.model.shards import read_ports, shard_of, shard_tags
 from orbit_lite.node.cluster.certification import CERTIFICATES
 from orbit_lite.rpc import Channel, current_call, current_deadline
 from orbit_lite.security import JoinToken
-from orbit_lite.security.config import SecurityConfig
 from orbit_lite.security.enrolment import join
 from orbit_lite.security.entries import Revoke, encode
+from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.services import AdminClient
 from orbit_lite.services.actors.peer import ActorPeer
 from orbit_lite.services.actors.stream import InvocationStream

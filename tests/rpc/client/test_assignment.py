@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from orbit_lite.errors import OverloadedError
 from orbit_lite.rpc.client.assignment import Assignment, Postponed, Slot, Waiter
-from orbit_lite.rpc.config import PoolConfig
+from orbit_lite.rpc.rpc_config import PoolConfig
 
 
 @dataclass(eq=False)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from orbit_lite.errors import ConnectError, ConnectionLost, Executed, OrbitError, OverloadedError, Status
 from orbit_lite.rpc.client.retry import PUSHBACK_METADATA, RetryBudget, RetryPolicy
-from orbit_lite.rpc.config import RetryConfig, TransportConfig
+from orbit_lite.rpc.rpc_config import RetryConfig, TransportConfig
 from orbit_lite.rpc.wire.errors import Internal, ResourceExhausted, Unavailable, rpc_error
 from orbit_lite.rpc.wire.framing import frame_message
 

@@ -10,8 +10,8 @@ import pytest
 from orbit_lite.rpc.client import target as module
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.target import Target
-from orbit_lite.rpc.config import TransportConfig
 from orbit_lite.rpc.endpoint import Endpoint
+from orbit_lite.rpc.rpc_config import TransportConfig
 from orbit_lite.rpc.wire.errors import ResourceExhausted
 
 PATH = "/test.Notes/Write"

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from orbit_lite.rpc.client.balance.rules import Weighting
 from orbit_lite.rpc.client.breaker import Breaker
-from orbit_lite.rpc.config import BreakerConfig
+from orbit_lite.rpc.rpc_config import BreakerConfig
 
 __all__ = ["Backend", "Link", "Locality"]
 

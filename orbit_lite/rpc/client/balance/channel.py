@@ -17,9 +17,9 @@ from orbit_lite.rpc.client.balance.rules import Hedging
 from orbit_lite.rpc.client.pool import ConnectionPool
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
-from orbit_lite.rpc.config import RetryConfig
 from orbit_lite.rpc.context import call_deadline
 from orbit_lite.rpc.method import CardinalityLike, method_of
+from orbit_lite.rpc.rpc_config import RetryConfig
 from orbit_lite.rpc.tls import FixedCredentials, TlsLike
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
 

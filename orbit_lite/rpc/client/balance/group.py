@@ -25,8 +25,8 @@ from orbit_lite.rpc.client.balance.resolve import TargetLike, locality_of, sourc
 from orbit_lite.rpc.client.balance.rules import Balancing, ServiceConfig
 from orbit_lite.rpc.client.balance.service_config import read_service_config
 from orbit_lite.rpc.client.pool import ConnectionPool
-from orbit_lite.rpc.config import PoolConfig
 from orbit_lite.rpc.endpoint import Endpoint
+from orbit_lite.rpc.rpc_config import PoolConfig
 from orbit_lite.rpc.wire.errors import DeadlineExceeded
 from orbit_lite.telemetry.metrics import Sample
 

@@ -25,7 +25,7 @@ from orbit_lite.rpc.client.balance.rules import (
     ServiceConfig,
     Weighting,
 )
-from orbit_lite.rpc.config import POLICIES
+from orbit_lite.rpc.rpc_config import POLICIES
 
 __all__ = ["read_service_config"]
 

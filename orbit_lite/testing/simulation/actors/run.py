@@ -16,10 +16,10 @@ from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.actors.network import Network
 from orbit_lite.testing.simulation.actors.rules import Witness
 from orbit_lite.testing.simulation.actors.vault import Vault
-from orbit_lite.testing.simulation.config import SimulationConfig
 from orbit_lite.testing.simulation.faults import Action, draw_weighted, duration
 from orbit_lite.testing.simulation.process import quiet, repeatable
 from orbit_lite.testing.simulation.run import Plan, Report
+from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 from orbit_lite.testing.simulation.world import Violation, World
 from orbit_lite.transactions import DECISIONS
 

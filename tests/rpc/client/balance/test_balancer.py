@@ -16,7 +16,7 @@ from orbit_lite.rpc.client.balance.backend import Backend, Locality
 from orbit_lite.rpc.client.balance.balancer import Balancer
 from orbit_lite.rpc.client.balance.outliers import eject_outliers
 from orbit_lite.rpc.client.balance.rules import Balancing, Criterion, Outliers, Weighting
-from orbit_lite.rpc.config import POLICIES
+from orbit_lite.rpc.rpc_config import POLICIES
 
 
 @dataclass

@@ -4,8 +4,8 @@ import pytest
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Identity, Role
-from orbit_lite.security.config import RULES, SecurityConfig
 from orbit_lite.security.permissions import Rule
+from orbit_lite.security.security_config import RULES, SecurityConfig
 
 
 def test_rules_are_written_as_tables() -> None:

@@ -26,7 +26,7 @@ from orbit_lite.config import (
     whole,
 )
 from orbit_lite.errors import ConfigurationError, Status
-from orbit_lite.http2.config import Http2Config
+from orbit_lite.http2.http2_config import Http2Config
 
 __all__ = ["BreakerConfig", "PoolConfig", "RetryConfig", "ServerConfig", "TransportConfig"]
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from orbit_lite.errors import ConfigurationError, Status
-from orbit_lite.rpc.config import PoolConfig, RetryConfig, ServerConfig, TransportConfig
+from orbit_lite.rpc.rpc_config import PoolConfig, RetryConfig, ServerConfig, TransportConfig
 
 
 def test_the_transport_has_the_defaults_of_orbit_rs() -> None:

@@ -26,7 +26,7 @@ from orbit_lite.node.settings.values import (
 from orbit_lite.raft import RaftConfig
 from orbit_lite.rpc import BreakerConfig, PoolConfig, RetryConfig, ServerConfig, TransportConfig
 from orbit_lite.security import JoinToken
-from orbit_lite.security.config import SecurityConfig
+from orbit_lite.security.security_config import SecurityConfig
 
 __all__ = ["CLUSTER_FILE", "NodeConfig", "raft_directory"]
 
