@@ -6,7 +6,6 @@ This module owns the cells and every task that they need: activations, deactivat
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 import time
 from collections import Counter
@@ -26,6 +25,7 @@ from orbit_lite.actors.tenancy import Tenancy
 from orbit_lite.actors.transactions.circles import Circles
 from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.actors.views import ActorView
+from orbit_lite.background import Tasks
 from orbit_lite.errors import ConfigurationError, LeaseExpired, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference, NodeId, Records
 
@@ -84,7 +84,7 @@ class Population:
         self._evictions = asyncio.Semaphore(_HOOKS_AT_ONCE)
         self._leaving: set[asyncio.Task[None]] = set()  # hooks of actors whose places others wait for
         self._moving: dict[Cell, asyncio.Future[None]] = {}  # each is done once its home is released
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
 
     # ------------------------------------------------------------ starting actors
 
@@ -191,16 +191,7 @@ class Population:
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
         """Run a task for an actor, and log its failure."""
-        # In an empty context: a hook is not part of the call that caused it, and must not inherit its deadline.
-        task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
-        self._tasks.add(task)
-        task.add_done_callback(self._task_ended)
-        return task
-
-    def _task_ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            _log.error("%s failed", task.get_name(), exc_info=error)
+        return self._tasks.spawn(work, name)
 
     async def retire_where(self, is_due: Callable[[Cell], bool]) -> int:
         """Deactivate the idle actors for which `is_due` is true; see `retire`."""
@@ -238,8 +229,8 @@ class Population:
             for cell in list(self.cells.values()):
                 cell.give_up_activation()
             deactivated += await self.retire(list(self.cells.values()))
-            if self._tasks:
-                await asyncio.wait(list(self._tasks))  # each is bounded by its hook's time limit
+            if self._tasks.running:
+                await asyncio.wait(list(self._tasks.running))  # each is bounded by its hook's time limit
             elif not any(cell.mailbox.is_idle for cell in self.cells.values()):
                 return deactivated
         _log.error("actors keep activating each other: %d are left", len(self.cells))

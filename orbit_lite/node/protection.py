@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Any, Protocol
 
+from orbit_lite.background import report_failure
 from orbit_lite.errors import AuthenticationError, ConfigurationError
 from orbit_lite.model import Identity, NodeId, TransactionMessage
 from orbit_lite.node.settings.node_config import NodeConfig
@@ -20,7 +21,6 @@ from orbit_lite.security.guard import Guard
 from orbit_lite.security.permissions import Rules
 from orbit_lite.services.callers import AllowCall
 from orbit_lite.telemetry import Sample
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["Protection"]
 

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import contextvars
 import logging
 import random
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from orbit_lite.actors.schedule import next_time
+from orbit_lite.background import spawn
 from orbit_lite.backoff import Backoff
 from orbit_lite.converters.records import actor_from_text
 from orbit_lite.errors import OrbitError
@@ -25,7 +25,6 @@ from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
 from orbit_lite.records.journal import Journal
 from orbit_lite.records.ports import Store
 from orbit_lite.records.state import delivery_id
-from orbit_lite.telemetry.logs import report_failure
 from orbit_proto.orbit import lite
 
 __all__ = ["ATTEMPTS", "Deliveries"]
@@ -74,7 +73,7 @@ class Deliveries:
     def start(self, calls: InvocationHandler) -> None:
         """Begin. calls: makes a call wherever the actor lives."""
         self._store.on_recorded = self._news.set
-        self._worker = _spawn(self._work(calls), "recorded calls")
+        self._worker = spawn(self._work(calls), "recorded calls")
 
     async def close(self) -> None:
         """Make no more calls, and cancel those in flight: another node retries them."""
@@ -110,7 +109,7 @@ class Deliveries:
             if call.at_ms > now:
                 return min(self._longest_pause, (call.at_ms - now) / 1000)
             self._quick[call.number] = moment
-            task = self._under_way[call.number] = _spawn(
+            task = self._under_way[call.number] = spawn(
                 self._deliver(calls, actor, call), f"recorded call {call.number}"
             )
             task.add_done_callback(partial(self._ended, call.number))
@@ -156,10 +155,3 @@ class Deliveries:
             update.at_ms = self._now() + int(_PAUSE.after(failures, random.random()) * 1000)
         else:
             _log.error("the call %r that %s recorded has failed %d times: %s", call.name, actor, ATTEMPTS, error)
-
-
-def _spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-    # In an empty context: the task must not inherit the deadline of the current call.
-    task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
-    task.add_done_callback(report_failure)
-    return task

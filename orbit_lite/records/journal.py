@@ -10,12 +10,12 @@ either done or refused, unless the cluster does not answer for `_PATIENCE` secon
 from __future__ import annotations
 
 import asyncio
-import contextvars
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeVar
 
+from orbit_lite.background import spawn
 from orbit_lite.converters.records import actor_to_text, call_from_proto, change_to_proto
 from orbit_lite.errors import (
     ChangeRefused,
@@ -32,7 +32,6 @@ from orbit_lite.records.machine import ACTORS
 from orbit_lite.records.ports import Store
 from orbit_lite.records.state import delivery_of
 from orbit_lite.telemetry import Sample
-from orbit_lite.telemetry.logs import report_failure
 from orbit_lite.telemetry.tracing import Moment, joint, moment
 from orbit_proto.orbit import lite
 
@@ -287,12 +286,7 @@ class Journal:
         if self._is_closed:
             self._give_up()
         elif self._sending is None:
-            # In an empty context: the task must not inherit the deadline of the current call.
-            work = asyncio.get_running_loop().create_task(
-                self._send_all(), name="records", context=contextvars.Context()
-            )
-            work.add_done_callback(report_failure)
-            self._sending = work
+            self._sending = spawn(self._send_all(), "records")
 
     async def _send_all(self) -> None:
         try:

@@ -7,7 +7,6 @@ CA.
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 import os
 import random
@@ -15,6 +14,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, IoError, OrbitError
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security.cluster_file import ClusterFile
@@ -22,7 +22,6 @@ from orbit_lite.security.clusters import credentials_of
 from orbit_lite.security.credentials import ClusterCredentials
 from orbit_lite.security.enrolment import EnrolmentClient
 from orbit_lite.security.upkeep import renewal_time
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["FileRenewal"]
 
@@ -40,20 +39,15 @@ class FileRenewal:
         self._credentials = credentials
         self._pool = pool
         self._draw = random.random()
-        self._task: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
 
     def start(self) -> None:
         """Check the file once a minute from now on."""
-        # In an empty context: the task must not inherit the deadline of a running call.
-        work = self._run()
-        self._task = asyncio.get_running_loop().create_task(work, name="cluster file", context=contextvars.Context())
-        self._task.add_done_callback(report_failure)
+        self._tasks.spawn(self._run(), "cluster file")
 
     async def close(self) -> None:
         """Stop renewing."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await self._tasks.cancel()
 
     async def _run(self) -> None:
         while True:

@@ -7,7 +7,6 @@ at once, and there is time left if nobody can sign. It is renewed soon after the
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 import random
 import time
@@ -17,6 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
 
+from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.model import Role
@@ -25,7 +25,6 @@ from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.enrolment import EnrolmentClient
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.registrar import Registrar
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["Upkeep", "renewal_time"]
 
@@ -72,21 +71,16 @@ class Upkeep:
         self._changed = changed
         self._draw = random.random()
         self._news = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
         record.listen(self._news.set)
 
     def start(self) -> None:
         """Start renewing. Call this once consensus runs."""
-        # In an empty context: the task must not inherit the deadline of a running call.
-        work = self._run()
-        self._task = asyncio.get_running_loop().create_task(work, name="certificates", context=contextvars.Context())
-        self._task.add_done_callback(report_failure)
+        self._tasks.spawn(self._run(), "certificates")
 
     async def close(self) -> None:
         """Stop renewing."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await self._tasks.cancel()
 
     async def _run(self) -> None:
         failures = 0

@@ -25,13 +25,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import TYPE_CHECKING, TextIO
 
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.telemetry.tracing import present
 
-if TYPE_CHECKING:  # a program that only prints its help needs no asyncio
-    import asyncio
+if TYPE_CHECKING:
     from types import TracebackType
 
 __all__ = [
@@ -44,7 +43,6 @@ __all__ = [
     "change_level",
     "configure_logging",
     "redact",
-    "report_failure",
     "text_of",
 ]
 
@@ -424,9 +422,3 @@ def _level(name: str) -> int:
     if number is None:
         raise ConfigurationError(f"level={quote(name)!r}: must be one of debug, info, warning, error, critical")
     return number
-
-
-def report_failure(task: asyncio.Task[Any]) -> None:
-    """Log the error that ended a task, if any. Pass this to `add_done_callback` of each task that nobody awaits."""
-    if not task.cancelled() and (error := task.exception()) is not None:
-        logging.getLogger("orbit_lite").error("%s failed", task.get_name(), exc_info=error)

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
+from orbit_lite.background import report_failure
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
 from orbit_lite.model import (
     Abort,
@@ -33,7 +34,6 @@ from orbit_lite.model import (
     Vote,
 )
 from orbit_lite.telemetry import Sample
-from orbit_lite.telemetry.logs import report_failure
 from orbit_lite.transactions.conductor import CommitOwn, Conductor
 from orbit_lite.transactions.entries import Begin
 from orbit_lite.transactions.ledger import Ledger

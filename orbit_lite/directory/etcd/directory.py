@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import builtins
-import contextvars
 import itertools
 import logging
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from typing import Any
 
 from orbit_lite.actors.routing import check_names
+from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_to_text
 from orbit_lite.directory.etcd.keys import PARTITIONS, Member, member_key, partition_of
 from orbit_lite.directory.etcd.partitions import Partitions, most_holdings
@@ -25,7 +25,6 @@ from orbit_lite.directory.replicated.directory import PlacementUnavailable
 from orbit_lite.errors import AddressableNotFound, NodeNotFound, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference, NodeId, NodeStatus, NodeView
 from orbit_lite.telemetry import Sample
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["EtcdDirectory"]
 
@@ -85,7 +84,7 @@ class EtcdDirectory:
         self._lookups = 0
         self._placing = Questions(self._place)
         self._reading: Questions[str, int] = Questions(lambda _: store.newest(self._view.revision))
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._staying: asyncio.Task[None] | None = None
 
     # ------------------------------------------------------------ life
@@ -119,17 +118,11 @@ class EtcdDirectory:
             await self.leave(timeout)
         finally:
             self.session.lease.end()
-            for task in self._tasks:
-                task.cancel()
-            await asyncio.gather(*self._tasks, self._placing.close(), self._reading.close(), return_exceptions=True)
+            await asyncio.gather(self._tasks.cancel(), self._placing.close(), self._reading.close())
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
         """Run a task until the directory stops."""
-        task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(report_failure)
-        return task
+        return self._tasks.spawn(work, name)
 
     def _changed(self) -> None:
         self._listed = None

@@ -15,6 +15,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Protocol, Self
 
+from orbit_lite.background import report_failure
 from orbit_lite.directory.cold_start import ColdStart
 from orbit_lite.directory.documents import check_lease
 from orbit_lite.directory.lease import CLOCK_DRIFT
@@ -51,7 +52,6 @@ from orbit_lite.errors import (
     TimeoutError,
 )
 from orbit_lite.model import AddressableReference, LiteKind, NodeId, NodeInfo, NodeStatus, NodeView
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["NodeSuperseded", "PlacementUnavailable", "ReplicatedDirectory", "ReplicatedLog"]
 

@@ -6,9 +6,9 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 
+from orbit_lite.background import report_failure
 from orbit_lite.node.readiness import Facts, Verdict, judge
 from orbit_lite.services import HealthState, ServingStatus
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["LIVENESS", "READINESS", "NodeHealth"]
 

@@ -10,10 +10,10 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 
+from orbit_lite.background import report_failure
 from orbit_lite.node.admin.chronicle import Chronicle, Standing
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.activity import Activity
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["Recent"]
 

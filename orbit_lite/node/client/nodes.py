@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 import random
-from collections.abc import Callable, Collection, Coroutine, Hashable
+from collections.abc import Callable, Collection, Hashable
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.converters import ConnectionInfoResponseConverter
 from orbit_lite.errors import (
@@ -71,7 +71,7 @@ class Nodes:
         self._peer = peer
         self._patience = patience
         self._ways: dict[Member, Way[ShardedPeer]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self.only: Way[ShardedPeer] | None = None
         #: The service config's rules for calls of actors; None = there are none.
         self.rules: MethodRules | None = None
@@ -122,7 +122,7 @@ class Nodes:
     def _removed(self, member: Member) -> None:
         if (way := self._ways.pop(member, None)) is not None:
             way.away_until = inf
-            self._spawn(self._retire(way.peer), f"leave {way.endpoint}")
+            self._tasks.spawn(self._retire(way.peer), f"leave {way.endpoint}")
 
     async def _retire(self, peer: ShardedPeer) -> None:
         """Close the stream to a node that is no longer an entrance, after giving its calls time to finish."""
@@ -131,19 +131,13 @@ class Nodes:
         finally:
             await peer.close()
 
-    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        # Use a separate context: the task must not inherit the deadline of the current call.
-        task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
     # ------------------------------------------------------------ homes
 
     def passed_on(self, key: Hashable, way: Way[ShardedPeer], node_id: str, url: str) -> None:
         """Record that a node forwarded a call to the actor's home."""
         if not way.peer.crossed(node_id) and (endpoint := self.homes.passed_on(key, way, url)) is not None:
             home = self.homes.learn(url, endpoint, self._peer(self.pool.channel(endpoint.url, retry=False)))
-            self._spawn(self._meet(url, home, node_id), f"meet {endpoint}")
+            self._tasks.spawn(self._meet(url, home, node_id), f"meet {endpoint}")
 
     async def _meet(self, url: str, home: Way[ShardedPeer], node_id: str) -> None:
         """Send calls directly to an actor's home once it has confirmed its identity.
@@ -172,9 +166,7 @@ class Nodes:
 
     async def close(self) -> None:
         """Stop the background work and close the streams. The pool stays open."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.cancel()
         ways = list(self._ways.values()) if self.only is None else [self.only]
         self._ways.clear()
         await asyncio.gather(*(way.peer.close() for way in ways))

@@ -15,18 +15,17 @@ from __future__ import annotations
 import asyncio
 import builtins
 import contextlib
-import contextvars
 import logging
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
 
+from orbit_lite.background import spawn
 from orbit_lite.directory import MemberTable, Observation
 from orbit_lite.errors import ClusterError, OrbitError, OverloadedError, quote
 from orbit_lite.model import NodeId, NodeInfo, NodeStatus
 from orbit_lite.rpc import ConnectionPool, Endpoint, Unimplemented
 from orbit_lite.services import AdminClient, Announcement
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["Announcer"]
 
@@ -101,11 +100,7 @@ class Announcer:
             known.is_seed = known.is_seed or is_seed
             return
         peer = self._peers[endpoint] = _Peer(endpoint, is_seed=is_seed)
-        # Use a separate context: we often learn a peer within a call, and the task must not inherit its deadline.
-        peer.task = asyncio.get_running_loop().create_task(
-            self._run(peer), name=f"announce {endpoint}", context=contextvars.Context()
-        )
-        peer.task.add_done_callback(report_failure)
+        peer.task = spawn(self._run(peer), f"announce {endpoint}")
 
     def _learn(self, infos: Iterable[NodeInfo]) -> None:
         """Add the addresses of nodes that a peer knows. Trust nothing else: each node describes itself."""

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 import os
 from dataclasses import replace
 from itertools import chain
 
+from orbit_lite.background import spawn
 from orbit_lite.directory import AnnouncedDirectory
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
 from orbit_lite.model import Directory
@@ -23,7 +23,6 @@ from orbit_lite.records.postgres.database import Database
 from orbit_lite.records.postgres.moving import move_records, open_store
 from orbit_lite.records.postgres.store import PostgresStore
 from orbit_lite.records.postgres.upkeep import Upkeep
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["PostgresStorage"]
 
@@ -99,8 +98,7 @@ class PostgresStorage:
                 await self._open()
         except StateUnavailable as error:
             _log.warning("durable actors wait for %s", error.message)
-        self._work = asyncio.create_task(self._run(), name="database", context=contextvars.Context())
-        self._work.add_done_callback(report_failure)
+        self._work = spawn(self._run(), "database")
 
     async def _open(self) -> None:
         raft = self._raft

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextvars
 import logging
-from collections.abc import Coroutine
-from typing import Any, Protocol
+from typing import Protocol
 
 from orbit_lite.actors import ActorSystem
+from orbit_lite.background import Tasks
 from orbit_lite.directory import NodeChange, NodeFull, ReplicatedDirectory, Resync
 from orbit_lite.model import NodeId
 
@@ -38,34 +36,21 @@ class HomeWatch:
         self._actors = actors
         self._peers = peers
         self._watch = directory.watch()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
 
     def start(self) -> None:
         """Start following the directory."""
         self._directory.on_lease_lost = self._lease_lost
-        self._spawn(self._follow(), "follow the directory")
+        self._tasks.spawn(self._follow(), "follow the directory")
 
     async def close(self) -> None:
         """Stop following."""
         self._directory.on_lease_lost = None
         self._watch.close()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-
-    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        # In an empty context: the task must not inherit the deadline of a running call.
-        task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
-        self._tasks.add(task)
-        task.add_done_callback(self._ended)
-
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            _log.error("%s failed", task.get_name(), exc_info=error)
+        await self._tasks.cancel()
 
     def _lease_lost(self, left: float) -> None:
-        self._spawn(self._give_way(left), "put actors away")
+        self._tasks.spawn(self._give_way(left), "put actors away")
 
     async def _give_way(self, left: float) -> None:
         if ended := await self._actors.give_way(left):

@@ -7,12 +7,12 @@ wait says why, in the log and in `orbit-lite raft status`. A node that is refuse
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from orbit_lite.background import spawn
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ClusterError, OrbitError, Status
 from orbit_lite.raft import JoinRefused, RaftConsensus
@@ -20,7 +20,6 @@ from orbit_lite.raft.identity import store_name
 from orbit_lite.services import GrpcRaftTransport
 from orbit_lite.services.raft.admission import Claim, Verdict, ask_to_join
 from orbit_lite.services.raft.links import who_is_at
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["Joining"]
 
@@ -58,10 +57,7 @@ class Joining:
         """Start asking to join, once others can reach this node at `address`. was_member: it was a member before."""
         self._was_member = was_member
         self._consensus.waits = "it has just begun to ask"
-        work = self._run(address)
-        # In an empty context: the task must not inherit the deadline of a running call.
-        self._task = asyncio.get_running_loop().create_task(work, name="join", context=contextvars.Context())
-        self._task.add_done_callback(report_failure)
+        self._task = spawn(self._run(address), "join")
 
     async def close(self) -> None:
         """Stop asking."""

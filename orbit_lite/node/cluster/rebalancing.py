@@ -15,6 +15,7 @@ from collections.abc import AsyncGenerator, Collection, Iterator
 from dataclasses import replace
 
 from orbit_lite.actors import ActorSystem
+from orbit_lite.background import Tasks
 from orbit_lite.directory import Placement
 from orbit_lite.errors import LeaseExpired, OrbitError
 from orbit_lite.model import AddressableReference, Directory, NodeId
@@ -22,7 +23,6 @@ from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.services.admin.rebalancing import Progress, RebalancingService
 from orbit_lite.telemetry import Sample
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["Rebalancer"]
 
@@ -47,7 +47,7 @@ class Rebalancer:
         self._moved = 0
         self._joined: dict[NodeId, float] = {}  # since when each member has been active, in loop time
         self._is_due = asyncio.Event()
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks = Tasks()
         service = RebalancingService(self.rebalance, allow_remote=config.allow_remote_drain)
         self.part = Part("rebalancing", services=[service], start=self._start, close=self._close, samples=self._samples)
 
@@ -115,8 +115,7 @@ class Rebalancer:
     def _start(self) -> None:
         if self._rate is not None:
             for work in self._follow_members(), self._keep_balanced(self._rate):
-                self._tasks.append(asyncio.create_task(work, name="rebalancing"))
-                self._tasks[-1].add_done_callback(report_failure)
+                self._tasks.spawn(work, "rebalancing")
 
     async def _follow_members(self) -> None:
         while True:
@@ -138,9 +137,7 @@ class Rebalancer:
                 self._is_due.set()
 
     async def _close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.cancel()
 
     def _samples(self) -> Iterator[Sample]:
         yield Sample("orbit_actor_moves_total", self._moved)

@@ -8,16 +8,15 @@ Other nodes stay learners, which also host actors. Operators can promote any mem
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import FollowerStatus, RaftConsensus
 from orbit_lite.raft.core.progress import ProgressState
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["MOST_VOTERS", "Voters", "next_voter"]
 
@@ -51,19 +50,15 @@ class Voters:
         """may_vote: whether a node was admitted as a voter."""
         self._consensus = consensus
         self._may_vote = may_vote
-        self._task: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
 
     def start(self) -> None:
         """Start promoting learners, once consensus has started."""
-        # In an empty context: the task must not inherit the deadline of a running call.
-        self._task = asyncio.get_running_loop().create_task(self._run(), name="voters", context=contextvars.Context())
-        self._task.add_done_callback(report_failure)
+        self._tasks.spawn(self._run(), "voters")
 
     async def close(self) -> None:
         """Stop promoting learners."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await self._tasks.cancel()
 
     async def _run(self) -> None:
         consensus = self._consensus

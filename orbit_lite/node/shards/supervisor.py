@@ -16,6 +16,7 @@ from itertools import chain
 from typing import Any, Final, cast
 
 from orbit_lite import __version__
+from orbit_lite.background import report_failure
 from orbit_lite.errors import ConfigurationError, ConnectionLost, IoError
 from orbit_lite.model import Directory, NodeId, NodeInfo, Records
 from orbit_lite.model.shards import shard_id
@@ -35,7 +36,6 @@ from orbit_lite.node.shards.slot import Slot
 from orbit_lite.node.shards.system import NodeActors
 from orbit_lite.security.bearer import Authenticate
 from orbit_lite.telemetry import Sample
-from orbit_lite.telemetry.logs import report_failure
 
 __all__ = ["Supervisor"]
 

@@ -7,7 +7,6 @@ there. So a caller probes the port, and uses the node's main port unless the rig
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
@@ -15,6 +14,7 @@ from functools import partial
 from time import monotonic
 from typing import Any, Final
 
+from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError, ParseError, quote
 from orbit_lite.model import NodeId, NodeResolver
 from orbit_lite.model.shards import MAX_SHARDS, read_ports, shard_id, shard_tags
@@ -22,7 +22,6 @@ from orbit_lite.rpc import ConnectionPool, Endpoint, Internal, ServerCall
 from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import SHARD_METADATA, check_node
-from orbit_lite.telemetry.logs import report_failure
 from orbit_proto.orbit import lite
 
 __all__ = ["Probes", "Relaying", "ShardPort", "ShardsService"]
@@ -52,7 +51,7 @@ class Probes:
 
     def __init__(self, pool: ConnectionPool) -> None:
         self._pool = pool
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
 
     async def describe(self, url: str, *, is_optional: bool = False) -> tuple[NodeId, tuple[int, ...]]:
         """Return the shard that answers at the URL, and the ports of its node's shards. Raises OrbitError."""
@@ -71,17 +70,11 @@ class Probes:
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
         """Run a task until `close`. It does not inherit the deadline of the present call."""
-        task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(report_failure)
-        return task
+        return self._tasks.spawn(work, name)
 
     async def close(self) -> None:
         """Cancel all probes."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.cancel()
 
 
 class ShardPort:

@@ -7,7 +7,6 @@ own calls and the commit, and nodes notice when a client is lost.
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import itertools
 import logging
 import secrets
@@ -16,6 +15,7 @@ from time import monotonic
 from typing import Any, Protocol, TypeVar
 
 from orbit_lite.actors.arguments import parse_result, render_arguments
+from orbit_lite.background import Tasks
 from orbit_lite.converters.actors import write_call
 from orbit_lite.converters.participation import OutcomeConverter
 from orbit_lite.converters.presence import fields, is_present, uint64
@@ -84,7 +84,7 @@ class Attendance:
         self._pool = pool
         self._found: dict[str, asyncio.Future[Coordinator]] = {}
         self._calls: dict[str, asyncio.Task[None]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
 
     def __len__(self) -> int:
         return len(self._found)
@@ -128,10 +128,7 @@ class Attendance:
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
         """Run a task until `close`, without the deadline of the current call."""
-        task = asyncio.get_running_loop().create_task(work, name=name, context=contextvars.Context())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+        return self._tasks.spawn(work, name)
 
     async def settle(self, transaction: str, url: str, timeout: float) -> Outcome:
         """Ask a node how a transaction ended. Raises OrbitError: then ask another one."""
@@ -145,9 +142,7 @@ class Attendance:
 
     async def close(self) -> None:
         """Leave all nodes, which roll back the open attempts."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.cancel()
 
 
 class Client(Protocol):

@@ -237,7 +237,7 @@ async def test_a_home_that_could_not_be_met_is_forgotten_until_it_is_named_again
     entrance.home = home
     async with OrbitClient(entrance.url) as client:
         assert await call(client) == "passed on"
-        await asyncio.gather(*client._nodes._tasks)
+        await asyncio.gather(*client._nodes._tasks.running)
         assert not client._nodes.homes.learned
         assert await call(client) == "passed on"
 

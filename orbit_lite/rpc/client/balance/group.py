@@ -12,11 +12,11 @@ import random
 from collections import Counter
 from collections.abc import Callable, Container, Coroutine, Iterator, Mapping
 from contextlib import suppress
-from contextvars import Context
 from math import inf
 from time import monotonic
 from typing import Any
 
+from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, Executed
 from orbit_lite.rpc.client.balance.balancer import Balancer
 from orbit_lite.rpc.client.balance.member import Member
@@ -71,7 +71,7 @@ class EndpointGroup:
         self._balancer: Balancer[Member] = Balancer(self.rules, random.random)
         self._sweep_at = -inf
         self._news = asyncio.Event()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._is_closed = False
         self._update()
         pool.groups.add(self)
@@ -184,15 +184,7 @@ class EndpointGroup:
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
         """Run a task until `close`, without the deadline of the present call."""
-        task = asyncio.get_running_loop().create_task(work, name=name, context=Context())
-        self._tasks.add(task)
-        task.add_done_callback(self._task_ended)
-        return task
-
-    def _task_ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            log.error("%s failed for %s", task.get_name(), self.name, exc_info=error)
+        return self._tasks.spawn(work, name)
 
     def states(self) -> Counter[str]:
         """Return how many endpoints are ready, ejected, down (or unhealthy), and idle: not dialled yet."""
@@ -215,7 +207,4 @@ class EndpointGroup:
         self._unstarted.clear()
         self._pool.groups.discard(self)
         self._update()
-        for task in self._tasks:
-            task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
+        await self._tasks.cancel()

@@ -8,10 +8,10 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
+from orbit_lite.background import report_failure
 from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeStatus
-from orbit_lite.telemetry.logs import report_failure
 from orbit_lite.testing.simulation.directory.network import MemoryPeer, MemoryStore, Network
 
 __all__ = ["Node"]

@@ -1,0 +1,49 @@
+"""Run tasks in the background.
+
+A background task starts in an empty context, so it inherits neither the deadline nor the trace of the call that caused
+it. Nobody awaits its result, so its failure is logged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Coroutine
+from contextvars import Context
+from typing import Any
+
+__all__ = ["Tasks", "report_failure", "spawn"]
+
+
+def spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+    """Start a background task. The caller must keep it, and cancel it in the end."""
+    task = asyncio.get_running_loop().create_task(work, name=name, context=Context())
+    task.add_done_callback(report_failure)
+    return task
+
+
+def report_failure(task: asyncio.Task[Any]) -> None:
+    """Log the error that ended a task, if any. Pass this to `add_done_callback` of each task that nobody awaits."""
+    if not task.cancelled() and (error := task.exception()) is not None:
+        logging.getLogger("orbit_lite").error("%s failed", task.get_name(), exc_info=error)
+
+
+class Tasks:
+    """The background tasks of one owner. Unlike in a TaskGroup, a failure does not cancel the others."""
+
+    def __init__(self) -> None:
+        #: In the order of their start, so that a simulation cancels them in the same order each time.
+        self.running: dict[asyncio.Task[None], None] = {}
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        """Start a background task, and keep it until it ends."""
+        task = spawn(work, name)
+        self.running[task] = None
+        task.add_done_callback(self.running.pop)
+        return task
+
+    def cancel(self) -> Awaitable[object]:
+        """Cancel the running tasks at once. Await the result to know that they have ended."""
+        for task in self.running:
+            task.cancel()
+        return asyncio.gather(*self.running, return_exceptions=True)
