@@ -25,6 +25,8 @@ FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 PYPY = ("actors", "records", "codec", "http2", "rpc", "storage", "services/actors/test_service.py", "node/test_node.py")
 #: What is alike everywhere and takes PyPy long: processes that start and end, and files with damage.
 NOT_PYPY = ("rpc/server/test_workers.py", "storage/test_damage.py")
+#: The packages that have fast paths, or choose between them and the plain ones.
+PLAIN = ("tests/http2", "tests/rpc", "tests/converters", "tests/actors", "tests/services", "tests/node/client")
 LOCK = ROOT / "requirements-dev.txt"
 RUNNING = f"{sys.version_info.major}.{sys.version_info.minor}"
 
@@ -98,6 +100,14 @@ def runs(python: str) -> bool:
         return subprocess.run([python, "-c", ""], check=False).returncode == 0
     except OSError:
         return False
+
+
+@nox.session
+def plain(session: nox.Session) -> None:
+    """Run the tests of calls and actors with all fast paths off; `-- tests/node` runs others."""
+    session.install(".[testing]", *groups("test", "peers"))
+    # One process: the workers of pytest-xdist would not inherit -X.
+    session.run("python", "-X", "orbit-plain", "-m", "pytest", *(session.posargs or PLAIN))
 
 
 @nox.session

@@ -1,24 +1,23 @@
-"""The switch of the fast paths.
+"""The switch for all fast paths.
 
-A fast path does in less time what a plain way beside it does for every case, and leaves to that whatever is unusual.
-`python -X orbit-plain` turns all of them off: to compare both ways, as tests/rpc/test_fast_paths.py does, and to find
-out whether one of them is to blame for a problem.
+A fast path handles the common case, and falls back to a plain path that handles every case. `python -X orbit-plain`
+turns all fast paths off. Use it to find out whether one of them causes a problem. `nox -s plain` runs the tests so.
 
-What each saves is counted in Python calls of a tiny unary call, both ends, which takes 85; plain it takes 764.
+The last column counts Python calls at both ends of a tiny unary call, which takes 85 with fast paths and 764 without.
 
-| fast path | plain way | saves |
+| fast path | plain path | saves |
 |---|---|---|
-| `http2.whole`: a request or response of two or three frames is read in one step | `http2.reading`, frame by frame | 54 |
-| `http2.fields`: header blocks that came before are remembered with their table | HPACK, each time | 333 |
-| `http2.connection`: small messages share a DATA frame | a frame for each | 8 a message |
-| `rpc.client.unary`: one coroutine from request to reply | `ClientCall` | 28 |
-| `rpc.link.connection`, `rpc.link.stream`, `rpc.client.call`, `rpc.server.call`: what need not wait is sent and taken without a coroutine | `open_stream`, `send_data`, `read` | 200; 47 a message |
-| `rpc.link.wakeup`: a task goes on where its message was read | in the loop's next turn | 7, and that turn |
-| `rpc.server.serving`, `rpc.server.routes`: handlers take their first step at once, without betterproto's wrapper | a task for each call | 21, and the task |
-| `actors.at_once`, `actors.driver`: a method that waits for nothing runs before anything else is noted about its call; a call for an actor with a known home is passed on at once | a place among the calls in flight, a turn in the mailbox, a time limit | |
-| `converters.actors`, `converters.commands`: texts that we wrote ourselves are taken apart by their places | protobuf, JSON | |
+| `http2.whole` reads a request or response of two or three frames in one step | `http2.reading`, frame by frame | 54 |
+| `http2.fields` caches header blocks for each state of the HPACK table | HPACK for each block | 333 |
+| `http2.connection` joins small messages in one DATA frame | a frame for each | 8 a message |
+| `rpc.client.unary` runs a call in one coroutine | `ClientCall` | 28 |
+| `rpc.link.connection`, `rpc.link.stream`, `rpc.client.call` and `rpc.server.call` send and receive without a coroutine unless they must wait | `open_stream`, `send_data`, `read` | 200; 47 a message |
+| `rpc.link.wakeup` resumes a task as soon as its message is read | resumes it in the loop's next iteration | 7, and that iteration |
+| `rpc.server.serving` and `rpc.server.routes` start handlers eagerly, without betterproto's wrapper | a task for each call | 21, and the task |
+| `actors.at_once` starts a method eagerly, and tracks the call only if it waits; `actors.driver` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer | |
+| `converters.actors` and `converters.commands` parse our own encoding by position | the parsers of protobuf and JSON | |
 
-codec has no plain way beside its compiled functions: google.protobuf is what tests compare them with.
+The codec's compiled functions have no plain path. Tests compare them with google.protobuf.
 """  # noqa: E501  # a table
 
 from __future__ import annotations

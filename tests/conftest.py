@@ -20,6 +20,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, settings
 
+from orbit_lite.fast import FAST
 from orbit_lite.security.certificates import Subject
 from orbit_lite.security.signing import can_sign, sign
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
@@ -43,7 +44,9 @@ def pytest_collection_finish() -> None:
         gc.set_threshold(10_000)
 
 
-def pytest_runtest_setup() -> None:
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if not FAST and item.get_closest_marker("fast_path"):
+        pytest.skip("the fast paths are off")
     if time.monotonic() > _FUZZ_UNTIL:
         pytest.skip("the time for fuzzing is over")
 

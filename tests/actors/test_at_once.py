@@ -237,6 +237,7 @@ async def passed_on(system: ActorSystem, way: str, answers: list[str]) -> list[o
 
 
 @given(st.lists(st.sampled_from(ANSWERS), max_size=5))
+@pytest.mark.fast_path
 def test_both_ways_pass_a_call_on_alike(
     durable_world: tuple[Callable[..., ActorSystem], object], answers: list[str]
 ) -> None:
@@ -269,10 +270,12 @@ class nothing:  # noqa: N801  # reads as pytest.raises does
     def __exit__(self, *_: object) -> None: ...
 
 
+@pytest.mark.fast_path
 async def test_a_method_that_waits_for_nothing_has_run_before_the_next_step(worker: ActorSystem) -> None:
     assert worker.handle_at_once(ONE, "note", b"[1]", "") == "3"
 
 
+@pytest.mark.fast_path
 async def test_a_method_that_waits_keeps_its_turn_and_its_time_limit(worker: ActorSystem) -> None:
     begun = worker.handle_at_once(ONE, "wait", b"[9.0]", "", timeout=2.0)
     assert not isinstance(begun, str)
@@ -313,6 +316,7 @@ async def test_a_draining_node_takes_no_call_at_once(worker: ActorSystem) -> Non
     assert worker.handle_at_once(ONE, "note", b"[1]", "") is None
 
 
+@pytest.mark.fast_path
 async def test_actors_leave_in_the_order_of_their_last_calls(host: Callable[..., ActorSystem]) -> None:
     system = host(Worker, config=ActorConfig(max_addressables=2))
     for key in ("one", "two"):
@@ -333,6 +337,7 @@ async def test_an_actor_whose_method_waits_leaves_its_place_to_nobody(host: Call
     assert await waiting == '"waited 3.0"'
 
 
+@pytest.mark.fast_path
 async def test_no_call_begins_at_once_when_calls_hold_too_much_memory(host: Callable[..., ActorSystem]) -> None:
     system = host(Worker, config=ActorConfig(call_memory_bytes=MEMORY))
     await plain(system, "note", "[1]")

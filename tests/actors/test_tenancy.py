@@ -357,6 +357,7 @@ async def test_a_call_that_waited_when_the_lease_ended_may_be_retried(
         assert (cut.value.executed, cut.value.retryable) == (executed, True)
 
 
+@pytest.mark.fast_path
 async def test_a_call_that_runs_at_once_tells_that_the_lease_ended_meanwhile(
     system: ActorSystem, agreement: Agreement
 ) -> None:

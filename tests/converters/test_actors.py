@@ -19,7 +19,6 @@ from orbit_lite.converters.actors import (
     write_result,
 )
 from orbit_lite.errors import SerializationError
-from orbit_lite.fast import FAST
 from orbit_lite.model import AddressableReference, Attempt, Int32Key, InvocationRequest, NodeId
 from orbit_lite.testing import strategies
 from orbit_proto.orbit.lite import ActorHome, InvokeRequest, InvokeResponse
@@ -148,7 +147,7 @@ def test_the_two_ways_to_read_a_call_agree(rest: bytes, known: bytes) -> None:
         assert read_call(data) == expected
 
 
-@pytest.mark.skipif(not FAST, reason="there is one way only")
+@pytest.mark.fast_path
 def test_a_call_that_was_passed_on_once_is_known_too(monkeypatch: pytest.MonkeyPatch) -> None:
     read_call(KNOWN)
     monkeypatch.delattr(actors, "_read_any")

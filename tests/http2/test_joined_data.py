@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
 from h2 import config as h2_config
 from h2 import connection as h2_connection
 from h2 import events as h2_events
@@ -58,6 +59,7 @@ class Sender:
         return [(flags, stream_id, size) for kind, flags, stream_id, size in self.frames if kind == DATA]
 
 
+@pytest.mark.fast_path
 def test_messages_sent_together_share_a_frame_with_the_end_of_the_stream() -> None:
     sender = Sender()
     stream = sender.ours.open(REQUEST)
@@ -82,6 +84,7 @@ def test_output_that_was_taken_is_not_changed() -> None:
     assert sender.received(stream.id) == b"eight bymore"
 
 
+@pytest.mark.fast_path
 def test_a_frame_grows_no_further_than_the_peer_allows() -> None:
     sender = Sender()
     stream = sender.ours.open(REQUEST)
@@ -126,6 +129,7 @@ def test_the_peer_gets_the_same_bytes_however_they_are_sent(steps: list[tuple[st
     assert ended == set(sent)
 
 
+@pytest.mark.fast_path
 def test_joined_messages_allow_the_peer_as_many_updates_as_single_ones(client: Wire) -> None:
     """A peer may answer every message by a WINDOW_UPDATE for stream and connection, whatever frames they came in."""
     stream = client.open(end=False)

@@ -466,6 +466,7 @@ def test_whole_responses_obey_the_same_rules(client: Wire, fault: str) -> None:
         assert (client.sent[-1].stream_id, client.sent[-1].code) == (stream_id, PROTOCOL)
 
 
+@pytest.mark.fast_path
 def test_small_pieces_that_come_together_are_one(server: Wire) -> None:
     server.give(server.headers(1))
     (event,) = server.give(

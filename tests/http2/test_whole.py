@@ -130,6 +130,7 @@ def test_frames_that_arrive_together_mean_the_same_as_one_by_one(
 
 
 @pytest.mark.parametrize("to_client", [True, False])
+@pytest.mark.fast_path
 def test_plain_calls_take_the_fast_path_from_the_second_one_on(to_client: bool) -> None:
     peer = Peer(client=to_client, streams=10)
     peer.hear(b"".join(said([((), b"abc", True, False)] * 10, to_client=to_client)) + settings_frame(()))

@@ -70,7 +70,7 @@ async def test_streams_above_the_peers_limit_wait_in_order(pair: MakePair) -> No
     assert opened == [1, 2]
 
 
-@pytest.mark.parametrize("is_whole", [False, True])
+@pytest.mark.parametrize("is_whole", [False, pytest.param(True, marks=pytest.mark.fast_path)])
 async def test_a_request_that_is_reset_in_the_same_read_starts_nothing(pair: MakePair, is_whole: bool) -> None:
     joined = await pair(max_streams=1)
     for _ in range(3):  # header blocks that are known take a shorter way
@@ -363,6 +363,7 @@ class Nowhere(asyncio.Transport):
     abort = close
 
 
+@pytest.mark.fast_path
 async def test_an_idle_connection_of_a_server_takes_little_memory(give: Give) -> None:
     """Besides its transport it took 2.8 KB when this was written, since it shares tables and timers with others."""
     tracemalloc = pytest.importorskip("tracemalloc", reason="PyPy does not trace its memory")

@@ -158,6 +158,7 @@ async def test_what_has_come_is_read_in_one_piece_if_it_is_not_too_much(pair: Ma
     assert theirs.h2.unreturned == 90_301
 
 
+@pytest.mark.fast_path
 async def test_a_row_of_messages_is_sent_in_ever_larger_batches_until_the_turn_ends(pair: MakePair) -> None:
     joined, ours, theirs = await opened(pair)
     written = [len(joined.to_server.written)]
@@ -173,6 +174,7 @@ async def test_a_row_of_messages_is_sent_in_ever_larger_batches_until_the_turn_e
     assert theirs.h2.owner is theirs
 
 
+@pytest.mark.fast_path
 async def test_large_messages_do_not_pile_up_until_the_turn_ends(pair: MakePair) -> None:
     joined, ours, _ = await opened(pair)
     for _ in range(BURST):
@@ -180,6 +182,7 @@ async def test_large_messages_do_not_pile_up_until_the_turn_ends(pair: MakePair)
         assert joined.client.h2.output_size < 64 * 1024
 
 
+@pytest.mark.fast_path
 async def test_nothing_is_sent_at_once_where_something_would_have_to_wait(pair: MakePair) -> None:
     joined, ours, theirs = await opened(pair)
     joined.client.pause_writing()

@@ -308,6 +308,7 @@ async def test_metadata_after_the_reply_is_too_late(serve: Serve) -> None:
     assert told == ["initial metadata was sent already"]
 
 
+@pytest.mark.fast_path  # on the plain path, a cancelled timer keeps the call until asyncio drops the timer
 async def test_a_call_is_forgotten_though_what_it_called_has_left_timers_and_a_connection(serve: Serve) -> None:
     seen: list[weakref.ref[Any]] = []
 

@@ -140,6 +140,7 @@ async def test_an_error_keeps_its_class_and_says_whether_the_call_ran(
     assert failed.value.executed is executed  # type: ignore[attr-defined]  # an OrbitError
 
 
+@pytest.mark.fast_path
 async def test_rules_also_hold_for_calls_that_begin_at_once(connect: Any) -> None:
     class Eager(Host):
         def handle_at_once(self, *_: object, **__: object) -> str:  # type: ignore[override]
