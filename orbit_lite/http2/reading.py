@@ -32,7 +32,7 @@ from orbit_lite.http2.frames import (
     UINT32,
 )
 from orbit_lite.http2.streams import Stream
-from orbit_lite.http2.whole import read_whole
+from orbit_lite.http2.whole import read_requests, read_responses
 from orbit_lite.http2.windows import PROBE
 
 __all__ = ["FrameReader"]
@@ -226,12 +226,16 @@ class FrameReader:
                     if requests >= _TURN_REQUESTS:  # checked here, so that the earlier requests get their DATA
                         self.has_more = True
                         return begin - 9
-                    requests += not h2.is_client
-                    if (
-                        flags == END_HEADERS
-                        and size - end > 9
-                        and (whole := read_whole(h2, self._decoder.recall, events, stream_id, data, begin, end))
-                    ):
+                    whole, held, recall = begin - 9, h2.held, self._decoder.recall
+                    if flags == END_HEADERS and h2.is_client:
+                        whole = read_responses(h2, recall, events, data, begin=whole, end=end, until=last_turn)
+                    elif flags == END_HEADERS:
+                        most = _TURN_REQUESTS - requests
+                        whole = read_requests(
+                            h2, recall, events, data, begin=whole, end=end, until=last_turn, most=most
+                        )
+                    requests += h2.held - held or not h2.is_client
+                    if whole > end:
                         at = whole
                     elif flags & (PADDED | PRIORITY_FLAG) or not flags & END_HEADERS:
                         self._read_headers(stream_id, flags, data, begin, end)

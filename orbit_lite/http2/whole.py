@@ -1,95 +1,124 @@
-"""Fast path: read a unary call's request or response in one step, if its two or three frames arrived together.
+"""Fast path: read a run of unary requests or responses, each in one step, if its two or three frames arrived together.
 
 `FrameReader` looks at each frame. This path skips none of its checks: remembered header blocks have passed them before,
-and everything unusual is left to `FrameReader`. It saves two thirds of the time to read a call.
-tests/http2/test_whole.py compares both ways.
+and everything unusual is left to `FrameReader`. The calls of a run have equal header blocks, so one `unpack` reads a
+HEADERS frame and the head of its DATA. tests/http2/test_whole.py compares both ways.
+
+Both functions take `HeaderDecoder.recall`, the bytes, and the start and end of a HEADERS frame whose only flag is
+END_HEADERS. They begin no call at or after `until`, and return where they stopped.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
+from struct import Struct
+from typing import Any
 
 from orbit_lite.fast import FAST
-from orbit_lite.http2.connection import Connection
+from orbit_lite.http2.connection import LAST_STREAM_ID, Connection
 from orbit_lite.http2.events import Event, RequestReceived, ResponseReceived
 from orbit_lite.http2.fields import HeaderBlock
-from orbit_lite.http2.frames import END_HEADERS, END_STREAM, HEAD, HEADERS
+from orbit_lite.http2.frames import DATA, END_HEADERS, END_STREAM, HEAD, HEADERS
 from orbit_lite.http2.streams import Stream
 
-__all__ = ["read_whole"]
+__all__ = ["read_requests", "read_responses"]
+
+Recall = Callable[[bytes], HeaderBlock | None]
 
 #: Most bytes of DATA.
 _WHOLE = 16 * 1024 if FAST else 0
 _LAST_HEADERS = END_HEADERS | END_STREAM
+#: Type and flags of a frame, as one number.
+_DATA, _LAST_DATA = DATA << 8, DATA << 8 | END_STREAM
+_read_head = HEAD.unpack_from
 
 
-def read_whole(  # noqa: PLR0917  # called for every call; keywords would cost a tenth of its time
-    h2: Connection,
-    recall: Callable[[bytes], HeaderBlock | None],
-    events: list[Event],
-    stream_id: int,
-    data: bytes,
-    begin: int,
-    end: int,
-) -> int:
-    """Read the request or response whose first header block is data[begin:end], if it is plain and complete.
+@lru_cache(256)
+def _opening_reader(block_size: int) -> Callable[[bytes, int], tuple[Any, ...]]:
+    """Return a function that reads a HEADERS frame and the head of the next frame.
 
-    recall: `HeaderDecoder.recall`. Return where it ends in data, or 0 if it must be read frame by frame.
+    Its values: length, type and flags as bytes; stream id; block. Of the next frame: the length's first byte, and its
+    other two; type and flags; stream id.
     """
-    word, flags, its_stream = HEAD.unpack_from(data, end)
-    start = end + 9
-    stop = start + (word >> 8)
-    length = stop - start
-    if word & 0xFF or its_stream != stream_id or not 0 < length <= _WHOLE or length > h2.receive_window:
-        return 0
-    head = recall(data[begin:end])
-    if head is None or stop > len(data):
-        return 0
-    if h2.is_client:
-        stream = h2.streams.get(stream_id)
-        if (
-            flags
-            or stream is None
-            or stream.got_head
-            or stream.can_send
-            or head.plain != "response"
-            or length > stream.receive_window
-            or len(data) - stop < 9
-        ):
-            return 0
-        word, flags, its_stream = HEAD.unpack_from(data, stop)
-        last: int = stop + 9 + (word >> 8)
-        if word & 0xFF != HEADERS or flags != _LAST_HEADERS or its_stream != stream_id or last > len(data):
-            return 0
-        tail = recall(data[stop + 9 : last])
-        if tail is None or tail.plain != "trailers":
-            return 0
-        stream.can_receive = False
-        del h2.streams[stream_id]
-        h2.budgets.finished += 1
-        events.append(ResponseReceived(stream, head, data[start:stop], tail))
-    else:
-        if (
-            flags != END_STREAM
-            or not h2.highest_inbound < stream_id <= h2.highest_inbound + 2
-            or not stream_id & 1
-            or head.plain != "request"
-            or h2.goaway_sent is not None
-            or h2.held >= h2.config.max_concurrent_streams
-            or length > h2.stream_window
-        ):
-            return 0
-        h2.highest_inbound = stream_id
-        stream = Stream(stream_id, h2.peer.initial_window_size, h2.stream_window)
+    return Struct(f">5sI{block_size}sBHHI").unpack_from
+
+
+def read_requests(
+    h2: Connection, recall: Recall, events: list[Event], data: bytes, *, begin: int, end: int, until: int, most: int
+) -> int:
+    """Read at most `most` plain, complete requests."""
+    first_block = data[begin + 9 : end]
+    head = recall(first_block)
+    if head is None or head.plain != "request" or h2.goaway_sent is not None:
+        return begin
+    read, first, step = _opening_reader(len(first_block)), data[begin : begin + 5], end - begin + 9
+    at, size, count, window = begin, len(data), 0, h2.receive_window
+    places, expected = h2.config.max_concurrent_streams - h2.held, h2.highest_inbound + 1 | 1
+    while (start := at + step) < size and at < until and count < most and count < places:
+        opening, stream_id, block, high, length, kind, its_stream = read(data, at)
+        stop = start + length
+        if opening != first or block != first_block or kind != _LAST_DATA or high or not length or stop > size:
+            break
+        if stream_id != expected or its_stream != expected or expected > LAST_STREAM_ID:
+            break
+        if length > _WHOLE or length > window or length > h2.stream_window:
+            break
+        stream = h2.streams[stream_id] = Stream(stream_id, h2.peer.initial_window_size, h2.stream_window)
         stream.got_head = True
         stream.can_receive = False
-        h2.streams[stream_id] = stream
-        h2.held += 1
         events.append(RequestReceived(stream, head, data[start:stop], True))
-        last = stop
-    h2.budgets.useful += last - begin
-    h2.unreturned += length
-    h2.receive_window -= length
+        h2.highest_inbound = stream_id
+        at, count, expected = stop, count + 1, expected + 2
+        window -= length
+    if count:
+        h2.held += count
+        _settle(h2, at - begin - 9 * count, window)
+    return at
+
+
+def read_responses(
+    h2: Connection, recall: Recall, events: list[Event], data: bytes, *, begin: int, end: int, until: int
+) -> int:
+    """Read plain, complete responses."""
+    first_block = data[begin + 9 : end]
+    head = recall(first_block)
+    if head is None or head.plain != "response":
+        return begin
+    read, first, step = _opening_reader(len(first_block)), data[begin : begin + 5], end - begin + 9
+    at, size, count, window, streams = begin, len(data), 0, h2.receive_window, h2.streams
+    while (start := at + step) < size and at < until:
+        opening, stream_id, block, high, length, kind, its_stream = read(data, at)
+        stop = start + length
+        trailers = stop + 9
+        if opening != first or block != first_block or kind != _DATA or high or not length or trailers > size:
+            break
+        stream = streams.get(stream_id)
+        if stream is None or its_stream != stream_id or stream.got_head or stream.can_send:
+            break
+        if length > _WHOLE or length > window or length > stream.receive_window:
+            break
+        word, flags, its_stream = _read_head(data, stop)
+        last = trailers + (word >> 8)
+        if word & 0xFF != HEADERS or flags != _LAST_HEADERS or its_stream != stream_id or last > size:
+            break
+        tail = recall(data[trailers:last])
+        if tail is None or tail.plain != "trailers":
+            break
+        stream.can_receive = False
+        del streams[stream_id]
+        events.append(ResponseReceived(stream, head, data[start:stop], tail))
+        at, count, window = last, count + 1, window - length
+    if count:
+        h2.budgets.finished += count
+        _settle(h2, at - begin - 9 * count, window)
+    return at
+
+
+def _settle(h2: Connection, useful: int, window: int) -> None:
+    """Count the bytes of a run. window: what is left of the connection's receive window."""
+    h2.budgets.useful += useful
+    h2.unreturned += h2.receive_window - window
+    h2.receive_window = window
     if h2.unreturned * 2 >= h2.connection_window:
         h2.give_back()
-    return last

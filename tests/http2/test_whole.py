@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.http2 import Connection, Fields, FrameReader, Http2Config
+from orbit_lite.http2 import Connection, Fields, FrameReader, Http2Config, whole
 from orbit_lite.http2.events import (
     DataReceived,
     Event,
@@ -66,8 +67,8 @@ def said(messages: Iterable[tuple[Fields, bytes, bool, bool]], *, to_client: boo
 class Peer:
     """One end, and the events that it has reported."""
 
-    def __init__(self, *, client: bool, streams: int) -> None:
-        self.connection = Connection(Http2Config(adaptive_window=False), client=client, now=0.0)
+    def __init__(self, *, client: bool, streams: int, **settings: Any) -> None:
+        self.connection = Connection(Http2Config(adaptive_window=False, **settings), client=client, now=0.0)
         self.reader = FrameReader(self.connection)
         self.reader.receive((b"" if client else b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n") + settings_frame(()), 0.0)
         if client:
@@ -135,3 +136,42 @@ def test_plain_calls_take_the_fast_path_from_the_second_one_on(to_client: bool) 
     peer = Peer(client=to_client, streams=10)
     peer.hear(b"".join(said([((), b"abc", True, False)] * 10, to_client=to_client)) + settings_frame(()))
     assert peer.whole >= 8
+
+
+def both_ways(*pieces: bytes, to_client: bool, **settings: Any) -> list[tuple[object, ...]]:
+    """Return the state after these bytes, with the fast path and without it."""
+    states = []
+    for largest in (whole._WHOLE, 0):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(whole, "_WHOLE", largest)
+            peer = Peer(client=to_client, streams=6, **settings)
+            for piece in pieces:
+                peer.hear(piece)
+            states.append((peer.story, "failed") if peer.connection.has_failed else peer.state)
+    return states
+
+
+@pytest.mark.parametrize("to_client", [True, False])
+def test_a_run_of_calls_with_any_bit_flipped_or_cut_anywhere_means_the_same_both_ways(to_client: bool) -> None:
+    calls = [((), b"abc", True, False)] * 6
+    begin, end = (len(b"".join(said(calls[:count], to_client=to_client))) for count in (4, 5))
+    data = b"".join(said(calls, to_client=to_client))
+    for at in range(begin, end):
+        fast, plain = both_ways(data[:at], data[at:], to_client=to_client)
+        assert fast == plain, f"cut at {at - begin}"
+        for bit in range(8):
+            fast, plain = both_ways(data[:at] + bytes([data[at] ^ 1 << bit]) + data[at + 1 :], to_client=to_client)
+            assert fast == plain, f"bit {bit} of byte {at - begin}"
+
+
+def test_a_run_of_requests_ends_at_the_limit_of_concurrent_streams() -> None:
+    data = b"".join(said([((), b"abc", True, False)] * 9, to_client=False))
+    fast, plain = both_ways(data, to_client=False, max_concurrent_streams=5)
+    assert fast == plain
+
+
+def test_a_long_run_of_requests_leaves_other_connections_their_turn() -> None:
+    peer = Peer(client=False, streams=0)
+    events = peer.reader.receive(b"".join(said([((), b"abc", True, False)] * 100, to_client=False)), 0.0)
+    assert sum(isinstance(event, RequestReceived) for event in events) == 32
+    assert peer.reader.has_more
