@@ -16,7 +16,7 @@ from typing import Any
 from orbit_lite.actors.arguments import render_json
 from orbit_lite.actors.calls import ActorCall, Stage, current_call
 from orbit_lite.actors.cell import Cell
-from orbit_lite.actors.mailbox import MailboxState
+from orbit_lite.actors.mailbox import IDLE
 from orbit_lite.fast import FAST
 from orbit_lite.model import JsonText
 from orbit_lite.model.json import parse_strictly
@@ -25,8 +25,10 @@ __all__ = ["Begun", "run_at_once"]
 
 #: Maximum bytes of arguments. Parsed, they take so little memory that it need not be counted.
 _SHORT = 256
-#: Integers below this are written without checking their size.
-_SMALL = 1 << 64
+#: Integers with up to this many bits are written without further checks.
+_BITS = 64
+#: For speed: see `mailbox.IDLE`.
+_RUNNING = Stage.RUNNING
 
 
 class Begun:
@@ -53,7 +55,7 @@ def run_at_once(cell: Cell, name: str, text: JsonText, call_id: str, timeout: fl
     """
     mailbox, method = cell.mailbox, cell.actor_type.methods.get(name)
     if (
-        mailbox.state is not MailboxState.IDLE
+        mailbox.state is not IDLE
         or cell.keeps_state
         or method is None
         or method.gives_many
@@ -68,11 +70,16 @@ def run_at_once(cell: Cell, name: str, text: JsonText, call_id: str, timeout: fl
         arguments = parse_strictly(text)
     except (ValueError, RecursionError):
         return None
-    if type(arguments) is not list or (kinds := tuple(map(type, arguments))) not in method.fitting or dict in kinds:
+    if type(arguments) is not list:
+        return None
+    kinds: tuple[type, ...] = ()
+    for argument in arguments:  # faster than `map` for the few arguments that most methods take
+        kinds += (type(argument),)
+    if kinds not in method.fitting or dict in kinds:
         return None
     loop = cell.loop
     now = loop.time()
-    call = ActorCall(cell.around.caller, cell.reference, name, size=len(text))
+    call = ActorCall(cell.around.caller, cell.reference, name, None, len(text))
     call.id, call.loop = call_id, loop
     call.deadline = now + (cell.time_limit if timeout is None else timeout)
     call.is_reading = method.is_read_only
@@ -80,7 +87,7 @@ def run_at_once(cell: Cell, name: str, text: JsonText, call_id: str, timeout: fl
     cell.around.places.idle.pop(cell, None)
     token = current_call.set(call)
     try:
-        call.enter(Stage.RUNNING)
+        call.enter(_RUNNING)
         work = method.function(cell.instance, *arguments)
         if type(work) is not types.CoroutineType:
             return Begun(call, cell, work, token)
@@ -94,7 +101,7 @@ def run_at_once(cell: Cell, name: str, text: JsonText, call_id: str, timeout: fl
         return Begun(call, cell, _raise(error), token)
     if cell.epoch and not cell.may_run():
         return Begun(call, cell, _return(result), token)
-    if type(result) is int and -_SMALL < result < _SMALL and method.result is None:
+    if type(result) is int and result.bit_length() <= _BITS and method.result is None:
         given = repr(result)
     else:
         try:

@@ -22,7 +22,7 @@ from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.arguments import parse_arguments, parsed_size, render_json
 from orbit_lite.actors.calls import ActorCall, Stage, current_call
 from orbit_lite.actors.in_flight import InFlight
-from orbit_lite.actors.mailbox import Mailbox, MailboxState
+from orbit_lite.actors.mailbox import BUSY, Mailbox, MailboxState
 from orbit_lite.actors.places import Places
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.raised import write_exception
@@ -289,7 +289,7 @@ class Cell:
             following = self.mailbox.finish(following)
         if following is not None:
             self._let_read(following)
-        if self.mailbox.state is MailboxState.BUSY:
+        if self.mailbox.state is BUSY:
             return
         if (holder := self.mailbox.holder) is not None:
             if self._is_unlocking or not self._is_locked_by(holder):

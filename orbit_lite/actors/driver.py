@@ -401,7 +401,7 @@ class ActorSystem:
             size = sum([len(argument) for argument in arguments if isinstance(argument, str)])
         else:
             size = len(arguments)
-        call = ActorCall(self, reference, method, parent, size=size)
+        call = ActorCall(self, reference, method, parent, size)
         call.deadline, call.arguments = deadline, arguments
         call.loop = self._loop
         if caller is not None and not caller.is_over:

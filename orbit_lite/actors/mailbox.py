@@ -26,12 +26,12 @@ from __future__ import annotations
 import enum
 import sys
 from collections import OrderedDict
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from orbit_lite.errors import InternalError, OverloadedError, quote
 from orbit_lite.model import AddressableReference, TransactionContext
 
-__all__ = ["Call", "Mailbox", "MailboxState"]
+__all__ = ["BUSY", "IDLE", "Call", "Mailbox", "MailboxState"]
 
 
 class MailboxState(enum.Enum):
@@ -44,6 +44,11 @@ class MailboxState(enum.Enum):
     LOCKED = "locked"
     RETIRING = "deactivating"
     CLOSED = "closed"
+
+
+#: For speed: each call passes through these, and Python 3.11 is slow to look up the members of an enum.
+IDLE: Final = MailboxState.IDLE
+BUSY: Final = MailboxState.BUSY
 
 
 class Call:
@@ -65,8 +70,8 @@ class Call:
         reference: AddressableReference,
         method: str,
         parent: Call | None = None,
-        *,
         size: int = 0,
+        *,
         transaction: TransactionContext | None = None,
     ) -> None:
         self.owner = owner
@@ -149,15 +154,15 @@ class Mailbox(Generic[_Call]):
     @property
     def is_idle(self) -> bool:
         """Whether the actor is active and has nothing to do."""
-        return self.state is MailboxState.IDLE
+        return self.state is IDLE
 
     def admit(self, call: _Call) -> bool:
         """Take a call. Return True if it has its turn, and `finish` must follow; False if it waits.
 
         Raises OverloadedError, and changes nothing, when the mailbox is full.
         """
-        if self.state is MailboxState.IDLE:
-            self.state = MailboxState.BUSY
+        if self.state is IDLE:
+            self.state = BUSY
             self.current = call
             self.holder = call.transaction
             return True
@@ -168,11 +173,11 @@ class Mailbox(Generic[_Call]):
             return True
         is_joining = self.holder is not None and call.transaction == self.holder
         if is_joining and self.state is MailboxState.LOCKED:
-            self.state = MailboxState.BUSY
+            self.state = BUSY
             self.current = call
             return True
         waiting = len(self._waiting)
-        has_turn = self.state is MailboxState.BUSY or self.state is MailboxState.LOCKED
+        has_turn = self.state is BUSY or self.state is MailboxState.LOCKED
         room = self._capacity if has_turn else self._capacity + 1  # one of them runs next
         if waiting >= room or (waiting and self._bytes + call.size > self._capacity_bytes):
             what = f"mailbox of {quote(str(call.reference))} is full"
@@ -246,7 +251,7 @@ class Mailbox(Generic[_Call]):
 
     def let_in(self, call: _Call) -> bool:
         """Give a waiting call its turn beside the running one, which waits for it. Return False if it does not wait."""
-        if self.state is not MailboxState.BUSY or self.holder is not None or call not in self._waiting:
+        if self.state is not BUSY or self.holder is not None or call not in self._waiting:
             return False
         del self._waiting[call]
         self._bytes -= call.size
@@ -258,7 +263,7 @@ class Mailbox(Generic[_Call]):
 
         Return None if no call waits, or if others still run.
         """
-        if self.state is not MailboxState.BUSY:
+        if self.state is not BUSY:
             raise self._illegal("finish")
         if self._beside:
             if call is self.current:
@@ -270,18 +275,18 @@ class Mailbox(Generic[_Call]):
         if self._waiting:
             return self._give_turn()
         self.current = None
-        self.state = MailboxState.IDLE
+        self.state = IDLE
         return None
 
     def lock(self, transaction: TransactionContext) -> None:
         """Lock the actor for a transaction that the running method has begun; the method itself continues."""
-        if self.state is not MailboxState.BUSY or self.holder is not None:
+        if self.state is not BUSY or self.holder is not None:
             raise self._illegal("lock")
         self.holder = transaction
 
     def unlock(self) -> _Call | None:
         """Release the transaction's lock. Return the call whose turn it is; None: a call runs, or none waits."""
-        if self.holder is None or self.state not in (MailboxState.LOCKED, MailboxState.BUSY):
+        if self.holder is None or self.state not in (MailboxState.LOCKED, BUSY):
             raise self._illegal("unlock")
         self.holder = None
         self._joining = 0
@@ -289,14 +294,14 @@ class Mailbox(Generic[_Call]):
 
     def retire(self) -> bool:
         """Start deactivation; `retired` must follow. Return False if the actor is not idle."""
-        if self.state is not MailboxState.IDLE:
+        if self.state is not IDLE:
             return False
         self.state = MailboxState.RETIRING
         return True
 
     def end_life(self) -> None:
         """End the running call's turn and the lock, and deactivate even if calls wait; `retired` must follow."""
-        if self.state not in (MailboxState.BUSY, MailboxState.LOCKED):
+        if self.state not in (BUSY, MailboxState.LOCKED):
             raise self._illegal("end_life")
         self.current = self.holder = None
         self._joining = 0
@@ -322,7 +327,7 @@ class Mailbox(Generic[_Call]):
     def _give_turn(self) -> _Call | None:
         if not self._waiting or self.is_moving:
             self.current = None
-            self.state = MailboxState.IDLE
+            self.state = IDLE
             return None
         following = next(iter(self._waiting))
         if following.transaction is not None:
@@ -345,7 +350,7 @@ class Mailbox(Generic[_Call]):
         del self._waiting[call]
         self._bytes -= call.size
         self.current = call
-        self.state = MailboxState.BUSY
+        self.state = BUSY
         return call
 
     def _illegal(self, what: str) -> InternalError:

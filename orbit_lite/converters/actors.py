@@ -47,6 +47,10 @@ __all__ = [
 _ARGUMENTS, _FORWARDS, _CALL_ID, _ATTEMPT, _VALUE = b"\x32", b"\x38", b"\x42", b"\x48", b"\x0a"  # field and wire type
 _TYPE, _KEY, _METHOD = b"\x0a", b"\x12", b"\x2a"
 _ARGUMENTS_TAG, _FORWARDS_TAG, _CALL_ID_TAG = _ARGUMENTS[0], _FORWARDS[0], _CALL_ID[0]
+#: For speed: tag and length of a short field, by length. Both are ASCII, so a field of ASCII text is text as a whole.
+_SHORT_ARGUMENTS, _SHORT_CALL_ID, _SHORT_VALUE = (
+    tuple(tag.decode() + chr(size) for size in range(128)) for tag in (_ARGUMENTS, _CALL_ID, _VALUE)
+)
 _KEYS: dict[str, type[StringKey | Int64Key | Int32Key]] = {
     "key": StringKey,
     "number": Int64Key,
@@ -82,6 +86,10 @@ _read_response = codec.decoder_of(InvokeResponse)
 
 def write_call(reference: AddressableReference, method: str, arguments: JsonText, call_id: str = "") -> bytes:
     """Return an InvokeRequest. Raises SerializationError for text without a UTF-8 form."""
+    if FAST and type(arguments) is str and len(arguments) < 128 and 0 < len(call_id) < 128:
+        fields = f"{_SHORT_ARGUMENTS[len(arguments)]}{arguments}{_SHORT_CALL_ID[len(call_id)]}{call_id}"
+        if fields.isascii():
+            return _named(reference, method) + fields.encode()
     call = _named(reference, method) + _field(_ARGUMENTS, arguments)
     return call + _field(_CALL_ID, call_id) if call_id else call
 
@@ -125,14 +133,15 @@ def read_short(data: bytes) -> tuple[AddressableReference, str, bytes, str, int]
             end = start + size
             if size > 127:
                 return None
-            call_id = data[start:end].decode("ascii")
+            call_id = data[start:end].decode()
         if len(data) != end:
             forwards = data[end + 1]
             if data[end] != _FORWARDS_TAG or forwards > 127 or len(data) != end + 2:
                 return None
     except (IndexError, UnicodeDecodeError):
         return None
-    return *names, arguments, call_id, forwards
+    reference, method = names
+    return reference, method, arguments, call_id, forwards
 
 
 def _read_any(data: bytes) -> tuple[InvocationRequest, int]:
@@ -152,6 +161,8 @@ def _read_any(data: bytes) -> tuple[InvocationRequest, int]:
 
 def write_result(value: JsonText) -> bytes:
     """Return an InvokeResponse."""
+    if FAST and type(value) is str and len(value) < 128 and value.isascii():
+        return (_SHORT_VALUE[len(value)] + value).encode()
     return _field(_VALUE, value)
 
 
@@ -165,8 +176,10 @@ def read_result(data: bytes) -> tuple[str, tuple[str, str] | None]:
 
     Raises SerializationError.
     """
-    if FAST and 1 < len(data) < 130 and data[:1] == _VALUE and data[1] == len(data) - 2 and data.isascii():
-        return data[2:].decode("ascii"), None  # a short value, and nothing else
+    if FAST and 0 <= (size := len(data) - 2) < 128 and data.isascii():
+        value = data.decode().removeprefix(_SHORT_VALUE[size])
+        if len(value) == size:  # a short value, and nothing else
+            return value, None
     state = raw_state(_read_response(data))
     home = state.get("home")
     return state.get("value", ""), None if home is None else (home.node_id, home.url)

@@ -40,7 +40,7 @@ def shard_id(node_id: NodeId, index: int) -> NodeId:
 @lru_cache(4_096)
 def split_shard(shard: NodeId) -> tuple[NodeId, int]:
     """Return the node and the index in a shard's id."""
-    match = _SHARD.fullmatch(shard.key)
+    match = _SHARD.fullmatch(shard.key) if "/" in shard.key else None
     return (shard, 0) if match is None else (NodeId(match[1], shard.namespace), int(match[2]))
 
 

@@ -84,6 +84,7 @@ class Hosting:
         self._config = config
         self._pool = pool
         self._protection = protection
+        self._guard = protection.guard
         self._server: Server | None = None
         allow, transactions = protection.allow, self.actors.transactions
         self._calls = ActorsService(shard, self.actors, self.peers, allow)
@@ -138,8 +139,8 @@ class Hosting:
 
         Other clusters may take part in transactions. Clients and Orbit-RS nodes name none, and are served.
         """
-        if (guard := self._protection.guard) is not None:
-            guard(call)
+        if self._guard is not None:
+            self._guard(call)
         theirs = call.metadata.get(CLUSTER_METADATA)
         if theirs is not None and theirs != self._config.cluster_id and not call.method.path.startswith(_FOR_ALL):
             raise ClusterError(f"this is cluster {self._config.cluster_id!r}, not {quote(str(theirs))!r}")

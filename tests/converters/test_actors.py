@@ -67,6 +67,15 @@ def test_a_call_has_the_bytes_that_the_codec_writes(name: str, key: str, method:
     assert write_call(AddressableReference.of(name, key), method, "[]") == codec.encode(message)
 
 
+@pytest.mark.parametrize("text", ["a", "a" * 127, "a" * 128, "ä", "ä" * 127])
+def test_short_and_long_fields_have_the_bytes_that_the_codec_writes(text: str) -> None:
+    for arguments, call_id in ((text, "id"), ("[]", text)):
+        message = InvokeRequest(type="A", key="k", method="m", arguments=arguments, call_id=call_id)
+        assert write_call(AddressableReference.of("A", "k"), "m", arguments, call_id) == codec.encode(message)
+    assert write_result(text) == codec.encode(InvokeResponse(value=text))
+    assert read_result(write_result(text)) == (text, None)
+
+
 def test_a_call_without_arguments_has_none() -> None:
     request, _ = read_call(codec.encode(InvokeRequest(type="Account", method="balance")))
     assert request.arguments == b"[]"

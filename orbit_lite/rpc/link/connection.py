@@ -351,7 +351,7 @@ class Connection(asyncio.BufferedProtocol):
     def open_at_once(self, headers: Headers, data: bytes) -> Stream | None:
         """Open a stream and send a whole request, or return None if that would have to wait: use `open_stream` then."""
         outbox = self.outbox
-        if not FAST or outbox.is_paused or self.has_left or self._places.is_contended:
+        if not FAST or outbox.is_paused or self.has_left or self._places.is_contended():
             return None
         opened = self.h2.open_whole(headers, data)
         if opened is None:

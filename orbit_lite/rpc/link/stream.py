@@ -24,7 +24,7 @@ from orbit_lite.rpc.link.endings import ConnectionEnded, Ending, StreamReset
 from orbit_lite.rpc.link.outbox import MESSAGE
 from orbit_lite.rpc.link.waiting import Backlog
 from orbit_lite.rpc.link.wakeup import Wakeup
-from orbit_lite.rpc.wire.framing import PREFIX
+from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES
 from orbit_lite.rpc.wire.metadata import Headers
 
 __all__ = ["ConnectionEnded", "Stream", "StreamReset"]
@@ -39,6 +39,7 @@ READ = 64 * 1024
 #: hundred bytes in addition to its content, which flow control does not count.
 _SMALL = 256
 _MERGED = 4 * 1024
+_PREFIX_SIZE = PREFIX.size
 
 
 class Stream:
@@ -274,13 +275,16 @@ class Stream:
         if not FAST or len(self._data) != 1 or not self.receive_ended or self._aborted:
             return None
         data, size = self._data[0]
-        length = len(data) - PREFIX.size
-        if not 0 <= length <= max_size or PREFIX.unpack_from(data) != (0, length):
+        length = len(data) - _PREFIX_SIZE
+        if length < 0 or length > max_size:
+            return None
+        message = data.removeprefix(SHORT_PREFIXES[length] if length < SHORT else PREFIX.pack(0, length))
+        if len(message) != length:
             return None
         self._data = ()
         if size:
             self._connection.give_back(self.h2, size)
-        return data[PREFIX.size :]
+        return message
 
     async def unpack(self, packed: bytes, max_size: int) -> bytes:
         """Return the content of a compressed message. Raises ResourceExhausted and Internal like `decompress`."""
@@ -386,9 +390,8 @@ class Stream:
         finally:
             backlog.remove(size)
 
-    @property
     def is_congested(self) -> bool:
-        """Whether so much output waits on this connection that callers must `wait_until_clear` before adding more."""
+        """Return whether so much output waits on this connection that callers must `wait_until_clear` first."""
         return self._connection.backlog.is_full
 
     def is_too_much(self, size: int) -> bool:

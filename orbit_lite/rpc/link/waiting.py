@@ -24,9 +24,8 @@ class Places:
         self.waiters: deque[asyncio.Future[None]] | tuple[()] = ()  # most connections never need one
         self._offers = 0  # offered places that nobody has taken yet
 
-    @property
     def is_contended(self) -> bool:
-        """Whether a new caller has to wait its turn."""
+        """Return whether a new caller has to wait its turn."""
         return bool(self.waiters or self._offers)
 
     async def take(self) -> None:

@@ -23,7 +23,7 @@ class Wakeup:
     __slots__ = ("_asyncio_future_blocking", "_callback", "_cancelled", "_context", "_loop", "is_done")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
+        self._loop = loop  # tasks read this if a future has no `get_loop`, which saves a call
         self.is_done = False
         self._asyncio_future_blocking = False  # tasks recognise a future by this name
         self._callback: Callable[[Any], object] | None = None
@@ -53,10 +53,6 @@ class Wakeup:
             yield self
         if self._cancelled is not None:
             self.result()
-
-    def get_loop(self) -> asyncio.AbstractEventLoop:
-        """Return the loop that runs the task."""
-        return self._loop
 
     def add_done_callback(self, callback: Callable[[Any], object], *, context: Context | None = None) -> None:
         """Set the callback that continues the task. The task itself calls this."""

@@ -68,18 +68,6 @@ def _measured(read: Callable[[bytes], Any], sizes: Histogram, method: Method) ->
     return measure
 
 
-def _measured_result(write: Callable[[object], bytes], sizes: Histogram, method: Method) -> Callable[[object], bytes]:
-    """Return `write`, but let it record the size of each message."""
-    record = _recorder(sizes, method)
-
-    def measure(message: object) -> bytes:
-        data = write(message)
-        record(len(data))
-        return data
-
-    return measure
-
-
 class ServedMethod:
     """A method with the functions that decode its requests and encode its replies. packed: replies may be compressed.
 
@@ -95,44 +83,32 @@ class ServedMethod:
         #: Largest message in bytes, in both directions.
         self.max_size = max_size
         self.decode: Callable[[bytes], Any] = decoder(method.request_type)
-        write = encoder(method.reply_type)
+        write, record = encoder(method.reply_type), None
         if stats is not None:
             self.decode = _measured(self.decode, stats.requests, method)
-            write = _measured_result(write, stats.replies, method)
+            record = _recorder(stats.replies, method)
         #: Encodes a reply and adds its prefix.
-        self.frame: Callable[[object], bytes] = framer(write, max_size)
+        self.frame: Callable[[object], bytes] = framer(write, max_size, record=record)
         #: The same for callers that accept compressed messages, or None if this server does not compress.
-        self.frame_packed = framer(write, max_size, packed=True) if packed else None
+        self.frame_packed = framer(write, max_size, packed=True, record=record) if packed else None
 
 
 class ServerCall(Generic[Q, R]):
     """The call that a handler gets. All methods raise Cancelled once it has ended; the handler should then return."""
 
-    #: How the call ended for the peer; None until then.
-    status: Status | None = None
-    #: Whether the peer cancelled the call or its connection was lost.
-    is_abandoned = False
     #: Set by handlers that owe their caller nothing at the moment: if the caller leaves now, the call has not failed.
     may_be_left = False
     #: The task of the handler until it ends, and whether it has taken its first step.
     task: asyncio.Task[None] | None = None
     has_begun = False
-    #: Whether the handler has returned. The call's deadline does not apply to tasks that it left behind.
-    has_ended = False
     #: When to call `expire`, see `Expiry`.
     expires: float | None = None
     #: The caller's identity. A guard sets it if the peer's certificate has none.
     identity: Caller | None = None
-    _head_sent = False
     _reply: bytes | None = None
-    _received = 0
-    _sent = 0
     _may_send_now = False  # whether the stream is open and no task is in the middle of a message
     _ready: Sequence[bytes] | deque[bytes] = ()  # complete messages that the handler has not received yet
 
-    #: First headers of the response, and its trailers for OK. Longer if the handler has added metadata.
-    _opening: Headers = RESPONSE_HEAD
-    _closing: Headers = OK_TRAILERS
     _has_initial_metadata = False
     _context: CallContext | None = None
 
@@ -147,6 +123,17 @@ class ServerCall(Generic[Q, R]):
         self.method = served.method
         #: Metadata that the caller sent with the request.
         self.metadata = head.metadata
+        #: How the call ended for the peer; None until then.
+        self.status: Status | None = None
+        #: Whether the peer cancelled the call or its connection was lost.
+        self.is_abandoned = False
+        #: Whether the handler has returned. The call's deadline does not apply to tasks that it left behind.
+        self.has_ended = False
+        self._head_sent = False
+        self._received = self._sent = 0
+        #: First headers of the response, and its trailers for OK. Longer if the handler has added metadata.
+        self._opening: Headers = RESPONSE_HEAD
+        self._closing: Headers = OK_TRAILERS
         self._served = served
         self._frame = served.frame
         self._head = head
@@ -433,7 +420,7 @@ class ServerCall(Generic[Q, R]):
     async def _take_turn(self, framed: bytes) -> None:
         """Wait like `wait_for_room` with a finished message. Raises ResourceExhausted if too much waits already."""
         stream = self.stream
-        if stream.is_congested:
+        if stream.is_congested():
             if stream.is_too_much(len(framed)):
                 raise ResourceExhausted("the answer was dropped: callers leave too many answers waiting here")
             await self.wait_for_room(size=len(framed))

@@ -15,12 +15,13 @@ import types
 from asyncio import _enter_task, _leave_task
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context, copy_context
-from functools import partial
 from typing import Any
 
 from orbit_lite.rpc.link.wakeup import Wakeup
 
 __all__ = ["ParkedTask"]
+
+_ENDED: Any = object()
 
 
 class ParkedTask:
@@ -36,7 +37,7 @@ class ParkedTask:
         self._may_park = may_park
         self._gate = Wakeup(loop)
         #: A coroutine after its first step, its context, and what it waits for.
-        self._lent: tuple[Coroutine[Any, Any, None], Context, asyncio.Future[Any] | None] | None = None
+        self._lent: tuple[Generator[Any, Any, None], Context, asyncio.Future[Any] | None] | None = None
         self._is_parked = False
         self.task = loop.create_task(self._carry_on(), context=Context())
 
@@ -58,14 +59,14 @@ class ParkedTask:
 
         Call `enter` first. The coroutine must not raise, except to end the process.
         """
-        context = copy_context()
+        context, steps = copy_context(), coroutine.__await__()
         try:
-            waits_for = context.run(coroutine.send, None)
-        except StopIteration:
-            return True
+            waits_for = context.run(next, steps, _ENDED)  # `send` would raise StopIteration, which costs more
         finally:
             _leave_task(self._loop, self.task)
-        self._lent, self._is_parked = (coroutine, context, waits_for), False
+        if waits_for is _ENDED:
+            return True
+        self._lent, self._is_parked = (steps, context, waits_for), False
         self._gate.fire()  # does nothing if the task was cancelled during the step: it wakes up anyway
         return False
 
@@ -90,26 +91,26 @@ class ParkedTask:
 
 @types.coroutine
 def _rest(
-    coroutine: Coroutine[Any, Any, None],
+    steps: Generator[Any, Any, None],
     context: Context,
     waits_for: asyncio.Future[Any] | None,
-    cancelled: asyncio.CancelledError | None,
+    thrown: BaseException | None,
 ) -> Generator[Any, Any, None]:
-    """Run all steps but the first, as a task does. cancelled: set if the task was cancelled before the second step."""
-    step: Callable[[], Any]
-    while True:
-        if cancelled is not None and (waits_for is None or not waits_for.cancel()):
-            step = partial(coroutine.throw, cancelled)
-        else:
+    """Run all steps but the first, as a task does. thrown: set if the task was cancelled before the second step."""
+    if thrown is not None and waits_for is not None and waits_for.cancel():
+        thrown = None  # the future raises it
+    while waits_for is not _ENDED:
+        if thrown is None:
             try:
-                step = partial(coroutine.send, (yield waits_for))
+                yield waits_for
             except GeneratorExit:
-                coroutine.close()
+                steps.close()
                 raise
             except BaseException as error:  # noqa: BLE001  # any exception belongs to the coroutine
-                step = partial(coroutine.throw, error)
-        cancelled = None
+                thrown = error
         try:
-            waits_for = context.run(step)
+            waits_for = context.run(next, steps, _ENDED) if thrown is None else context.run(steps.throw, thrown)
         except StopIteration:
             return
+        finally:
+            thrown = None

@@ -13,10 +13,13 @@ from orbit_lite.errors import Executed
 from orbit_lite.rpc.wire.compression import IDENTITY, compress
 from orbit_lite.rpc.wire.errors import Internal, ResourceExhausted
 
-__all__ = ["PREFIX", "MessageReader", "frame_message", "framer"]
+__all__ = ["PREFIX", "SHORT", "SHORT_PREFIXES", "MessageReader", "frame_message", "framer"]
 
 #: A message's prefix: 1 if it is compressed, and its length.
 PREFIX = struct.Struct(">BI")
+#: For speed: the prefixes of uncompressed messages with fewer than SHORT bytes, by size.
+SHORT = 256
+SHORT_PREFIXES = tuple(PREFIX.pack(0, size) for size in range(SHORT))
 _PREFIX_SIZE = PREFIX.size
 
 
@@ -36,16 +39,26 @@ def frame_message(message: bytes, max_size: int, *, packed: bool = False) -> byt
     return PREFIX.pack(0, len(message)) + message
 
 
-def framer(encode: Callable[[object], bytes], max_size: int, *, packed: bool = False) -> Callable[[object], bytes]:
-    """Return one function for `encode` and then `frame_message`, for a stream's messages. It raises what both raise."""
-    prefix = PREFIX.pack
+def framer(
+    encode: Callable[[object], bytes],
+    max_size: int,
+    *,
+    packed: bool = False,
+    record: Callable[[int], None] | None = None,
+) -> Callable[[object], bytes]:
+    """Return one function for `encode` and then `frame_message`, for a stream's messages. It raises what both raise.
+
+    record: gets the size of each message.
+    """
 
     def frame(message: object) -> bytes:
         data = encode(message)
         size = len(data)
+        if record is not None:
+            record(size)
         if packed or size > max_size:
             return frame_message(data, max_size, packed=packed)
-        return prefix(0, size) + data
+        return (SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size)) + data
 
     return frame
 

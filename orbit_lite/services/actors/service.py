@@ -95,7 +95,7 @@ class ActorsService(lite.ActorsBase):
         if short is None or self.is_draining:
             return None
         reference, method, arguments, call_id, forwards = short
-        if call_id[:1] == "@" or method[:1] == "$":
+        if (call_id and call_id[0] == "@") or "$" in method:
             return None
         if self._allow is not None:
             self._allow(reference.addressable_type, method)
