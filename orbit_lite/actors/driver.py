@@ -176,7 +176,8 @@ class ActorSystem:
                 if cell is None or not cell.may_run():
                     found = None
                     try:
-                        found = await self._seeker.seek(call, 0)
+                        known = None if failures else self._seeker.known_way(call, 0)
+                        found = known or await self._seeker.seek(call, 0)
                         if isinstance(found, Forward):
                             return await self._invoke_there(call, args, found.node_id)
                         cell = found

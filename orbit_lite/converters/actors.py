@@ -147,7 +147,7 @@ def read_short(data: bytes) -> tuple[AddressableReference, str, bytes, str, int]
 def _read_any(data: bytes) -> tuple[InvocationRequest, int]:
     state = raw_state(_read_request(data))  # holds only fields that are set, with the right types
     addressable_type, method = state.get("type", ""), state.get("method", "")
-    reference = domain("type", AddressableReference, addressable_type, _key(state))
+    reference = domain("type", AddressableReference.of, addressable_type, state.get("key") or _key(state))
     if len(data) <= _SHORT:
         if len(_KNOWN) >= _REMEMBERED:
             _KNOWN.clear()

@@ -298,6 +298,8 @@ class AddressableReference(_Hashed):
     @classmethod
     def of(cls, addressable_type: str, key: Key | str | int | None = None) -> AddressableReference:
         """Return a reference for a plain key value, see `Key.of`."""
+        if type(key) is str and type(addressable_type) is str and len(addressable_type) + len(key) <= _REMEMBERED_TEXT:
+            return _referred_once(addressable_type, key)
         return cls(addressable_type, Key.of(key))
 
     @classmethod
@@ -310,6 +312,12 @@ class AddressableReference(_Hashed):
 
     def __str__(self) -> str:
         return f"{self.addressable_type}:{self.key}"
+
+
+@lru_cache(4_096)
+def _referred_once(addressable_type: str, key: str) -> AddressableReference:
+    """For speed: programs name an actor anew for each call, and dictionaries find the same object without `__eq__`."""
+    return AddressableReference(addressable_type, StringKey(key))
 
 
 @dataclass(frozen=True, slots=True, order=True)
