@@ -42,13 +42,15 @@ class Kind:
     """The syntax and the valid values of a setting.
 
     name: for documentation. read: returns the value; raises ValueError with what it expects. show: formats a value for
-    a file, as `read` accepts it. none: the word for None, where None can be written.
+    a file, as `read` accepts it. none: the word for None, where None can be written. is_secret: a value may contain a
+    password or token.
     """
 
     name: str
     read: Callable[[object], Any]
     show: Callable[[Any], Any]
     none: str | None = None
+    is_secret: bool = False
 
 
 class Config:

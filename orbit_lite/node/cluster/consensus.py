@@ -69,19 +69,19 @@ class NodeConsensus:
             raise
 
     def _build(self, node_id: NodeId, config: NodeConfig, machines: StateMachines) -> None:
-        for name in (LiteKind.DIRECTORY, ACTORS, DECISIONS, CERTIFICATES):
-            if name in machines:
-                raise ConfigurationError(f"machines: '{name}' is the name of the node's own: choose another one")
         self.directory = DirectoryMachine()
         self.decisions = DecisionMachine()
         self.records = RecordsMachine(self._folder / "actors", owner=self.store.store_id)
-        self._machines = {
-            **machines,
+        own: StateMachines = {
             LiteKind.DIRECTORY: self.directory,
             ACTORS: self.records,
             DECISIONS: self.decisions,
             CERTIFICATES: self._node.certificates.record,
         }
+        if taken := own.keys() & machines.keys():
+            self.records.close()
+            raise ConfigurationError(f"machines: the node itself uses the name '{min(taken)}'. Choose another one")
+        self._machines = {**machines, **own}
         founders = _founders(node_id, config)
         self.consensus = RaftConsensus(
             node_id,

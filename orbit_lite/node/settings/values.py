@@ -177,10 +177,10 @@ def _bare(node_id: NodeId) -> str:
 
 HTTP_PORT = optional(Kind(f'number, "{AUTO}"', _read_port, lambda value: value))
 SHARDS = Kind(f'number, "{AUTO}"', _read_shards, lambda value: value)
-DATABASE = Kind("URL", _read_database, lambda url: url.shown)
+DATABASE = Kind("URL", _read_database, lambda url: url.shown, is_secret=True)
 NODE_ID = Kind("node id", _read_node_id, _bare)
-CONTACTS = Kind("list", _read_contacts, lambda value: [str(url) for url in value])
-DIRECTORY = Kind("URL", _read_directory, lambda url: url.shown)
+CONTACTS = Kind("list", _read_contacts, lambda value: [str(url) for url in value], is_secret=True)
+DIRECTORY = Kind("URL", _read_directory, lambda url: url.shown, is_secret=True)
 SEEDS = Kind("list", _read_seeds, _show_seeds)
 PLACEMENT = Kind("table", _read_placement, lambda value: {name: _bare(node) for name, node in value.items()})
 

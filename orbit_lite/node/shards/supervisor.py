@@ -50,16 +50,6 @@ _PATIENCE: Final = 1.0
 #: Seconds beyond a drain's time limit after which a shard that does not answer is killed.
 _OVERTIME: Final = 5.0
 _ISSUED_INTERVAL: Final = 10.0
-#: The settings that a shard gets, besides the sections. The others may hold secrets which it does not need.
-_SETTINGS: Final = (
-    "cluster_id",
-    "announce_interval",
-    "lease_duration",
-    "drain_timeout",
-    "trace_ratio",
-    "zone",
-    "shard_carrier",
-)
 #: Most bytes of a temporary folder's path that leave room for ours: a socket's path has about 100.
 _LONGEST_FOLDER: Final = 64
 
@@ -170,11 +160,10 @@ class Supervisor:
             self._register(slot, registration)
 
     def _plan(self, index: int) -> Plan:
-        sections = (field.name for field in dataclasses.fields(NodeConfig) if "section" in field.metadata)
         files = self._certificates.files
         return Plan(
             shard=self._ids[index],
-            config=NodeConfig(**{name: getattr(self._config, name) for name in (*_SETTINGS, *sections)}),
+            config=self._config.without_secrets(),
             sockets=self._sockets,
             ports=self._ports,
             files=files,

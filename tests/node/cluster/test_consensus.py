@@ -246,3 +246,10 @@ async def test_a_second_process_is_kept_out_of_the_store(tmp_path: Path) -> None
         OrbitNode(config)
     await first.stop()
     await OrbitNode(config).stop()
+
+
+@pytest.mark.parametrize("name", ["directory", "actors"])
+async def test_a_machine_cannot_take_the_name_of_a_built_in_one(tmp_path: Path, name: str) -> None:
+    for _ in range(2):  # the refusal releases the store
+        with pytest.raises(ConfigurationError, match=f"the node itself uses the name '{name}'"):
+            OrbitNode(data_dir=tmp_path, new_cluster=True, machines={name: Ledger()})

@@ -39,6 +39,14 @@ def test_the_configuration_arrives_as_it_left() -> None:
     assert sent(NodeConfig()) == NodeConfig()
 
 
+def test_a_shard_gets_all_settings_but_those_with_secrets() -> None:
+    nodes = "b@http://b:1"
+    public: dict[str, Any] = {"node_id": "a", "data_dir": "data", "seed_nodes": nodes, "partners": nodes, "raft": True}
+    public["placement"] = {"Account": "b"}
+    config = NodeConfig(**public, join=["b:1"], directory="etcd://me:secret@e", state="postgresql://me:secret@p/d")
+    assert sent(config.without_secrets()) == NodeConfig(**public)
+
+
 def test_an_error_keeps_its_class_and_what_decides_a_retry() -> None:
     error = AddressableNotFound("Account:a", retryable=True)
     found = sent(error)
