@@ -267,7 +267,9 @@ def _pip(words: Sequence[str]) -> list[str]:
 
 
 def _grpcurl(words: Sequence[str]) -> list[str]:
-    """Make the same call."""
+    """Run grpcurl if it is installed, else make the same call."""
+    if program := shutil.which("grpcurl"):
+        return [program, *words[1:]]
     plaintext, option, request, target, method = words[1:]
     assert (plaintext, option) == ("-plaintext", "-d")
     return ["orbit-lite", "call", target, method, "-d", request]
