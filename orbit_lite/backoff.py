@@ -1,4 +1,4 @@
-"""How long to wait before something that failed is tried again. Pure: failures and random numbers in, seconds out."""
+"""Compute the delay before a retry. Pure: failures and random numbers in, seconds out."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ __all__ = ["Backoff", "Redial"]
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """Waits that grow with each failure in a row. Chance varies them, so that many who failed together spread out.
+    """Exponential backoff with jitter, so that callers that failed together do not retry together.
 
-    first, longest: seconds, before they are varied. growth: factor from one wait to the next. low, high: a wait is
-    drawn between these multiples of itself. The defaults are gRPC's (grpc/doc/connection-backoff.md).
+    first, longest: seconds, before jitter. growth: factor from one delay to the next. low, high: jitter multiplies
+    a delay by a factor in this range. The defaults are gRPC's (grpc/doc/connection-backoff.md).
     """
 
     first: float = 1.0
@@ -22,17 +22,17 @@ class Backoff:
     high: float = 1.2
 
     def after(self, failures: int, draw: float) -> float:
-        """Return the seconds to wait after so many failures in a row, from 1. draw: a random number in 0..1."""
-        # The exponent is bounded so that no number of failures overflows a float; the longest wait is reached before.
+        """Return the seconds to wait after this many consecutive failures, from 1. draw: a random number in 0..1."""
+        # Cap the exponent, so that the float cannot overflow.
         wait = min(self.longest, self.first * self.growth ** min(failures - 1, 100))
         return wait * (self.low + (self.high - self.low) * draw)
 
 
 class Redial:
-    """When one address is dialled again. Times are monotonic seconds, draws random numbers in 0..1.
+    """Decides when to redial an address. Times are monotonic seconds, draws random numbers in 0..1.
 
-    Two dials keep a distance, which grows with each failure in a row. A connection that does not last for this distance
-    counts as a failure, too: else a server that accepts and closes would be stormed.
+    The delay between dials grows with each consecutive failure. A connection that ends within this delay counts as a
+    failure, too. Otherwise clients would flood a server that accepts connections and closes them at once.
     """
 
     __slots__ = ("_backoff", "failures", "next_dial")
@@ -45,22 +45,22 @@ class Redial:
         self.next_dial = 0.0
 
     def failed(self, now: float, draw: float) -> None:
-        """A dial failed: keep a distance."""
+        """Record a failed dial, and delay the next one."""
         self.next_dial = self.opened(now, draw)
         self.failures += 1
 
     def opened(self, now: float, draw: float) -> float:
-        """A dial succeeded. Returns the time until which the connection has to last."""
+        """Return the time until which a new connection must last to count as a success."""
         return now + self._backoff.after(self.failures + 1, draw)
 
     def lasted(self) -> None:
-        """A connection did what it was for: the next failure is the first one again."""
+        """Reset the backoff, because a connection has worked."""
         self.failures = 0
 
     def ended(self, now: float, until: float, *, well: bool) -> None:
-        """A connection takes no more calls. until: what `opened` returned.
+        """Record that a connection takes no more calls. until: the result of `opened`.
 
-        well: the peer served calls on it and did not complain. It may do so for as short a time as it likes.
+        well: the peer served calls on it and reported no error. That is a success, however short the connection was.
         """
         if well or now >= until:
             self.lasted()

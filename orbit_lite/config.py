@@ -247,7 +247,7 @@ def _read_flag(value: object) -> bool:
 
 
 def choice(options: Mapping[str, str]) -> Kind:
-    """One of several words. options: accepted spelling, in lower case → the word that it means."""
+    """Return the kind that accepts one of several words. options: lower-case spelling → the word that it means."""
     words = ", ".join(dict.fromkeys(options.values()))
 
     def read(value: object) -> str:

@@ -160,7 +160,7 @@ class ActorSystem:
     async def invoke(
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> Json:
-        """Call an actor, here or on another node; ActorCaller."""
+        """Call an actor, here or on another node. See `ActorCaller`."""
         run = current_run.get()
         if run is not None and run.owner is self and not run.is_over:
             return await run.invoke(reference, method, args, timeout=timeout)
@@ -214,7 +214,7 @@ class ActorSystem:
     async def stream(
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> AsyncGenerator[Json, None]:
-        """Call a method that is an async generator, here or on another node; ActorCaller."""
+        """Call a method that is an async generator, here or on another node. See `ActorCaller`."""
         refuse_stream(self, reference, method)
         call = self._call(self._cells.get(reference), reference, method, hold_arguments(args), timeout)
         # In a task of its own, so that the time limit ends the method even while nobody asks for the next value.
@@ -250,7 +250,7 @@ class ActorSystem:
         pass_on: PassOn | None = None,
         sink: Sink | None = None,
     ) -> JsonText:
-        """Serve a peer's or client's call: run it, or forward it; InvocationHandler.
+        """Serve a peer's or client's call: run it, or forward it. See `InvocationHandler`.
 
         Arguments and results stay text here: the actor's node parses the arguments when the call has its turn.
         """
@@ -476,7 +476,7 @@ class ActorSystem:
         id: str | None = None,
         timeout: float | None = None,
     ) -> _Result:
-        """Run a function as a transaction; ActorCaller."""
+        """Run a function as a transaction. See `ActorCaller`."""
         run = current_run.get()
         if run is not None and run.owner is self and not run.is_over:
             return await join_run(run, function, args)
@@ -491,7 +491,7 @@ class ActorSystem:
         return await self.transactions.transact(function, args, transaction=id, timeout=timeout)
 
     async def outcome(self, id: str) -> Outcome:
-        """Return how a transaction ended; ActorCaller."""
+        """Return how a transaction ended. See `ActorCaller`."""
         return await self.transactions.outcome(id)
 
     async def _call_in_transaction(self, request: InvocationRequest, timeout: float | None) -> JsonText:

@@ -56,7 +56,7 @@ class DurableLife:
         return f"{self.epoch}-{self.version}-{len(self._later)}"
 
     def has_recorded(self) -> bool:
-        """Whether the running method has recorded or cancelled a call."""
+        """Return whether the running method has recorded or cancelled a call."""
         return len(self._later) > self._kept
 
     def forget_recorded(self) -> None:

@@ -105,7 +105,7 @@ class Method:
 
     def refuse_form(self, addressable_type: str) -> InvocationFailed:
         """Return the error for a call that used `invoke` instead of `stream`, or the other way round."""
-        reason = "gives many values: use `stream`" if self.gives_many else "gives one value: use `invoke`"
+        reason = "returns a stream: use `stream`" if self.gives_many else "returns one value: use `invoke`"
         return refusal(self.name, addressable_type, reason, Status.INVALID_ARGUMENT)
 
     def take(self, addressable_type: str, args: Sequence[Json]) -> tuple[Any, ...]:

@@ -26,14 +26,14 @@ class TracedActorSystem(ActorSystem):
     def invoke(
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> Coroutine[Any, Any, Json]:
-        """Call an actor, here or on another node; ActorCaller."""
+        """Call an actor, here or on another node. See `ActorCaller`."""
         work = super().invoke(reference, method, args, timeout=timeout)
         return in_span(reference, method, work) if self._wants_span() else work
 
     def run_transaction(
         self, function: Callable[..., Awaitable[_Result]], args: Sequence[object], **options: Any
     ) -> Coroutine[Any, Any, _Result]:
-        """Run a function as a transaction; ActorCaller."""
+        """Run a function as a transaction. See `ActorCaller`."""
         work = super().run_transaction(function, args, **options)
         return in_transaction_span(function, work) if self._wants_span() else work
 
@@ -41,7 +41,7 @@ class TracedActorSystem(ActorSystem):
         return moment() is not None or (current_call.get() is None and self._tracing.begins())
 
     def handle(self, request: InvocationRequest, **options: Any) -> Coroutine[Any, Any, JsonText]:
-        """Serve a peer's or client's call; InvocationHandler."""
+        """Serve a peer's or client's call. See `InvocationHandler`."""
         work = super().handle(request, **options)
         return work if moment() is None else in_span(request.reference, request.method, work)
 

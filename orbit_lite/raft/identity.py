@@ -120,7 +120,7 @@ def _parts(store: str) -> tuple[str, int, str]:
 
 
 def is_news(remembered: str | None, store: str) -> bool:
-    """Whether to remember this store instead: it is the first one, or the same one in a later life."""
+    """Return whether to remember this store instead: it is the first one, or the same one in a later life."""
     if remembered is None:
         return True
     (known_id, known_life, _), (store_id, life, _) = _parts(remembered), _parts(store)
@@ -128,12 +128,12 @@ def is_news(remembered: str | None, store: str) -> bool:
 
 
 def is_copy(store: str, other: str) -> bool:
-    """Whether two open stores are copies of the same one."""
+    """Return whether two open stores are copies of the same one."""
     return store != other and _parts(store)[0] == _parts(other)[0]
 
 
 def has_forgotten(confirmed: tuple[int, int], position: tuple[int, int]) -> bool:
-    """Whether a node's store lacks entries that the node confirmed to its leader.
+    """Return whether a node's store lacks entries that the node confirmed to its leader.
 
     confirmed: the leader's term, and the index up to which the node confirmed the leader's log. position: see
     `Introduction`. Within that term only the leader changes the node's log, and keeps what was confirmed. In a later

@@ -2,7 +2,7 @@
 
 Only the state machines, which are the user's, may do I/O. A snapshot is a sequence of pieces, each with its owner:
 first the client sessions, then each machine that ever received a command. A machine without a piece is in its initial
-state, so a cluster can gain machines. Of a large machine, a snapshot has only the index of its last entry: the state is
+state, so a cluster can gain machines. For a large machine, a snapshot has only its last entry's index: the state is
 in the machine's own file.
 """
 

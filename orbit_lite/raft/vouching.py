@@ -37,7 +37,7 @@ class Vouching:
         self.has_asked = False
 
     def counts(self, node_id: NodeId, store: str) -> bool:
-        """Whether a member vouched for the node. Raises WipedNode if it did so for another store."""
+        """Return whether a member vouched for the node. Raises WipedNode if it did so for another store."""
         if (known := self._stores.get(node_id)) is None:
             return False
         check_store(node_id, store, known or None, "sender")
@@ -48,7 +48,7 @@ class Vouching:
         return self._stores.get(node_id, "")
 
     def begin(self, now: float) -> bool:
-        """Whether to ask all known nodes now."""
+        """Return whether to ask all known nodes now."""
         if self._is_asking or now < self._next:
             return False
         self._is_asking = True

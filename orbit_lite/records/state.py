@@ -223,7 +223,7 @@ class RecordsState:
         return self._tables.number(actor, name)
 
     def is_delivered(self, number: int, due_ms: int) -> bool:
-        """Whether a recorded call need not be made any more: it was answered, cancelled or replaced.
+        """Return whether a recorded call need not be made any more: it was answered, cancelled or replaced.
 
         A replica may hear of a call before it has the entry that recorded it, or the one that moved it to this time.
         """

@@ -104,7 +104,7 @@ class _ReflectionV1(ClosingService, v1.ServerReflectionBase):
     async def server_reflection_info(
         self, server_reflection_request_iterator: AsyncIterator[v1.ServerReflectionRequest]
     ) -> AsyncGenerator[v1.ServerReflectionResponse, None]:
-        """One response per request, in their order."""
+        """Yield one response per request, in order."""
         sent: set[str] = set()
         async for request in server_reflection_request_iterator:
             yield self._catalogue.answer(v1, request, sent)
@@ -117,7 +117,7 @@ class _ReflectionV1Alpha(ClosingService, v1alpha.ServerReflectionBase):
     async def server_reflection_info(
         self, server_reflection_request_iterator: AsyncIterator[v1alpha.ServerReflectionRequest]
     ) -> AsyncGenerator[v1alpha.ServerReflectionResponse, None]:
-        """One response per request, in their order."""
+        """Yield one response per request, in order."""
         sent: set[str] = set()
         async for request in server_reflection_request_iterator:
             yield self._catalogue.answer(v1alpha, request, sent)

@@ -123,7 +123,7 @@ class Transaction:
 
 
 def exists(folder: Path) -> bool:
-    """Whether there is a store, or remains of one. A creation that a crash interrupted does not count."""
+    """Return whether there is a store, or remains of one. A creation that a crash interrupted does not count."""
     if (folder / DATABASE).exists() or (folder / f"{DATABASE}-wal").exists():
         return True
     return (folder / MARK).exists() and _mark_number(folder) != 0
@@ -440,7 +440,7 @@ def _read_error(folder: Path, error: Exception) -> OrbitError:
 
 
 def is_damage(error: Exception) -> bool:
-    """Whether an SQLite error means that the file is not what was written."""
+    """Return whether an SQLite error means that the file is not what was written."""
     return _primary_code(error) in _CORRUPT_CODES
 
 

@@ -51,7 +51,7 @@ def pieces(connection: sqlite3.Connection, held: Held) -> Iterator[bytes]:
 
 
 def is_whole(connection: sqlite3.Connection, held: Held, last: bytes = b"") -> bool:
-    """Whether the stored bytes, followed by `last`, are the snapshot that its metadata describes."""
+    """Return whether the stored bytes, followed by `last`, are the snapshot that its metadata describes."""
     digest = hashlib.blake2b(digest_size=32)
     for piece in pieces(connection, held):
         digest.update(piece)

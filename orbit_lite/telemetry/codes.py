@@ -313,7 +313,7 @@ CODES: dict[str, Explanation] = {
         "Give the call more time, or make the method faster.",
     ),
     "ORB-2005": Explanation("NotFound", "The server does not have what the request names.", "", "Correct the name."),
-    "ORB-2006": Explanation("AlreadyExists", "What the request would create exists already."),
+    "ORB-2006": Explanation("AlreadyExists", "The request would create something that exists already."),
     "ORB-2007": Explanation(
         "PermissionDenied",
         "The server knows the caller, and does not allow it this call.",

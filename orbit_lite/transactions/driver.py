@@ -143,7 +143,7 @@ class TwoPhaseCommit:
         await self._sender.send_message(target, StatusResponse(transaction, TransactionState(state)), node=sender)
 
     async def status(self, transaction_id: str) -> tuple[TransactionState, tuple[AddressableReference, ...]] | None:
-        """Return what the log says about a transaction; TransactionHandler."""
+        """Return what the log says about a transaction. See `TransactionHandler`."""
         await self._log.read()
         if (known := self.machine.state(transaction_id)) is None:
             return None

@@ -130,4 +130,4 @@ def test_values_of_a_stream_are_a_line_each(orbit: Orbit, node: dict[str, Any]) 
     assert (told.status, told.out) == (0, "0\n1\n2\n")
     refused = orbit("invoke", "-e", node["url"], "Echo", "x", "count", "3")
     assert refused.status == 1
-    assert "gives many values" in refused.err
+    assert "returns a stream" in refused.err

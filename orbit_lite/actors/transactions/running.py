@@ -93,7 +93,7 @@ def refuse_stream(owner: object, reference: AddressableReference, method: str) -
     """Raise InvocationFailed if a streaming method is called within a transaction of this caller."""
     run = current_run.get()
     if run is not None and run.owner is owner and not run.is_over:
-        reason = "gives many values, which no transaction can hold"
+        reason = "returns a stream, which transactions do not support"
         raise refusal(method, reference.addressable_type, reason, Status.FAILED_PRECONDITION)
 
 

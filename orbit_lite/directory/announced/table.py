@@ -224,7 +224,7 @@ class MemberTable:
         return hosts
 
     def is_current(self, info: NodeInfo, incarnation: int, *, now: float) -> bool:
-        """Whether this is what the table knows about the node, and trusts now."""
+        """Return whether this is what the table knows about the node, and trusts now."""
         self.advance(now)
         member = self._members.get(info.id)
         return (
@@ -244,11 +244,11 @@ class MemberTable:
         return None if info.url in (address, configured) else address
 
     def is_address(self, url: str) -> bool:
-        """Whether a member is known at this address."""
+        """Return whether a member is known at this address."""
         return url in self._by_url
 
     def is_of_ours(self, addressable_type: str) -> bool:
-        """Whether our own node has actors of the type, whatever its status."""
+        """Return whether our own node has actors of the type, whatever its status."""
         return self._self is not None and addressable_type in self._self[0].capabilities.addressable_types
 
     def address_of(self, node_id: NodeId) -> str | None:

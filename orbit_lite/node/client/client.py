@@ -240,7 +240,7 @@ class OrbitClient(ActorAccess):
         id: str | None = None,
         timeout: float | None = None,
     ) -> Coroutine[Any, Any, _Result]:
-        """Run a function as a transaction, which one of the nodes coordinates; ActorCaller."""
+        """Run a function as a transaction, which one of the nodes coordinates. See `ActorCaller`."""
         work = self._run_transaction(function, args, id, timeout)
         return work if self._tracing is None or not self._tracing.wants() else in_transaction_span(function, work)
 

@@ -27,7 +27,7 @@ def campaign(raft: RaftState) -> None:
 
 
 def may_campaign(raft: RaftState) -> bool:
-    """Whether this node is a voter whose disk can store its own vote; learners and removed nodes wait."""
+    """Return whether this node is a voter whose disk can store its own vote; learners and removed nodes wait."""
     can_vote = raft.is_voter and raft.duties.install is None and not raft.is_disk_stuck()
     return can_vote and raft.may_follow_into(raft.term + 1)
 

@@ -95,7 +95,7 @@ class Duties:
                 self._answers[at] = self._ballot_write, Answer(answer.token, response)
 
     def has_answers(self) -> bool:
-        """Whether some answers can leave now."""
+        """Return whether some answers can leave now."""
         return any(write <= self.written for write, _ in self._answers)
 
     def take_answers(self, *, with_write: bool) -> tuple[Answer, ...]:

@@ -92,7 +92,7 @@ class SessionForgotten(ClusterError):
 
 
 class ChangeRefused(ClusterError):
-    """The membership cannot change like this, or not now; nothing was done."""
+    """The membership change is invalid, or must wait. Nothing has changed."""
 
     code = Status.FAILED_PRECONDITION
     orb_code = "ORB-3004"

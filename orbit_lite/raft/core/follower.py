@@ -64,7 +64,7 @@ def pre_vote(raft: RaftState, request: PreVoteRequest, token: object) -> None:
 
 
 def _may_vote_for(raft: RaftState, request: VoteRequest | PreVoteRequest) -> bool:
-    """Whether this node votes, and the candidate's log is at least as up to date as ours (§5.4.1).
+    """Return whether this node votes, and the candidate's log is at least as up to date as ours (§5.4.1).
 
     The configuration need not name the candidate: ours may be newer or older than the candidate's (thesis 4.2.2). A
     node without a configuration is new, or lost its store and its votes, so it does not vote. Only a candidate that
@@ -80,7 +80,7 @@ def _may_vote_for(raft: RaftState, request: VoteRequest | PreVoteRequest) -> boo
 
 
 def _is_sticky(raft: RaftState) -> bool:
-    """Whether to ignore a candidate because there is a leader (thesis 4.2.3).
+    """Return whether to ignore a candidate because there is a leader (thesis 4.2.3).
 
     This needs check-quorum: otherwise a leader that is heard but hears nobody would stay.
     """
@@ -131,7 +131,7 @@ def append_entries(raft: RaftState, request: AppendEntriesRequest, token: object
 
 
 def _is_sane(raft: RaftState, request: AppendEntriesRequest) -> bool:
-    """Whether a leader can have sent this: entries without gaps, rising terms, only configurations of our cluster."""
+    """Return whether a leader can have sent this: no gaps, rising terms, only our cluster's configurations."""
     index, term = request.prev_log_index, request.prev_log_term
     for entry in request.entries:
         index += 1
@@ -232,7 +232,7 @@ def _is_sane_snapshot(raft: RaftState, request: InstallSnapshotRequest) -> bool:
 
 
 def _has_log_of(raft: RaftState, meta: SnapshotMeta) -> bool:
-    """Whether the log holds everything that the snapshot covers, so that it need not be installed."""
+    """Return whether the log holds everything that the snapshot covers, so that it need not be installed."""
     return meta.index <= raft.commit or raft.log.term(meta.index) == meta.term
 
 

@@ -112,7 +112,7 @@ def _silence(raft: RaftState, leadership: Leadership) -> float:
 
 
 def hears_quorum(raft: RaftState) -> bool:
-    """Whether this node leads, and a majority confirmed it within the shortest election timeout."""
+    """Return whether this node leads, and a majority confirmed it within the shortest election timeout."""
     leadership = raft.leadership
     return leadership is not None and raft.now - leadership.rounds.began < raft.config.election_timeout_min
 
@@ -163,7 +163,7 @@ def begin_rounds_and_replicate(raft: RaftState) -> None:
 
 
 def wants_to_send(raft: RaftState) -> bool:
-    """Whether `begin_rounds_and_replicate` may have something to do."""
+    """Return whether `begin_rounds_and_replicate` may have something to do."""
     leadership = raft.leadership
     return leadership is not None and (leadership.must_replicate or leadership.reads.wants_round(leadership.rounds))
 
@@ -357,7 +357,7 @@ def unreachable(raft: RaftState, sent: Outgoing) -> None:
 
 
 def is_sending_snapshot(raft: RaftState) -> bool:
-    """Whether a follower is receiving the latest snapshot, and can continue from the log afterwards."""
+    """Return whether a follower is receiving the latest snapshot, and can continue from the log afterwards."""
     return any(progress.state is ProgressState.SNAPSHOT for progress in _catching_up(raft))
 
 
@@ -408,7 +408,7 @@ def read(raft: RaftState, token: object, *, is_remote: bool) -> None:
 
 
 def _has_lease(raft: RaftState, leadership: Leadership) -> bool:
-    """Whether no other leader can have been elected since the latest confirmed round began (thesis 6.4.1)."""
+    """Return whether no other leader can have been elected since the latest confirmed round began (thesis 6.4.1)."""
     config, rounds = raft.config, leadership.rounds
     lease = config.election_timeout_min * (1 - config.max_clock_drift)
     return config.lease_reads and leadership.has_lease and rounds.confirmed > 0 and raft.now < rounds.began + lease

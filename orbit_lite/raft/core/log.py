@@ -174,7 +174,7 @@ class RaftLog:
         return self.first_index + 1 + bisect_left(self._sizes, least, 0, last - self.base_index)
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a log with this end is at least as up to date as this one (Raft §5.4.1)."""
+        """Return whether a log with this end is at least as up to date as this one (Raft §5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     # ------------------------------------------------------------ configurations

@@ -265,7 +265,7 @@ class RaftCore(RaftState):
     # ------------------------------------------------------------ outputs
 
     def has_ready(self) -> bool:
-        """Whether `ready` has something to return."""
+        """Return whether `ready` has something to return."""
         duties = self.duties
         return bool(
             leader.wants_to_send(self)
@@ -350,7 +350,7 @@ class RaftCore(RaftState):
     # ------------------------------------------------------------ snapshots of the own state machine
 
     def is_snapshot_due(self, since: int, index: int) -> bool:
-        """Whether to take a snapshot at `index` after one at `since`: unless a follower is receiving that one."""
+        """Return whether to take a snapshot at `index` after one at `since`: not while a follower receives that."""
         config = self.config
         return (
             index - since >= config.snapshot_entries or self.log.wire_bytes(since, index) >= config.snapshot_bytes

@@ -92,7 +92,7 @@ class Progress:
         return len(self._flights)
 
     def may_send(self, *, max_appends: int, max_bytes: int) -> bool:
-        """Whether an AppendEntries or a chunk may be sent now."""
+        """Return whether an AppendEntries or a chunk may be sent now."""
         if self.state is ProgressState.REPLICATE:
             return len(self._flights) < max_appends and self.inflight_bytes < max_bytes
         return not self._is_waiting

@@ -8,7 +8,7 @@ __all__ = ["is_majority", "reached_by_majority"]
 
 
 def is_majority(voters: Collection[object], ayes: Collection[object]) -> bool:
-    """Whether more than half of the voters agreed. Non-voters do not count."""
+    """Return whether more than half of the voters agreed. Non-voters do not count."""
     return 2 * sum(voter in ayes for voter in voters) > len(voters)
 
 

@@ -65,7 +65,7 @@ class ReadQueue:
         self._reads.append(read)
 
     def wants_round(self, rounds: Rounds) -> bool:
-        """Whether a read waits for a round that has not begun, and no round is under way.
+        """Return whether a read waits for a round that has not begun, and no round is under way.
 
         There is one round at a time: reads that arrive meanwhile share the next one.
         """

@@ -177,7 +177,7 @@ class RaftState:
         return self.log.configuration
 
     def is_member(self, node_id: NodeId) -> bool:
-        """Whether to trust a node: it is in the configuration in force or, until that is committed, in the one
+        """Return whether to trust a node: it is in the configuration in force or, until that is committed, in the one
         before."""
         log = self.log
         if node_id in log.configuration.voters or node_id in log.configuration.learners:
@@ -249,7 +249,7 @@ class RaftState:
             self._start_timer()  # the election waited for this vote
 
     def is_disk_stuck(self) -> bool:
-        """Whether a write has taken longer than an election timeout, and longer than writes usually take here."""
+        """Return whether a write has taken longer than an election timeout, and longer than is usual here."""
         longest = self.config.election_timeout_max
         patience = max(longest, min(3 * self._write_seconds, _DISK_KNOWN_FOR * longest))
         return self.duties.is_writing and self.now - self.duties.write_began >= patience
@@ -310,7 +310,7 @@ class RaftState:
         self.leadership = Leadership(self.log.last_index + 1, Rounds(self.now), self.now)
 
     def may_follow_into(self, term: int) -> bool:
-        """Whether elections can have led to this term; see MOST_TERMS_AHEAD."""
+        """Return whether elections can have led to this term; see MOST_TERMS_AHEAD."""
         return term <= min(self.term + MOST_TERMS_AHEAD, _LARGEST_TERM)
 
     def heed_term(self, term: int, speaker: NodeId) -> None:

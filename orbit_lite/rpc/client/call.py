@@ -577,7 +577,7 @@ class ClientCall(Generic[Q, R]):
                 self._failure = Cancelled("the call is over", peer=self._caller.target.url, method=self.method.path)
 
     def _is_about_to_end(self) -> bool:
-        """Whether only the status is missing, so that waiting for it is worthwhile."""
+        """Return whether only the status is missing, so that waiting for it is worthwhile."""
         if self._stream is None or self._outcome is not None or self._failure is not None:
             return False
         return self._ended and (not self.method.server_streaming or self._stream.receive_ended)

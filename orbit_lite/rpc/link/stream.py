@@ -395,7 +395,7 @@ class Stream:
         return self._connection.backlog.is_full
 
     def is_too_much(self, size: int) -> bool:
-        """Whether `size` more bytes would exceed the limit for all connections together."""
+        """Return whether `size` more bytes would exceed the limit for all connections together."""
         return self._connection.backlog.is_too_much(size)
 
     async def wait_until_clear(self, code: ErrorCode = ErrorCode.CANCEL, size: int = 0) -> None:

@@ -155,7 +155,7 @@ class Backlog(Watchers):
             self._load.add(size)
 
     def is_too_much(self, size: int) -> bool:
-        """Whether `size` more bytes would exceed the limit for all connections together."""
+        """Return whether `size` more bytes would exceed the limit for all connections together."""
         return self._load is not None and self._load.size + size > self._load.limit
 
     def _wake_next(self) -> None:

@@ -117,7 +117,7 @@ class _Gate:
         return await self.node.handle(request, transfer=transfer)
 
     def guard(self, call: CallContext) -> None:
-        """Refuse the call unless it is a member's. Raises ClusterMismatch, WipedNode."""
+        """Refuse the call unless a member made it. Raises ClusterMismatch, WipedNode."""
         if not self._require_identity:
             return
         try:

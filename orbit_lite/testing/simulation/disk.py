@@ -81,7 +81,7 @@ class SimulatedDisk:
         return None
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the entry is durable, in the log or in the snapshot."""
+        """Return whether the entry is durable, in the log or in the snapshot."""
         found = self.term_at(index)
         return found == term if found is not None else self.snapshot is not None and index < self.snapshot.index
 

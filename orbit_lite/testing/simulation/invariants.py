@@ -75,7 +75,7 @@ _UNKNOWN = -1  # a term that only a snapshot had
 
 
 def _voted(voter: Host, candidate: Host, term: int) -> bool:
-    """Whether the voter's current or former disk confirms the vote. A later term may hide it, and so counts, too."""
+    """Return whether the voter's current or former disk confirms the vote. A later term hides it, so it counts."""
     states = [disk.hard_state for disk in (voter.disk, *voter.former_disks)]
     return any(state.term > term or (state.term, state.vote) == (term, candidate.node_id) for state in states)
 

@@ -190,7 +190,7 @@ class SimulatedNode:
     # ---------------------------------------------------------------- peers
 
     def admits(self, peer: SimulatedNode) -> bool:
-        """Whether the peer may send requests: it is a member, or members vouch for it. Real servers check the same."""
+        """Return whether the peer may send requests, as real servers do: it is a member, or members vouch for it."""
         if self.core.is_member(peer.node_id) or self._vouching.counts(peer.node_id, peer.disk.store_id):
             return True
         self.world.coverage["stranger refused"] += 1
@@ -218,7 +218,7 @@ class SimulatedNode:
         return Introduction(CLUSTER, str(self.node_id), self.disk.store_id, members=members)
 
     def accepts(self, peer: SimulatedNode) -> bool:
-        """Whether both nodes have the stores that they know each other by; otherwise messages are dropped.
+        """Return whether both nodes have the stores that they know each other by; otherwise messages are dropped.
 
         The first contact with a member decides, and is remembered durably, as after a transport's handshake.
         """
@@ -228,7 +228,7 @@ class SimulatedNode:
         return False
 
     def knows(self, peer: SimulatedNode) -> bool:
-        """Whether the peer has the store that this node remembers, if it remembers one."""
+        """Return whether the peer has the store that this node remembers, if it remembers one."""
         known = self.disk.peers().get(peer.node_id)
         if known is not None:
             return known == peer.disk.store_id

@@ -39,7 +39,7 @@ class _Loop(VirtualTimeLoop):
         return self._world.now
 
     def wait(self) -> None:
-        """Return to the world, which goes on with whoever is next."""
+        """Return to the world, which runs the next process."""
         self.stop()
 
     def _run_once(self) -> None:

@@ -174,7 +174,7 @@ async def test_a_method_that_gives_many_values_is_refused(cluster: Cluster) -> N
         async for _ in node.ref("Account", "alice").stream("history"):
             raise AssertionError("it was called")
 
-    with pytest.raises(InvocationFailed, match="gives many values, which no transaction can hold"):
+    with pytest.raises(InvocationFailed, match="returns a stream, which transactions do not support"):
         await node.run_transaction(read, [])
 
 

@@ -109,7 +109,7 @@ class Witness:
             if operation.kind in outside and len(times) != outside[operation.kind].count(operation.number):
                 self._fail("atomicity", f"{operation} is in {len(times)} books, and outside: {outside}")
             if operation.end is not None:
-                # A gift is no transaction: its two changes have moments of their own.
+                # A gift is not a transaction: its two changes take effect separately.
                 parts = [{name: length} for name, length in operation.seen.items()]
                 for seen in parts if operation.kind == "gift" else [operation.seen]:
                     self._check_order(operation, seen)

@@ -62,7 +62,7 @@ class Node:
             self._ending, self.actors = (self.actors, asyncio.get_running_loop().time() + left), {}
 
     def forget(self, node_id: NodeId) -> None:
-        """It keeps no connections."""
+        """Do nothing: the simulation keeps no connections."""
 
     def refuse_to_run(self, reason: OrbitError) -> None:
         self.refusal = reason
