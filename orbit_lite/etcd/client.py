@@ -52,7 +52,9 @@ class Etcd:
         timeout: float = 10.0,
     ) -> None:
         config = url if isinstance(url, EtcdConfig) else EtcdConfig.parse(url)
-        config = replace(config, user=user or config.user, password=password or config.password)
+        config = replace(config, user=user or config.user)
+        if password:
+            config = replace(config, password=password, password_file=None)
         if bool(config.user) != bool(config.password):
             raise ConfigurationError("a login to etcd needs a user and a password. Set ETCD_USERNAME and ETCD_PASSWORD")
         if not timeout >= 0.01:

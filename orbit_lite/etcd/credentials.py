@@ -11,11 +11,11 @@ import time
 from math import inf
 
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
-from orbit_lite.etcd.etcd_config import EtcdConfig
+from orbit_lite.etcd.etcd_config import EtcdConfig, read_password
 from orbit_lite.etcd.methods import AUTHENTICATE
 from orbit_lite.rpc.client.pool import PooledChannel
 from orbit_lite.rpc.tls import FixedCredentials
-from orbit_lite.rpc.wire.errors import DeadlineExceeded, FailedPrecondition, Internal
+from orbit_lite.rpc.wire.errors import DeadlineExceeded, FailedPrecondition, Internal, InvalidArgument
 from orbit_lite.rpc.wire.metadata import Metadata
 from orbit_proto import etcdserverpb as pb
 
@@ -25,6 +25,8 @@ log = logging.getLogger("orbit_lite.etcd")
 
 #: Seconds that a token lives by etcd's default.
 TOKEN_TTL = 300.0
+#: Seconds until a refused password is tried again. Each try costs etcd a bcrypt hash, which many clients multiply.
+_REFUSED_FOR = 5.0
 #: Makes a member without a leader refuse calls and end streams at once, instead of letting them wait.
 _NEEDS_LEADER = ("hasleader", "true")
 
@@ -63,6 +65,8 @@ class Login:
     def __init__(self, config: EtcdConfig) -> None:
         self._config = config
         self._lock = asyncio.Lock()
+        self._password = config.password
+        self._refusal, self._refused_until = "", -inf
         #: When the next call must `renew` first, in monotonic seconds.
         self.renew_at = -inf if config.user else inf
         self._use()
@@ -82,7 +86,7 @@ class Login:
         try:
             async with asyncio.timeout(timeout), self._lock:
                 if time.monotonic() >= self.renew_at:
-                    token = await self._authenticate(channel)
+                    token = await self._authenticate(channel, timeout)
                     self._use(*[("token", token)] if token else [])
                     self.renew_at = time.monotonic() + lifetime(token, time.time()) / 2
         except OrbitError as error:
@@ -92,12 +96,28 @@ class Login:
             problem = f"etcd did not answer the login within {timeout:.1f} s"
             raise DeadlineExceeded(problem, executed=Executed.NO, peer=channel.endpoint.url) from None
 
-    async def _authenticate(self, channel: PooledChannel) -> str:
-        request = pb.AuthenticateRequest(self._config.user, self._config.password)
+    def _reload_password(self) -> None:
         try:
+            password = self._config.password_file and read_password(self._config.password_file)
+        except ConfigurationError as error:
+            log.warning("keeping the previous password: %s", error)
+            return
+        if password and password != self._password:
+            self._password, self._refused_until = password, -inf
+
+    async def _authenticate(self, channel: PooledChannel, timeout: float) -> str:
+        self._reload_password()
+        if time.monotonic() < self._refused_until:
+            raise InvalidArgument(self._refusal, peer=channel.endpoint.url)
+        request = pb.AuthenticateRequest(self._config.user, self._password)
+        try:
+            # With a timeout, the pool reports why it cannot connect, instead of waiting for a dial that comes too late.
             reply = await channel.unary_unary(
-                AUTHENTICATE.path, request, AUTHENTICATE.response, metadata=[_NEEDS_LEADER]
+                AUTHENTICATE.path, request, AUTHENTICATE.response, timeout=timeout, metadata=[_NEEDS_LEADER]
             )
+        except InvalidArgument as error:
+            self._refusal, self._refused_until = error.message, time.monotonic() + _REFUSED_FOR
+            raise
         except FailedPrecondition as error:
             if "authentication is not enabled" in error.message:
                 return ""  # operators give clients their passwords before they enable it

@@ -15,7 +15,7 @@ from urllib.parse import unquote
 from orbit_lite.errors import ConfigurationError, ParseError
 from orbit_lite.rpc.endpoint import Endpoint
 
-__all__ = ["EtcdConfig"]
+__all__ = ["EtcdConfig", "read_password"]
 
 PORT = 2379
 #: The login ends at the last @ before the options: both a password and the path of a file may contain one.
@@ -34,12 +34,14 @@ class EtcdConfig:
     """Where etcd is, and how to log in. `parse` makes one.
 
     cacert, cert, key: PEM files: whom to trust (None = the system's authorities), and the client's own certificate.
+    password_file: where the password came from; each login reads it again.
     prefix: the URL's path. The client does not apply it to keys; the directory on etcd keeps its keys there.
     """
 
     endpoints: tuple[Endpoint, ...]
     user: str = ""
     password: str = field(default="", repr=False)
+    password_file: str | None = None
     cacert: str | None = None
     cert: str | None = None
     key: str | None = None
@@ -61,6 +63,8 @@ class EtcdConfig:
         files = _files(query, environ)
         user, password = _login(login, environ)
         tls = scheme == "etcds" or bool(files)
+        if not password and (file := environ.get("ETCD_PASSWORD_FILE")):
+            password, files["password_file"] = read_password(file), file
         endpoints = tuple(dict.fromkeys(_endpoint(host.strip(), tls=tls) for host in hosts.split(",")))
         if (scheme == "etcds" or any(each.tls for each in endpoints)) and not all(each.tls for each in endpoints):
             raise ConfigurationError("an endpoint of etcd begins with http://, but TLS is in use. Write https://")
@@ -104,10 +108,12 @@ def _login(login: str, environ: Mapping[str, str]) -> tuple[str, str]:
     user = user or environ.get("ETCD_USERNAME", "")
     if not user and not password:
         user, _, password = environ.get("ETCDCTL_USER", "").partition(":")
-    password = password or _first(environ, "ETCD_PASSWORD", "ETCDCTL_PASSWORD")
-    if not password and (path := environ.get("ETCD_PASSWORD_FILE")):
-        try:
-            password = Path(path).read_text(encoding="utf-8").rstrip("\r\n")
-        except (OSError, UnicodeError) as error:
-            raise ConfigurationError(f"ETCD_PASSWORD_FILE={path} cannot be read: {type(error).__name__}") from None
-    return user, password
+    return user, password or _first(environ, "ETCD_PASSWORD", "ETCDCTL_PASSWORD")
+
+
+def read_password(path: str) -> str:
+    """Return the password in a file. Raises ConfigurationError."""
+    try:
+        return Path(path).read_text(encoding="utf-8").rstrip("\r\n")
+    except (OSError, UnicodeError) as error:
+        raise ConfigurationError(f"ETCD_PASSWORD_FILE={path} cannot be read: {type(error).__name__}") from None

@@ -11,7 +11,8 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.errors import AuthenticationError, Executed, OrbitError
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import AuthenticationError, ConnectError, Executed, OrbitError
 from orbit_lite.etcd import Etcd, credentials
 from orbit_lite.etcd.credentials import TOKEN_TTL, lifetime
 from orbit_lite.rpc import PermissionDenied
@@ -108,3 +109,29 @@ async def test_both_sides_check_certificates_and_renewed_files_need_no_restart(
             await etcd.get("a", timeout=0.2)
         authority.issue(into=tmp_path / "client")
         assert await etcd.get("a") is None
+
+
+async def test_a_login_reports_why_it_cannot_connect(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Backoff, "after", lambda *_: 4.0)  # the next dial comes after the call's deadline
+    async with Etcd("etcd://shop:secret@127.0.0.1:1") as etcd:
+        for _ in range(3):
+            with pytest.raises(ConnectError, match="refused"):
+                await etcd.get("s", timeout=3)
+
+
+async def test_a_refused_password_is_not_sent_again_at_once_but_a_new_one_is(
+    program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (file := tmp_path / "password").write_text("old")
+    monkeypatch.setenv("ETCD_PASSWORD_FILE", str(file))
+    async with (
+        LocalEtcd(tmp_path, program=program, election_timeout=0.1, options=["--bcrypt-cost=4"]) as server,
+        Etcd(server.url, user="shop") as etcd,
+    ):
+        enable_authentication(server)
+        for _ in range(3):
+            with pytest.raises(AuthenticationError, match="Check the user"):
+                await etcd.get("s")
+        assert handled(server, "Authenticate", "InvalidArgument") == 1
+        file.write_text("secret")
+        assert await etcd.get("s") is None
