@@ -69,11 +69,8 @@ def _entrances(
     from orbit_lite.rpc.client.balance.group import EndpointGroup  # noqa: PLC0415  # a single node needs none of it
 
     group = EndpointGroup(target, pool, service_config=service_config)
-    rules = group.config.of_method(INVOKE)
-    if rules.hedging is not None:
+    if group.config.of_method(INVOKE).hedging is not None:
         _log.warning("OrbitClient ignores hedgingPolicy: an actor has one home, so no other node could answer sooner")
-    if rules.max_request_bytes is not None or rules.max_reply_bytes is not None:
-        _log.warning("OrbitClient ignores the message sizes in methodConfig: set TransportConfig.max_message_size")
     return group
 
 

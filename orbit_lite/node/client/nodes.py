@@ -68,7 +68,7 @@ class Nodes:
         self.pool = pool
         self.homes = KnownHomes(self._entrance)
         self._of_actor = self.homes.of_actor
-        self._peer = peer
+        self._make_peer = peer
         self._patience = patience
         self._ways: dict[Member, Way[ShardedPeer]] = {}
         self._tasks = Tasks()
@@ -77,7 +77,7 @@ class Nodes:
         self.rules: MethodRules | None = None
         if isinstance(entrances, str):
             channel = pool.channel(entrances, retry=False)
-            self.only, self.name = Way(channel.endpoint, peer(channel)), channel.endpoint.url
+            self.only, self.name = Way(channel.endpoint, self._peer(channel)), channel.endpoint.url
         else:
             self._group, self.name = entrances, entrances.name
             self.rules = entrances.config.of_method(INVOKE)
@@ -109,6 +109,13 @@ class Nodes:
         if self.only is None:
             self._group.eject(way.endpoint, seconds)
 
+    def _peer(self, channel: PooledChannel) -> ShardedPeer:
+        peer = self._make_peer(channel)
+        peer.on_new_ports = lambda old: self._tasks.spawn(self._drop(old), f"drop the old ports of {peer.url}")
+        if self.rules is not None:
+            peer.limit(self.rules.max_request_bytes, self.rules.max_reply_bytes)
+        return peer
+
     def _add(self, member: Member) -> Way[ShardedPeer]:
         way = self._ways[member] = Way(member.channel.endpoint, self._peer(member.channel))
         return way
@@ -125,11 +132,18 @@ class Nodes:
             self._tasks.spawn(self._retire(way.peer), f"leave {way.endpoint}")
 
     async def _retire(self, peer: ShardedPeer) -> None:
-        """Close the stream to a node that is no longer an entrance, after giving its calls time to finish."""
+        """Close the stream to a node that is gone, after giving its calls time to finish."""
         try:
-            await asyncio.sleep(self.pool.config.request_timeout)
+            await self._drop(peer.urls)
         finally:
             await peer.close()
+
+    async def _drop(self, urls: set[str]) -> None:
+        """Give calls time to finish, then remove these endpoints from the pool unless a known node has them."""
+        await asyncio.sleep(self.pool.config.request_timeout)
+        ways = filter(None, (self.only, *self._ways.values(), *self.homes.learned.values()))
+        for url in urls.difference(*(way.peer.urls for way in ways)):
+            self.pool.unpin(url)
 
     # ------------------------------------------------------------ homes
 
@@ -137,9 +151,9 @@ class Nodes:
         """Record that a node forwarded a call to the actor's home."""
         if not way.peer.crossed(node_id) and (endpoint := self.homes.passed_on(key, way, url)) is not None:
             home = self.homes.learn(url, endpoint, self._peer(self.pool.channel(endpoint.url, retry=False)))
-            self._tasks.spawn(self._meet(url, home, node_id), f"meet {endpoint}")
+            self._tasks.spawn(self._meet(home, node_id), f"meet {endpoint}")
 
-    async def _meet(self, url: str, home: Way[ShardedPeer], node_id: str) -> None:
+    async def _meet(self, home: Way[ShardedPeer], node_id: str) -> None:
         """Send calls directly to an actor's home once it has confirmed its identity.
 
         From the client's network, that address may lead to another node, or to none. After some attempts the client
@@ -150,7 +164,14 @@ class Nodes:
                 home.away_until = 0.0
                 return
             await asyncio.sleep(_PAUSE.after(attempt + 1, random.random()))
-        del self.homes.learned[url]
+        self.unlearn(home)
+
+    def unlearn(self, way: Way[ShardedPeer]) -> None:
+        """Forget a learned node until an entrance names it again. Nodes that are replaced would else pile up."""
+        for url in [url for url, home in self.homes.learned.items() if home is way]:
+            del self.homes.learned[url]
+            self.homes.forget(way)
+            self._tasks.spawn(self._retire(way.peer), f"leave {way.endpoint}")
 
     async def _is_there(self, endpoint: Endpoint, node_id: str) -> bool:
         stub = ConnectionServiceStub(self.pool.channel(endpoint.url))
@@ -166,6 +187,7 @@ class Nodes:
 
     async def close(self) -> None:
         """Stop the background work and close the streams. The pool stays open."""
+        self.homes.learned.clear()  # else the calls that fail now would start tasks in `unlearn`
         await self._tasks.cancel()
         ways = list(self._ways.values()) if self.only is None else [self.only]
         self._ways.clear()
@@ -234,6 +256,7 @@ class Failover:
             del nodes.homes.of_actor[self._key]
             if isinstance(error, ConnectError | ConnectionLost):  # else each of its actors costs a wait for a dial
                 nodes.homes.forget(way)
+                nodes.unlearn(way)
         if isinstance(error, OverloadedError):
             return False  # the actor is overloaded, whichever node takes the call
         if not isinstance(error, DeadlockError | ChangeRefused):  # those are about the actor

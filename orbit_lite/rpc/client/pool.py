@@ -197,6 +197,12 @@ class ConnectionPool:
         if not self.is_closed and (self._dropper is None or self._dropper.done()):
             self._dropper = asyncio.create_task(self._drop_unwanted(), name="drop endpoints", context=Context())
 
+    def unpin(self, endpoint: str) -> None:
+        """`let_go` of an endpoint whose channels nobody uses any more. A new `channel` to it keeps it."""
+        if (known := self._endpoints.get(endpoint)) is not None:
+            known.is_pinned = False
+            self.let_go(known)
+
     async def _drop_unwanted(self) -> None:
         while self._unwanted:
             await asyncio.sleep(LINGER)

@@ -8,6 +8,7 @@ When that stream is lost, another node may have the address, so we try gRPC call
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
+from copy import copy
 from dataclasses import replace
 from time import monotonic
 
@@ -46,6 +47,12 @@ class ActorPeer:
         self._has_stream_only = False
         self._losses = 0
         self._wrap_arguments = wrap_arguments
+
+    def limit(self, request: int | None, reply: int | None) -> None:
+        """Lower the most bytes of messages, except on Orbit-RS's stream, where one call would break all others."""
+        if isinstance(self._channel, PooledChannel) and (request, reply) != (None, None):
+            self._channel = copy(self._channel)
+            self._channel.target = self._channel.target.limited(request, reply)
 
     @property
     def speaks_actors(self) -> bool:

@@ -8,7 +8,7 @@ another machine.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Hashable
+from collections.abc import AsyncGenerator, Callable, Hashable
 from contextlib import aclosing
 from time import monotonic
 from typing import Any
@@ -31,11 +31,24 @@ class ShardedPeer(ActorPeer):
     def __init__(self, channel: PooledChannel, pool: ConnectionPool, probes: Probes, **options: Any) -> None:
         super().__init__(channel, **options)
         self.url = channel.endpoint.url
+        #: Called with `urls` before the node's shards get other ports.
+        self.on_new_ports: Callable[[set[str]], None] = lambda _: None
+        self.limits: tuple[int | None, int | None] = None, None
         self._pool = pool
         self._probes = probes
         self._shards: list[_Shard] = []
         self._described: tuple[NodeId, tuple[int, ...]] | None = None
         self._next_question = 0.0
+
+    @property
+    def urls(self) -> set[str]:
+        """The endpoints of the main port and of all shards."""
+        return {self.url, *(shard.url for shard in self._shards)}
+
+    def limit(self, request: int | None, reply: int | None) -> None:
+        """See `ActorPeer`. Call it before the first call; it then applies to the shards, too."""
+        super().limit(request, reply)
+        self.limits = request, reply
 
     def shard_for(self, key: Hashable) -> ShardedPeer | _Shard:
         """Return the peer for the calls of an actor: its shard if that is reachable, else the main port."""
@@ -62,6 +75,8 @@ class ShardedPeer(ActorPeer):
             node_id, numbers = described = await self._probes.describe(self.url)
             if described != self._described and node_id == node_of(node_id):
                 ports = self._probes.ports_of(node_id, self.url, numbers)
+                if self._shards:
+                    self.on_new_ports(self.urls)
                 self._described, self._shards = described, [_Shard(port, self, self._pool) for port in ports]
         except OrbitError as error:
             _log.info("%s did not name its shards: %s", self.url, error, extra={"code": error.orb_code})
@@ -70,11 +85,12 @@ class ShardedPeer(ActorPeer):
 class _Shard:
     """The port of one shard. A call that cannot connect goes to the main port instead."""
 
-    def __init__(self, port: ShardPort, main: ActorPeer, pool: ConnectionPool) -> None:
+    def __init__(self, port: ShardPort, main: ShardedPeer, pool: ConnectionPool) -> None:
         self.port = port
         self.url = port.url
         self._channel = pool.channel(port.url, retry=False)
         self._peer = ActorPeer(self._channel)
+        self._peer.limit(*main.limits)
         self._main = main
 
     async def invoke(self, call: bytes, *, timeout: float, metadata: Metadata | None = None) -> bytes:

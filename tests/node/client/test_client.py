@@ -22,11 +22,22 @@ from orbit_lite.errors import (
     LeaseExpired,
     LoadShed,
     OrbitError,
+    Status,
 )
 from orbit_lite.model import Attempt, InvocationRequest, JsonText, NodeId
 from orbit_lite.node import OrbitClient, OrbitNode
-from orbit_lite.rpc import Address, BreakerConfig, Deadline, Metadata, Server, Unavailable, deadline_scope
+from orbit_lite.rpc import (
+    Address,
+    BreakerConfig,
+    Deadline,
+    Metadata,
+    Server,
+    TransportConfig,
+    Unavailable,
+    deadline_scope,
+)
 from orbit_lite.services import ActorsService, OrbitConnectionService
+from orbit_lite.services.actors.shards import ShardsService
 
 
 class Node:
@@ -46,7 +57,9 @@ class Node:
         self.home: Node | None = None
         self.url = ""
         self.services: list[Any] = [OrbitConnectionService(self.node_id, self)]
+        self.shard_ports: list[int] = []
         if has_actors:
+            self.services.append(ShardsService(self.node_id, self.shard_ports))
             self.services.append(ActorsService(self.node_id, self, self))
 
     def handle_at_once(self, *_: object, **__: object) -> None:
@@ -340,3 +353,41 @@ async def test_a_client_says_why_none_of_its_nodes_can_be_reached() -> None:
     async with OrbitClient("127.0.0.1:1,127.0.0.1:2", connection_timeout=0.02) as client:
         with pytest.raises(ConnectError, match=r"no endpoint is ready: .*:1: .*:2: "):
             await call(client)
+
+
+@pytest.mark.parametrize(("field", "calls"), [("maxRequestMessageBytes", 0), ("maxResponseMessageBytes", 1)])
+async def test_the_service_config_limits_the_size_of_messages(start: Any, field: str, calls: int) -> None:
+    node = await start("n1")
+    async with OrbitClient(node.url, service_config=for_actors(**{field: 3})) as client:
+        with pytest.raises(OrbitError) as raised:
+            await call(client)
+    assert (raised.value.code, node.calls) == (Status.RESOURCE_EXHAUSTED, calls)
+    assert (raised.value.executed is Executed.NO) == (not calls)
+
+
+async def test_a_hedging_policy_causes_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    await OrbitClient("127.0.0.1:1", service_config=for_actors(hedgingPolicy={"maxAttempts": 2})).close()
+    assert "ignores hedgingPolicy" in caplog.text
+
+
+async def test_the_pool_forgets_the_ports_of_replaced_shards_and_nodes(
+    start: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def call_until_the_pool_has(*ports: int) -> None:
+        while {int(one.endpoint.rpartition(":")[2]) for one in client._pool.stats.endpoints} != set(ports):
+            await call(client)
+            await asyncio.sleep(0.005)
+
+    monkeypatch.setattr("orbit_lite.rpc.client.pool.LINGER", 0.0)
+    monkeypatch.setattr("orbit_lite.services.actors.sharded_peer.PROBE_INTERVAL", 0.0)
+    entrance, home = await start("entrance"), await start("home")
+    entrance.home, home.home = home, Node("home/shard-1")
+    home.home.url = "http://127.0.0.1:1"
+    async with OrbitClient(entrance.url, config=TransportConfig(request_timeout=0.01)) as client:
+        for ports in [1, 2], [2, 3]:
+            home.shard_ports[:] = ports
+            await call_until_the_pool_has(entrance.server.port, home.server.port, *home.shard_ports)
+        home.server.close()
+        entrance.home = None
+        entrance.is_durable = True
+        await call_until_the_pool_has(entrance.server.port)
