@@ -288,7 +288,7 @@ class Cell:
         while following is not None and not following.take_turn():
             following = self.mailbox.finish(following)
         if following is not None:
-            self._let_read(following)
+            self.let_read(following)
         if self.mailbox.state is BUSY:
             return
         if (holder := self.mailbox.holder) is not None:
@@ -301,7 +301,7 @@ class Cell:
 
     def _begin_turn(self, call: ActorCall) -> None:
         if call.take_turn():
-            self._let_read(call)
+            self.let_read(call)
         else:
             self.pass_on(call)
 
@@ -311,7 +311,7 @@ class Cell:
         self.mailbox.end_life()
         self._wind_up()
 
-    def _let_read(self, call: ActorCall) -> None:
+    def let_read(self, call: ActorCall) -> None:
         """Let read-only calls queued behind a read-only call run concurrently with it."""
         while call.is_reading and (beside := self.mailbox.next_reader()) is not None:
             if not beside.take_turn():
@@ -563,7 +563,7 @@ class Cell:
 
     def move(self) -> None:
         """Deactivate the actor after its running call or transaction. Waiting calls then raise `Moved`."""
-        self.mailbox.is_moving = True
+        self.mailbox.is_moving = self.mailbox.holds_readers = True
         self._request_retirement()
 
     def give_up_activation(self) -> None:

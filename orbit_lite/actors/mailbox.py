@@ -113,7 +113,7 @@ class Mailbox(Generic[_Call]):
     single call may hold more. holder: the transaction that has locked the actor.
 
     is_moving: waiting calls get no turn, except those of the holder. So the mailbox becomes IDLE while calls wait, and
-    `retire` must follow at once.
+    `retire` must follow at once. holds_readers: read-only calls wait, too, so that the running ones come to an end.
     """
 
     __slots__ = (
@@ -125,6 +125,7 @@ class Mailbox(Generic[_Call]):
         "_waiting",
         "current",
         "holder",
+        "holds_readers",
         "is_moving",
         "state",
     )
@@ -133,7 +134,7 @@ class Mailbox(Generic[_Call]):
         self.state = MailboxState.NEW
         self.current: _Call | None = None
         self.holder: TransactionContext | None = None
-        self.is_moving = False
+        self.is_moving = self.holds_readers = False
         self._joining = 0  # calls of the holder that wait
         self._beside: frozenset[_Call] = _NOBODY  # calls that read beside `current`
         self._capacity = capacity
@@ -235,7 +236,7 @@ class Mailbox(Generic[_Call]):
 
     @property
     def _is_open_to_readers(self) -> bool:
-        return self.current is not None and self.current.is_reading and self.holder is None
+        return self.current is not None and self.current.is_reading and self.holder is None and not self.holds_readers
 
     def next_reader(self) -> _Call | None:
         """Give the next call its turn if it may read alongside the running calls, and return it; else None."""

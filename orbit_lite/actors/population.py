@@ -154,15 +154,22 @@ class Population:
         """End actors after their running call or transaction, and release their homes. Waiting calls follow them.
 
         Return how many have left. One that stays busy for seconds is not counted, and leaves when it is free.
+        Read-only calls wait only for these seconds: the running one may be a long stream, or may wait for them.
         """
-        moves = []
+        moves = {}
         for reference in references:
             if (cell := self.cells.get(reference)) is not None and cell.epoch and cell.may_run():
-                moves.append(self._moving.setdefault(cell, cell.loop.create_future()))
+                moves[cell] = self._moving.setdefault(cell, cell.loop.create_future())
                 cell.move()
-        if moves:
-            await asyncio.wait(moves, timeout=_MOVE_PATIENCE)
-        return sum(move.done() for move in moves)
+        try:
+            if moves:
+                await asyncio.wait(moves.values(), timeout=_MOVE_PATIENCE)
+        finally:
+            for cell in moves:
+                cell.mailbox.holds_readers = False
+                if cell.mailbox.current is not None:
+                    cell.let_read(cell.mailbox.current)
+        return sum(move.done() for move in moves.values())
 
     def _forget(self, cell: Cell) -> None:
         del self.cells[cell.reference]

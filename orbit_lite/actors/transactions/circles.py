@@ -200,6 +200,8 @@ class Circles:
             if wait in trail.waits or len(trail.waits) >= _LONGEST:
                 return None  # a cycle without the actor where the search began
             actor = self._cells.get(call.reference)
+            if call.is_reading and actor is not None and actor.mailbox.holds_readers:
+                return None  # this wait may end by itself; else a later search finds the cycle
             if call.reference == trail.goal:
                 if actor is not None and not trail.waits and actor.let_in(call):
                     return None  # its own method has caused the call, and waits for it

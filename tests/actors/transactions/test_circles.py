@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit_lite.actors import ActorContext, ActorSystem, actor
+from orbit_lite.actors import ActorContext, ActorSystem, actor, read_only
 from orbit_lite.errors import ConfigurationError, DeadlockError, Executed
+from orbit_lite.model import AddressableReference
 
 if TYPE_CHECKING:
     from tests.actors.transactions.conftest import Cluster as World
@@ -164,3 +165,35 @@ async def test_an_overloaded_node_looks_through_its_calls_once_for_all_searches(
     calls = [asyncio.create_task(system.ref("Slow", key).invoke("work")) for key in range(50) for _ in range(3)]
     await asyncio.gather(*calls)
     assert 0 < len(passes) == len(set(passes))
+
+
+@actor("Reader")
+class Reader:
+    context: ActorContext
+
+    @read_only
+    async def read(self, seconds: float, then: str = "") -> None:
+        await asyncio.sleep(seconds)
+        if then:
+            await self.context.actor(Reader, then).read(0)
+
+
+async def test_overlapping_readers_do_not_postpone_a_move(cluster: Cluster) -> None:
+    system = cluster(Reader, nodes=1).any
+    async with asyncio.TaskGroup() as group:
+        for number in range(20):
+            group.create_task(system.ref("Reader", "a").invoke("read", 0.5))
+            await asyncio.sleep(0.2)
+            if not number:
+                move = group.create_task(system.move([AddressableReference.of("Reader", "a")]))
+    assert await move == 1
+
+
+async def test_a_move_fails_no_readers_that_call_each_other(cluster: Cluster) -> None:
+    system = cluster(Reader, nodes=1).any
+    reading = asyncio.gather(
+        system.ref("Reader", "a").invoke("read", 1, "b"), system.ref("Reader", "b").invoke("read", 1, "a")
+    )
+    await asyncio.sleep(0.5)
+    await system.move([AddressableReference.of("Reader", key) for key in "ab"])
+    await reading
