@@ -1,9 +1,10 @@
-"""Polls all members once a second while an admin page or `orbit-lite top` is open. All viewers share one poll."""
+"""Polls all members while an admin page or `orbit-lite top` is open. All viewers share one poll."""
 
 from __future__ import annotations
 
 import asyncio
 import json
+import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
@@ -20,9 +21,11 @@ __all__ = ["ClusterWatch"]
 
 #: Offset into each second, by which all nodes have counted the previous second.
 _LATER = 0.2
-#: Seconds in which a node must answer.
-_PATIENCE = 0.7
-#: The watch stops after this many polls without a viewer.
+#: Members that are asked a second, on average. A larger cluster is polled less often than each second.
+_RATE = 50
+#: Seconds in which a node must answer, for each second between two polls, and at most.
+_PATIENCE, _LONGEST = 0.7, 3.0
+#: The watch stops after this many seconds without a viewer.
 _IDLE_LOOKS = 5
 #: This many seconds after the last poll, the directory itself knows who is down: its leases are shorter.
 _MEMORY = 30.0
@@ -79,12 +82,13 @@ class ClusterWatch:
             await self._seen.wait()
 
     async def _look_on(self) -> None:
-        idle = 0
+        idle = due = 0
         try:
             while idle < _IDLE_LOOKS:
                 idle = 0 if self._is_awaited else idle + 1
                 self._is_awaited = False
-                await self._look_once()
+                due = (due or await self._look_once()) - 1
+                self._number += 1  # also between polls: viewers take silence for a failure
                 self._tell()
                 await asyncio.sleep(1.0 - (time.time() - _LATER) % 1.0)
         finally:
@@ -95,14 +99,16 @@ class ClusterWatch:
         seen, self._seen = self._seen, asyncio.Event()
         seen.set()
 
-    async def _look_once(self) -> None:
+    async def _look_once(self) -> int:
+        """Poll all members. Return the seconds until the next poll."""
         views = self._node.directory.members()
         self._members = {view.node.id: self._member(view) for view in views}
-        await asyncio.gather(*map(self._ask, self._members.values()))
-        members = list(self._members.values())
-        self._latest = json.dumps(overview(await self._state(time.time(), members)), separators=(",", ":"))
-        self._number += 1
+        members, interval = list(self._members.values()), math.ceil(len(views) / _RATE) or 1
+        began = time.time()  # not all answers cover a later second
+        await asyncio.gather(*(self._ask(member, min(_PATIENCE * interval, _LONGEST)) for member in members))
+        self._latest = json.dumps(overview(await self._state(began, members)), separators=(",", ":"))
         self._looked = time.monotonic()
+        return interval
 
     def _member(self, view: NodeView) -> Member:
         known = self._members.get(view.node.id)
@@ -111,14 +117,14 @@ class ClusterWatch:
         known.view = view
         return known
 
-    async def _ask(self, member: Member) -> None:
+    async def _ask(self, member: Member, timeout: float) -> None:
         """Fetch the member's activity since the last poll, and align it with this node's clock."""
         try:
             if member.view.is_self:
                 activity = self._node.activity(member.last)
             else:
                 channel = self._node.pool.channel(member.view.node.url, retry=False)
-                activity = await ActivityClient(channel).activity(member.last, timeout=_PATIENCE)
+                activity = await ActivityClient(channel).activity(member.last, timeout=timeout)
         except OrbitError as error:
             member.missed += 1
             is_late = isinstance(error, TimeoutError) and member.missed > 1  # one late answer means nothing

@@ -7,6 +7,8 @@ import time
 from collections.abc import Sequence
 from itertools import chain, count
 
+import pytest
+
 from orbit_lite.directory import AnnouncedDirectory
 from orbit_lite.model import Directory, NodeId, NodeInfo
 from orbit_lite.node.admin.overview import ClusterState, Member
@@ -14,6 +16,7 @@ from orbit_lite.node.admin.watch import ClusterWatch
 from orbit_lite.rpc import ConnectionPool, Server
 from orbit_lite.services import GrpcHealthService, HealthState, NodeActivity
 from orbit_lite.telemetry.activity import ActiveSecond
+from orbit_lite.testing.clock import virtual_time
 
 
 class Watching:
@@ -64,3 +67,20 @@ async def test_a_node_whose_clock_was_set_back_goes_on_to_tell_what_it_does() ->
             number, _ = await watch.look(number)
         await watch.close()
     assert node.asked[:3] == [0, 9_000, 500]
+
+
+@virtual_time
+async def test_a_large_cluster_is_polled_less_often_and_viewers_still_get_answers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def activity(*_: object, timeout: float) -> NodeActivity:
+        return NodeActivity(now=time.time())
+
+    monkeypatch.setattr("orbit_lite.services.ActivityClient.activity", activity)
+    async with ConnectionPool() as pool:
+        node = Watching(pool, **{f"n{number}": f"http://n{number}:1" for number in range(120)})
+        watch = ClusterWatch(node, state)
+        for number in range(6):
+            assert len(json.loads((await watch.look(number))[1])["nodes"]) == 121
+        await watch.close()
+    assert len(node.asked) == 2
