@@ -16,7 +16,7 @@ from orbit_lite.directory.etcd.session import Session
 from orbit_lite.directory.etcd.tables import Table
 from orbit_lite.directory.placement import Placement
 from orbit_lite.errors import ClusterError, OrbitError, Status
-from orbit_lite.model import NodeInfo
+from orbit_lite.model import NodeId, NodeInfo
 
 __all__ = ["Partitions", "most_holdings"]
 
@@ -85,6 +85,17 @@ class Partitions:
             for table, partition in [(own, each) for own in self.tables.values() for each in own.partitions]:
                 table.purge(partition)
                 await asyncio.sleep(0)
+
+    def node_of(self, life: int) -> NodeId | None:
+        """Return the node of a life that may run actors; None for any other life."""
+        member = self._view.suspects[life][0] if life in self._view.suspects else self._view.live.get(life)
+        return None if member is None else member.info.id
+
+    def host_of(self, actor: str, epoch: int) -> NodeId | None:
+        """Return the node that may run the actor under this epoch, if this node owns its partition."""
+        table = self.tables.get(self._owners[partition := partition_of(actor)])
+        entry = None if table is None else table.partitions.get(partition, {}).get(actor)
+        return self.node_of(entry[0]) if entry is not None and entry[1] == epoch else None
 
     # ------------------------------------------------------------ Peer
 

@@ -9,8 +9,10 @@ from typing import Any, cast
 
 from orbit_lite.actors.routing import MAX_KEY, MAX_NAME
 from orbit_lite.directory.etcd.keys import Owner
-from orbit_lite.directory.etcd.ports import Answer, Page, Peer
-from orbit_lite.errors import ParseError, quote
+from orbit_lite.directory.etcd.partitions import Partitions
+from orbit_lite.directory.etcd.ports import Answer, Page
+from orbit_lite.errors import ClusterError, ParseError, Status, quote
+from orbit_lite.model import NodeId
 from orbit_lite.rpc import CallContext, ConnectionPool, DeadlineExceeded, ServerCall
 from orbit_proto.orbit import lite
 
@@ -20,11 +22,18 @@ _LONGEST_ACTOR = MAX_NAME + len(":s:") + MAX_KEY
 
 
 class DirectoryPeerService(lite.DirectoryPeerBase):
-    """Serves this node's directory. check_node: raises OrbitError unless a node of the cluster makes the call."""
+    """Serves this node's directory.
 
-    def __init__(self, peer: Peer, check_node: Callable[[CallContext | None], None]) -> None:
+    check_node: raises OrbitError unless a node of the cluster makes the call. check_name: raises OrbitError if the
+    caller's certificate is not that of the given node.
+    """
+
+    def __init__(
+        self, peer: Partitions, check_node: Callable[[CallContext | None], None], check_name: Callable[[NodeId], None]
+    ) -> None:
         self._peer = peer
         self._check_node = check_node
+        self._check_name = check_name
 
     def __guard__(self, call: ServerCall[Any, Any]) -> None:
         self._check_node(call.context)
@@ -32,10 +41,14 @@ class DirectoryPeerService(lite.DirectoryPeerBase):
     async def locate(self, locate_request: lite.LocateRequest) -> lite.LocateResponse:
         """Return the host of an actor."""
         owner, actor = Owner(locate_request.owner, locate_request.term), _limited(locate_request.actor)
+        if (asker := self._peer.node_of(locate_request.asker)) is not None:  # an unknown life gets no grant
+            self._check_name(asker)
         return lite.LocateResponse(*await self._peer.locate(owner, actor, locate_request.asker))
 
     async def vacate(self, placed_actor: lite.PlacedActor) -> lite.VacateResponse:
         """Forget the host of an actor."""
+        if (host := self._peer.host_of(placed_actor.actor, placed_actor.epoch)) is not None:
+            self._check_name(host)
         await self._peer.vacate(placed_actor.actor, placed_actor.epoch)
         return lite.VacateResponse()
 
@@ -46,6 +59,9 @@ class DirectoryPeerService(lite.DirectoryPeerBase):
         asked = list_placed_request
         async with aclosing(self._peer.report(Owner(asked.owner, asked.term), asked.partitions, asked.life)) as pages:
             async for page in pages:
+                if (owner := self._peer.node_of(asked.owner)) is None:  # not earlier: the report waits for the view
+                    raise ClusterError(f"the owner of term {asked.term} is no member", code=Status.UNAVAILABLE)
+                self._check_name(owner)
                 yield lite.ListPlacedResponse([lite.PlacedActor(*actor) for actor in page.actors], page.is_settled)
 
 

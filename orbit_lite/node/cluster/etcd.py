@@ -23,7 +23,7 @@ from orbit_lite.node.cluster.storage import NO_STORAGE
 from orbit_lite.node.parts import Part
 from orbit_lite.node.readiness import Facts
 from orbit_lite.services import Announcement, Contact
-from orbit_lite.services.callers import check_node
+from orbit_lite.services.callers import check_name, check_node
 
 __all__ = ["EtcdMembership"]
 
@@ -60,7 +60,7 @@ class EtcdMembership:
             Part("etcd", close=self._etcd.close),
             Part(
                 "directory",
-                services=[DirectoryPeerService(directory.partitions, check_node)],
+                services=[DirectoryPeerService(directory.partitions, check_node, check_name)],
                 start=self._start,
                 drain=self._leave,
                 close=self._close,
