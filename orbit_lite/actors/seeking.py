@@ -15,7 +15,7 @@ from orbit_lite.actors.population import Population
 from orbit_lite.actors.registry import ActorRegistry, ActorType
 from orbit_lite.actors.routing import Forward, check_names, route
 from orbit_lite.actors.tenancy import Tenancy
-from orbit_lite.errors import AddressableNotFound, Executed, OrbitError, quote
+from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId
 
 __all__ = ["Seeker"]
@@ -24,6 +24,8 @@ _log = logging.getLogger("orbit_lite.actors")
 
 #: Share of a call's time in which it must find its actor.
 _SEEKING = 0.5
+#: Seconds between checks whether a transaction's call waits for a failover.
+_CHECK = 0.05
 
 
 class Seeker:
@@ -75,9 +77,27 @@ class Seeker:
         call.deadline = now + (deadline - now) * _SEEKING
         self._in_flight.take_back(call)
         try:
-            return await self.seek(call, attempts)
+            return await (self.seek if call.transaction is None else self._seek_or_yield)(call, attempts)
         finally:
             call.deadline = deadline
+
+    async def _seek_or_yield(self, call: ActorCall, attempts: int) -> Cell | Forward:
+        """Like `seek`, but do not wait for a failover: the call's transaction must release its locks, and run again."""
+        loop, tenancy = asyncio.get_running_loop(), self._tenancy
+        timer: asyncio.TimerHandle
+
+        def check() -> None:
+            nonlocal timer
+            timer = loop.call_later(_CHECK, check)
+            is_seeking = call.stage is Stage.SEEKING and tenancy.permit() is not None
+            if is_seeking and tenancy.awaited(call.reference.addressable_type):
+                call.cut("it has none yet", ClusterError)
+
+        timer = loop.call_later(_CHECK, check)
+        try:
+            return await self.seek(call, attempts)
+        finally:
+            timer.cancel()
 
     def known_way(self, call: ActorCall, attempts: int) -> Forward | None:
         """Return the node to forward the call to, if we know it without waiting and the actor has no cell here."""

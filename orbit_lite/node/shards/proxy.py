@@ -52,7 +52,8 @@ class Proxy:
     def attach(self, link: Link) -> None:
         """Begin to serve a shard that has just started."""
         directory, records = self._directory, self._records
-        link.serve(self.locate, self.release, self.give_back, directory.refresh, directory.resolve_node)
+        link.serve(self.locate, self.release, self.give_back, self.check_awaited)
+        link.serve(directory.refresh, directory.resolve_node)
         link.serve(records.claim, records.commit, records.begin, records.settle)
         link.serve(records.recall, records.answer, records.recorded, self.check_life, self.watch, self.watch_only)
         link.before_flush = self._tell_state
@@ -157,6 +158,10 @@ class Proxy:
         for reference in references:
             self._granted.pop(reference, None)
         self._tell("revoke", references)
+
+    def check_awaited(self, addressable_type: str) -> None:
+        """Tell the shard what the lookups of such actors wait for."""
+        self._tell("set_awaited", addressable_type, self._directory.awaited(addressable_type))
 
     def check_life(self, actor: AddressableReference, epoch: int) -> None:
         """Tell the shard if this life of the actor has ended."""

@@ -48,7 +48,8 @@ class RemoteDirectory:
         self._homes: dict[AddressableReference, NodeId] = {}
         self._members: dict[NodeId, NodeInfo] = {}
         self._news = asyncio.Event()
-        link.serve(self.set_lease, self.grant, self.revoke, self.set_home, self.set_members)
+        self._awaited: dict[str, str | None] = {}  # by type
+        link.serve(self.set_lease, self.grant, self.revoke, self.set_home, self.set_members, self.set_awaited)
 
     # ------------------------------------------------------------ what shard 0 tells
 
@@ -75,6 +76,10 @@ class RemoteDirectory:
             self._homes.clear()
         self._homes[reference] = home
 
+    def set_awaited(self, addressable_type: str, reason: str | None) -> None:
+        """Take the answer to an earlier `awaited`."""
+        self._awaited[addressable_type] = reason
+
     def set_members(self, changed: Mapping[NodeId, NodeInfo], gone: Collection[NodeId]) -> None:
         """Take a change of the members. Their actors may have moved."""
         self._members.update(changed)
@@ -86,6 +91,7 @@ class RemoteDirectory:
 
     def trim(self, active: Collection[AddressableReference]) -> None:
         """Drop cached homes, and grants of epoch 0 that stay unused between two trims: nobody releases those."""
+        self._awaited.clear()
         self._homes.clear()
         epochs = self._epochs if len(self._epochs) > len(active) else {}
         unused = {reference for reference, epoch in epochs.items() if not epoch and reference not in active}
@@ -112,7 +118,10 @@ class RemoteDirectory:
         await self._link.ask("release", reference, epoch)
 
     def awaited(self, addressable_type: str) -> str | None:
-        return None if self.permit() is not None else "the node has no lease; `orbit-lite status` says why"
+        if self.permit() is None:
+            return "the node has no lease; `orbit-lite status` says why"
+        self._link.tell("check_awaited", addressable_type)
+        return self._awaited.get(addressable_type)
 
     async def refresh(self, reference: AddressableReference | None = None) -> None:
         if reference is None:
