@@ -14,6 +14,7 @@ from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUna
 from orbit_lite.model import Directory
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node.cluster.schema_lease import SchemaLease
 from orbit_lite.node.cluster.storage import delivering
 from orbit_lite.node.parts import Part
 from orbit_lite.node.readiness import Facts
@@ -46,6 +47,8 @@ class PostgresStorage:
         self._directory = directory
         self._database = Database(address, node.config.cluster_id)
         store = self._store = PostgresStore(self._database)
+        etcd = node.config.directory
+        self._lease = None if etcd is None else SchemaLease(node, directory, etcd, self._database)
         self._work: asyncio.Task[None] | None = None
         records = self.records = HoldingJournal(
             self,
@@ -71,8 +74,8 @@ class PostgresStorage:
 
     @property
     def identity(self) -> str:
-        """Distinguishes these records from those of other clusters; empty until the database has answered."""
-        return self._database.identity
+        """Distinguishes these records from those of other clusters; empty until the node may use the database."""
+        return self._database.identity if self._lease is None or self._lease.is_joined else ""
 
     def facts(self, facts: Facts) -> Facts:
         """See `Storage`."""
@@ -97,11 +100,13 @@ class PostgresStorage:
             if self._raft is None:  # else it may need a leader
                 await self._open()
         except StateUnavailable as error:
-            _log.warning("durable actors wait for %s", error.message)
+            _log.warning("durable actors wait: %s", error.message)
         self._work = spawn(self._run(), "database")
 
     async def _open(self) -> None:
         raft = self._raft
+        if self._lease is not None:
+            await self._lease.join()
         if raft is None:
             await open_store(self._database)
         else:
@@ -120,7 +125,10 @@ class PostgresStorage:
                     self._node.refuse_to_run(error)
                     return
                 await asyncio.sleep(_RETRY)
-        await Upkeep(self._store).run()
+        async with asyncio.TaskGroup() as tasks:
+            if self._lease is not None:
+                tasks.create_task(self._lease.keep(), name="renew the schema's lease")
+            await Upkeep(self._store).run()
 
     async def _close(self) -> None:
         if self._work is not None:

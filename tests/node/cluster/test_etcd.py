@@ -4,22 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import subprocess
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from orbit_lite import OrbitNode, actor
+from orbit_lite import OrbitClient, OrbitNode, actor
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.cli.doctor.checks import Verdict, examine
 from orbit_lite.cli.doctor.command import see
+from orbit_lite.directory.etcd.directory import EtcdDirectory
+from orbit_lite.directory.etcd.ports import Answer
+from orbit_lite.directory.etcd.service import DirectoryPeerClient
+from orbit_lite.directory.etcd.tables import Table
 from orbit_lite.directory.etcd.view import View
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError
 from orbit_lite.etcd import Etcd
+from orbit_lite.model import AddressableReference
+from orbit_lite.model.shards import shard_of
 from orbit_lite.node import NodeConfig
-from orbit_lite.rpc import Channel
+from orbit_lite.records.postgres.address import Address
+from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
@@ -199,3 +208,120 @@ async def test_a_raft_group_moves_to_etcd_and_never_uses_two_directories(cluster
         await (await start("c", join=[a.url], directory=None)).serve_forever()
     with pytest.raises(ConfigurationError, match="keeps the state of actors in raft"):
         await (await start("founded-apart")).serve_forever()
+
+
+async def test_a_node_cannot_speak_for_another(cluster: Cluster, authority: Any) -> None:
+    own, other = (authority.issue(f"orbit://default/{name}?roles=node") for name in ("a", "mallory"))
+    a = await cluster.start("a", security=SecurityConfig(certificate=own.certificate, key=own.key, roots=own.roots))
+    _, epoch = await a.actor(Witness, "w").home()
+    assert isinstance(a.directory, EtcdDirectory)
+    [owner] = a.directory.partitions.tables
+    files = CredentialFiles(certificate=other.certificate, key=other.key, roots=other.roots)
+    async with ConnectionPool(ssl=ClusterCredentials(files, "default"), metadata={"orbit-cluster": "default"}) as pool:
+        peer = DirectoryPeerClient(pool, 30, a.url)
+        with pytest.raises(OrbitError, match="in the name of"):
+            await peer.vacate("Witness:s:w", epoch)
+        with pytest.raises(OrbitError, match="in the name of"):
+            await peer.locate(owner, "Witness:s:w", owner.life)
+        with pytest.raises(OrbitError, match="in the name of"):
+            await anext(peer.report(owner, [0], owner.life))
+        assert await peer.locate(owner, "Witness:s:w", 7) == (owner.life, 0, "")
+
+
+async def test_nodes_on_another_etcd_get_the_database_only_after_the_first_ones_have_stopped(
+    cluster: Cluster, database_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from orbit_lite.records.postgres.database import Database
+
+    async def start(name: str, url: str) -> OrbitNode:
+        return await cluster.start(name, directory=url, state=database_url, actors=[Account], lease_duration=90)
+
+    monkeypatch.setattr("orbit_lite.node.cluster.database._RETRY", 0.02)
+    url, database = cluster.etcd.url, Database(Address.parse(database_url, {}), "default")
+    try:
+        async with await start("a", url) as a:
+            await a.actor(Account, "alice").credit(5)
+            async with await start("b", url.replace("127.0.0.1", "localhost")) as b:
+                assert await b.actor(Account, "alice").balance() == 5
+            stranger = await start("c", f"{url}/other")
+            serving = asyncio.create_task(stranger.serve_forever())
+            while not (await asyncio.wait([serving], timeout=0.02))[0]:
+                assert stranger.directory.permit() is None
+                await database.writer.run("UPDATE $schema.lease SET renewals = renewals + 1")
+            with pytest.raises(ConfigurationError, match=f"in use by cluster 'default' on {url}"):
+                await serving
+        async with await start("a", f"{url}/other") as moved:
+            assert moved.directory.permit() is None
+            await database.writer.run("UPDATE $schema.lease SET until_ms = 0")
+            assert await moved.actor(Account, "alice").balance() == 5
+    finally:
+        await database.close()
+
+
+@pytest.mark.crash
+async def test_members_keep_their_database_for_as_long_as_they_run(cluster: Cluster, database_url: str) -> None:
+    await ready(await cluster.start("a", state=database_url, **SHORT))
+    with pytest.raises(ConfigurationError, match="in use by cluster 'default'"):
+        await (await cluster.start("b", state=database_url, cluster_id="other", **SHORT)).serve_forever()
+
+
+@pytest.mark.parametrize("shards", [1, pytest.param(2, marks=pytest.mark.crash)])
+async def test_a_transaction_releases_its_locks_while_an_actor_has_no_home(
+    cluster: Cluster, database_url: str, monkeypatch: pytest.MonkeyPatch, shards: int
+) -> None:
+    locate, is_waiting = Table.locate, asyncio.Event()
+    key = next(key for key in "abcdefgh" if shard_of(AddressableReference.of("Account", key), 2))
+
+    def wait(*_: object) -> Answer:
+        is_waiting.set()
+        return Answer(waits="its node fell silent")
+
+    async with (
+        await cluster.start("a", state=database_url, actors=[Account], shards=shards) as a,
+        OrbitClient(a.url) as client,
+    ):
+        source = next(name for name in "stuvwxyz" if shard_of(AddressableReference.of("Account", name), 2))
+        await client.actor(Account, source).credit(5)
+        while shards > 1 and client._nodes.only.peer.shard_for(AddressableReference.of("Account", source)).url == a.url:  # type: ignore[union-attr]
+            await client.actor(Account, source).balance()  # until shard 1 coordinates
+        monkeypatch.setattr(Table, "locate", wait)
+        paying = asyncio.create_task(client.transact(transfer, client, source, key, 2))
+        await is_waiting.wait()
+        assert await a.actor("Account", source).invoke("balance", timeout=10) == 5
+        monkeypatch.setattr(Table, "locate", locate)
+        await paying
+        assert await a.actor(Account, source).balance() == 3
+
+
+@pytest.mark.crash
+async def test_nodes_on_a_protected_etcd_outlast_a_new_password_and_a_restart(
+    tmp_path: Path, authority: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if find_etcd() is None or shutil.which("etcdctl") is None:
+        pytest.skip("etcd or etcdctl is not installed")
+    files, password = authority.issue(), tmp_path / "password"
+    options = [f"--cert-file={files.certificate}", f"--key-file={files.key}", f"--trusted-ca-file={files.roots}"]
+    etcd = LocalEtcd(tmp_path, options=[*options, "--client-cert-auth", "--bcrypt-cost=4"], tls=True)
+
+    def control(*commands: str) -> None:
+        for command in commands:
+            words = ["etcdctl", "--endpoints", *etcd.endpoints, "--user=root:r", *command.split()]
+            subprocess.run(words, input=b"new\n", check=True, capture_output=True)
+
+    async with etcd, AsyncExitStack() as stack:
+        control("role add orbit", "role grant-permission orbit --prefix readwrite /orbit-lite/", "user add orbit:old")
+        control("user grant-role orbit orbit", "user add root:r", "user grant-role root root", "auth enable")
+        password.write_text("old")
+        monkeypatch.setenv("ETCD_USERNAME", "orbit")
+        monkeypatch.setenv("ETCD_PASSWORD_FILE", str(password))
+        url = f"{etcd.tls_url}?cacert={files.roots}&cert={files.certificate}&key={files.key}"
+        start = partial(Cluster(etcd, stack).start, directory=url, lease_duration=30)
+        a = await start("a")
+        before = await homes(a)
+        control("user passwd orbit --interactive=false")
+        password.write_text("new")
+        await etcd.kill(0)
+        await etcd.start(0)
+        b = await start("b")
+        await a.wait_for_members(2)
+        assert await homes(b) == before

@@ -126,7 +126,7 @@ async def test_closing_does_not_wait_for_a_frozen_server(connect: Connect, postg
         postgres.resume()
 
 
-@pytest.mark.parametrize("isolation", ["read committed", "serializable"])
+@pytest.mark.parametrize("isolation", ["read committed", "repeatable read", "serializable"])
 async def test_nodes_that_start_at_once_and_fight_for_an_actor_lose_no_commit(connect: Connect, isolation: str) -> None:
     nodes = await asyncio.gather(*(connect() for _ in range(4)))
     assert len({store.database.identity for _, store in nodes}) == 1
