@@ -9,6 +9,7 @@ Source: grpc/doc/server-reflection.md, grpc/reflection/v1/reflection.proto.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
+from functools import cached_property
 from importlib.resources import files
 from typing import Any
 
@@ -32,10 +33,8 @@ def reflection_services(
     served: full names. descriptors: serialized FileDescriptorSets of services beyond orbit-lite's own, as
     `protoc --include_imports --descriptor_set_out` writes them. Raises DecodeError and DescriptorError for bad ones.
     """
-    pool = DescriptorPool()
-    for descriptor_set in (shipped_descriptors(), *descriptors):
-        pool.add_set(descriptor_set)
-    catalogue = _Catalogue(pool, sorted({*served, *NAMES}))
+    given = tuple(descriptors)
+    catalogue = _Catalogue(_read_pool(given) if given else None, sorted({*served, *NAMES}))
     return [_ReflectionV1(catalogue), _ReflectionV1Alpha(catalogue)]
 
 
@@ -44,13 +43,28 @@ def shipped_descriptors() -> bytes:
     return files("orbit_proto").joinpath("descriptors.binpb").read_bytes()
 
 
+def _read_pool(descriptors: Iterable[bytes] = ()) -> DescriptorPool:
+    pool = DescriptorPool()
+    for descriptor_set in (shipped_descriptors(), *descriptors):
+        pool.add_set(descriptor_set)
+    return pool
+
+
 class _Catalogue:
     """Answers requests of either version: their messages differ only in their package."""
 
-    def __init__(self, pool: DescriptorPool, services: list[str]) -> None:
-        self._pool = pool
+    def __init__(self, pool: DescriptorPool | None, services: list[str]) -> None:
+        self._given = pool
         self._services = services
-        self._files = {file.name: file for file in pool.files}
+
+    @cached_property
+    def _pool(self) -> DescriptorPool:
+        """Read the shipped descriptors on first use: most nodes are never asked for them."""
+        return _read_pool() if self._given is None else self._given
+
+    @cached_property
+    def _files(self) -> dict[str, ProtoFile]:
+        return {file.name: file for file in self._pool.files}
 
     def answer(self, proto: Any, request: Any, sent: set[str]) -> Any:
         """Return the response to one request. proto: the version's module. sent: files already sent on this stream."""
