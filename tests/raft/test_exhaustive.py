@@ -176,35 +176,53 @@ class Step:
     crashes: before the first write that follows. is_slow: a write lasts until another step ends it.
     """
 
-    def __init__(self, before: World, node_id: NodeId, *, is_slow: bool = False, crashes: bool = False) -> None:
-        self.before, self.node_id, self.is_slow, self.crashes = before, node_id, is_slow, crashes
-        node = before.nodes[NODES.index(node_id)]
+    def __init__(self, node: Node, node_id: NodeId, *, is_slow: bool, crashes: bool) -> None:
+        self.node_id, self.is_slow, self.crashes = node_id, is_slow, crashes
         self.core, self.write = node.load()
         self.disk: Stored = VALUES.value(node.disk)
         self.life = node.life
-        self.packets = set(before.packets)
-        self.leaders, self.votes, self.committed = set(before.leaders), set(before.votes), set(before.committed)
+        self.packets: set[int] = set()
+        self.leaders: set[tuple[int, NodeId]] = set()
+        self.votes: set[tuple[NodeId, int, NodeId]] = set()
+        self.committed: set[LogEntry] = set()
+
+    def fire(self) -> None:
+        self.core.next_deadline = 0.0
+        if self.core.leadership is not None:
+            self.core.leadership.heartbeat_due = 0.0
+        self.core.handle_timer(0.0)
+
+    def propose(self, count: int) -> None:
+        self.core.propose([X] * count, 0.0)
 
     def finish_write(self) -> None:
         assert self.write is not None
         ready, self.write = self.write, None
         self._persist(ready)
 
-    def after(self, *, arrived: int | None = None, spent: Budget | None = None) -> World:
-        """Return the next state. arrived: a packet that is no longer on the way."""
-        has_crashed = not self._do_duties()
-        if has_crashed:
-            node = Node.start(self.node_id, self.disk, self.life + 1)
+    def receive(self, number: int) -> None:
+        _, _, sent, response = packet = VALUES.value(number)
+        if response is None:
+            self.core.receive(sent.request, token=packet, now=0.0, transfer=sent.transfer)
         else:
-            node = Node.of(self.core, self.write, self.disk, self.life)
-            assert self.core.fault is None, self.core.fault
-            if self.core.role is Role.LEADER:
-                self.leaders.add((self.core.term, self.node_id))
-        nodes = tuple(node if one == self.node_id else old for one, old in zip(NODES, self.before.nodes, strict=True))
-        packets = frozenset(number for number in self.packets - {arrived} if not is_void(VALUES.value(number), nodes))
-        budget = self.before.budget if spent is None else Budget(*map(int.__sub__, self.before.budget, spent))
-        history = frozenset(self.leaders), frozenset(self.votes), frozenset(self.committed)
-        return World(nodes, packets, budget, *history)
+            self.core.receive_response(sent, response, 0.0)
+
+    def lose(self, number: int) -> None:
+        packet: Packet = VALUES.value(number)
+        if self.life == packet.life:
+            self.core.unreachable(packet.sent, 0.0)
+
+    def idle(self) -> None:
+        """Do nothing."""
+
+    def finish(self) -> Node:
+        """Do the duties, and return the node's next state."""
+        if not self._do_duties():
+            return Node.start(self.node_id, self.disk, self.life + 1)
+        assert self.core.fault is None, self.core.fault
+        if self.core.role is Role.LEADER:
+            self.leaders.add((self.core.term, self.node_id))
+        return Node.of(self.core, self.write, self.disk, self.life)
 
     def _do_duties(self) -> bool:
         """Do all duties. Return False if the node crashes, at the latest at the end."""
@@ -238,6 +256,21 @@ class Step:
             assert isinstance(packet, Packet)
             check_promise(self.disk, packet, answer.response)
             self.packets.add(VALUES.number(packet._replace(response=answer.response)))
+
+
+@cache
+def take_step(node: Node, node_id: NodeId, act: Callable[..., None], *arguments: int, **how: bool) -> tuple[Node, Step]:
+    """Return the node's next state, and what it did. Many worlds share the state of one node, so the cache pays."""
+    step = Step(node, node_id, **how)
+    act(step, *arguments)
+    return step.finish(), step
+
+
+@pytest.fixture(autouse=True)
+def _forget_steps() -> Iterator[None]:
+    """Keep the steps of a core with an error apart from those of the real one."""
+    yield
+    take_step.cache_clear()
 
 
 def is_void(packet: Packet, nodes: tuple[Node, ...]) -> bool:
@@ -295,65 +328,46 @@ def what_may_happen(now: World, slow: NodeId | None = None) -> Iterator[tuple[st
     """Yield each possible next step with its name."""
     budget = now.budget
 
-    def step(node_id: NodeId, *, crashes: bool = False) -> Step:
-        return Step(now, node_id, is_slow=node_id == slow, crashes=crashes)
-
-    def fire(node_id: NodeId, spent: Budget) -> World:
-        one = step(node_id)
-        one.core.next_deadline = 0.0
-        if one.core.leadership is not None:
-            one.core.leadership.heartbeat_due = 0.0
-        one.core.handle_timer(0.0)
-        return one.after(spent=spent)
-
-    def propose(node_id: NodeId) -> World:
-        one = step(node_id)
-        one.core.propose([X] * budget.proposals, 0.0)
-        return one.after(spent=Budget(proposals=budget.proposals))
-
-    def finish_write(node_id: NodeId) -> World:
-        one = step(node_id)
-        one.finish_write()
-        return one.after()
-
-    def deliver(number: int, *, crashes: bool = False, comes_again: bool = False) -> World:
-        source, _, sent, response = packet = VALUES.value(number)
-        one = step(sent.to if response is None else source, crashes=crashes)
-        if response is None:
-            one.core.receive(sent.request, token=packet, now=0.0, transfer=sent.transfer)
-        else:
-            one.core.receive_response(sent, response, 0.0)
-        spent = Budget(crashes=int(crashes), duplicates=int(comes_again))
-        return one.after(arrived=None if comes_again else number, spent=spent)
-
-    def lose(number: int) -> World:
-        packet: Packet = VALUES.value(number)
-        one = step(packet.source)
-        if one.life == packet.life:
-            one.core.unreachable(packet.sent, 0.0)
-        return one.after(arrived=number, spent=Budget(losses=1))
+    def after(node_id: NodeId, spent: Budget, act: Callable[..., None], *arguments: int, gone: int = -1) -> World:
+        """Return the next state. gone: a packet that is no longer on the way."""
+        at = NODES.index(node_id)
+        node, step = take_step(
+            now.nodes[at], node_id, act, *arguments, is_slow=node_id == slow, crashes=spent.crashes > 0
+        )
+        nodes = (*now.nodes[:at], node, *now.nodes[at + 1 :])
+        on_the_way = (now.packets | step.packets) - {gone}
+        packets = frozenset(number for number in on_the_way if not is_void(VALUES.value(number), nodes))
+        history = now.leaders | step.leaders, now.votes | step.votes, now.committed | step.committed
+        return World(nodes, packets, Budget(*map(int.__sub__, budget, spent)), *history)
 
     for node_id, node in zip(NODES, now.nodes, strict=True):
+        name = node_id.key
         if node.role is Role.LEADER:
             if budget.heartbeats:
-                yield f"{node_id.key} sends heartbeats", partial(fire, node_id, Budget(heartbeats=1))
-            if budget.proposals:
-                yield f"{node_id.key} takes its proposals", partial(propose, node_id)
+                yield f"{name} sends heartbeats", partial(after, node_id, Budget(heartbeats=1), Step.fire)
+            if count := budget.proposals:
+                yield (
+                    f"{name} takes its proposals",
+                    partial(after, node_id, Budget(proposals=count), Step.propose, count),
+                )
         elif budget.timeouts:
-            yield f"{node_id.key} times out", partial(fire, node_id, Budget(timeouts=1))
+            yield f"{name} times out", partial(after, node_id, Budget(timeouts=1), Step.fire)
         if budget.crashes:
-            yield f"{node_id.key} crashes", partial(step(node_id, crashes=True).after, spent=Budget(crashes=1))
+            yield f"{name} crashes", partial(after, node_id, Budget(crashes=1), Step.idle)
         if node.is_writing:
-            yield f"{node_id.key}'s write ends", partial(finish_write, node_id)
+            yield f"{name}'s write ends", partial(after, node_id, Budget(), Step.finish_write)
     for number in sorted(now.packets):
         name = name_of(number)
-        yield f"{name} arrives", partial(deliver, number)
+        source, _, sent, response = VALUES.value(number)
+        to = sent.to if response is None else source
+        yield f"{name} arrives", partial(after, to, Budget(), Step.receive, number, gone=number)
         if budget.crashes:
-            yield f"{name} arrives, and its receiver crashes before it writes", partial(deliver, number, crashes=True)
+            crash = partial(after, to, Budget(crashes=1), Step.receive, number, gone=number)
+            yield f"{name} arrives, and its receiver crashes before it writes", crash
         if budget.duplicates:
-            yield f"{name} arrives, and will come again", partial(deliver, number, comes_again=True)
+            yield f"{name} arrives, and will come again", partial(after, to, Budget(duplicates=1), Step.receive, number)
         if budget.losses:
-            yield f"{name} is lost", partial(lose, number)
+            yield f"{name} is lost", partial(after, source, Budget(losses=1), Step.lose, number, gone=number)
 
 
 def explore(start: World, *, steps: int, slow: NodeId | None = None) -> int:
