@@ -30,8 +30,13 @@ def cluster(
 
 
 @pytest.fixture
-def leader(cluster: Nodes, leader_of: Callable[..., Any]) -> Any:
-    return leader_of(*cluster[:3])
+def leader(orbit: Orbit, cluster: Nodes, leader_of: Callable[..., Any]) -> Any:
+    """The leader that all three know: the test before may just have changed it."""
+    while True:
+        found = leader_of(*cluster[:3])
+        known = {orbit("raft", "status", "-e", node.url, "--json").document["leader"] for node in cluster[:3]}
+        if known == {identity(found)}:
+            return found
 
 
 @pytest.fixture
@@ -86,7 +91,7 @@ def test_the_leadership_goes_to_the_target_or_by_default_to_any_other_voter(
     orbit: Orbit, leader: Any, follower: Any
 ) -> None:
     told = orbit("raft", "transfer", follower.name, "-e", leader.url)
-    assert (told.status, told.out) == (0, f"{identity(follower)} leads\n")
+    assert (told.status, told.out) == (0, f"{identity(follower)} leads\n"), told.err
     told = orbit("raft", "transfer", "-e", follower.url, "--json")
     assert told.status == 0
     assert told.document["leader"] != identity(follower)
@@ -94,7 +99,7 @@ def test_the_leadership_goes_to_the_target_or_by_default_to_any_other_voter(
 
 def test_any_member_leads_to_the_leader(orbit: Orbit, leader: Any, follower: Any) -> None:
     told = orbit("raft", "transfer", follower.name, "-e", follower.url)
-    assert (told.status, told.out) == (0, f"{identity(follower)} leads\n")
+    assert (told.status, told.out) == (0, f"{identity(follower)} leads\n"), told.err
     told = orbit("raft", "remove", "n9", "-e", leader.url, "--json")
     assert json.loads(told.err)["error"]["orb_code"] == "ORB-3004"  # as the leader says; another node says ORB-3001
 

@@ -87,7 +87,11 @@ async def test_prometheus_scrapes_a_node_and_loads_the_alerts(node: OrbitNode, t
             with suppress(OSError):  # it has not started yet
                 found = (await asyncio.to_thread(ask, "query?query=orbit_raft_has_leader"))["result"]
         assert (found[0]["metric"]["job"], found[0]["value"][1]) == ("orbit", "1")
-        (scraped,) = (await asyncio.to_thread(ask, "targets"))["activeTargets"]
+        while True:
+            (scraped,) = (await asyncio.to_thread(ask, "targets"))["activeTargets"]
+            if "deadline exceeded" not in scraped["lastError"]:  # a scrape has 200 ms, too few on a busy machine
+                break
+            await asyncio.sleep(0.1)
         assert (scraped["health"], scraped["lastError"]) == ("up", "")
         (group,) = (await asyncio.to_thread(ask, "rules"))["groups"]
         assert {rule["health"] for rule in group["rules"]} <= {"ok", "unknown"}

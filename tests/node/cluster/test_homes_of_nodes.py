@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import weakref
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
@@ -33,6 +34,11 @@ KEYS = [f"k{number}" for number in range(12)]
 ACTIVE: dict[Json, list[str]] = {}
 
 
+def leave(places: list[str], place: str) -> None:
+    if place in places:  # unless the node was killed
+        places.remove(place)
+
+
 @actor("Lodger")
 class Lodger:
     """Says where it is; notes where it is active."""
@@ -40,10 +46,13 @@ class Lodger:
     context: ActorContext
 
     async def on_activate(self) -> None:
-        ACTIVE.setdefault(self.context.key.value, []).append(self.context.node_id.key)
+        places, place = ACTIVE.setdefault(self.context.key.value, []), self.context.node_id.key
+        places.append(place)
+        # A node that notices too late that its lease has ended drops the instance without `on_deactivate`.
+        self._leave = weakref.finalize(self, leave, places, place)
 
     async def on_deactivate(self) -> None:
-        ACTIVE[self.context.key.value].remove(self.context.node_id.key)
+        self._leave()
 
     async def where(self) -> str:
         assert self.context.epoch is not None
