@@ -81,9 +81,15 @@ Process: TypeAlias = "subprocess.Popen[str]"
 Start: TypeAlias = Callable[..., Process]
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def start() -> Iterator[Start]:
-    """Start the program in its own process. Processes that still run after the test are killed."""
+    """Start the program in its own process. Processes that still run after the tests of a file are killed."""
+    with processes() as start_one:
+        yield start_one
+
+
+@contextmanager
+def processes() -> Iterator[Start]:
     running: list[Process] = []
 
     def start_one(*arguments: object, modules: Path | None = None) -> Process:
@@ -128,9 +134,9 @@ def serving(start: Start, folder: Path, *options: object) -> Iterator[dict[str, 
 
 
 @pytest.fixture(scope="session")
-def node(start: Start, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
     """The ready line of a node that hosts the actor type Echo; tests must leave it serving."""
-    with serving(start, tmp_path_factory.mktemp("actors"), "--node-id", "test:one") as ready:
+    with processes() as start, serving(start, tmp_path_factory.mktemp("actors"), "--node-id", "test:one") as ready:
         yield ready
 
 
@@ -157,7 +163,7 @@ class RaftNode:
 StartRaft: TypeAlias = Callable[..., Process]
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def start_raft(start: Start) -> StartRaft:
     """Start a node of a cluster, and wait until it serves.
 

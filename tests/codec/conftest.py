@@ -7,6 +7,7 @@ import math
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -185,13 +186,18 @@ def _values(cls: Any, depth: int) -> st.SearchStrategy[Any]:
     return special(cls) if special else _filled(cls, depth=depth)
 
 
+@cache  # Hypothesis validates each new strategy, which costs more than a draw
+def _some_fields(cls: Any, depth: int) -> st.SearchStrategy[list[Any]]:
+    fields = [field for field in cls.DESCRIPTOR.fields if depth or field.message_type is None]
+    return (
+        st.lists(st.sampled_from(fields), max_size=4, unique_by=lambda field: field.number) if fields else st.just([])
+    )
+
+
 @st.composite
 def _filled(draw: st.DrawFn, cls: Any, *, depth: int) -> Any:
     message = cls()
-    fields = [field for field in cls.DESCRIPTOR.fields if depth or field.message_type is None]
-    if not fields:
-        return message
-    for field in draw(st.lists(st.sampled_from(fields), max_size=4, unique_by=lambda field: field.number)):
+    for field in draw(_some_fields(cls, depth)):
         # By class, since google.protobuf creates the object of an unset sub-message on reading.
         target = getattr(message, field.name)
         if field.message_type is not None and field.message_type.GetOptions().map_entry:

@@ -13,6 +13,7 @@ import sys
 import warnings
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
+from functools import cache
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -66,6 +67,7 @@ def constant(value: object) -> Make:
     return lambda _: value
 
 
+@cache  # Hypothesis validates each new strategy, which costs more than a draw
 def values(field: FieldPlan, depth: int) -> st.SearchStrategy[Make]:
     """Draw makers of a field's value, which build it anew for each module."""
     if field.kind == "message":
@@ -105,6 +107,7 @@ def inner(field: FieldPlan) -> tuple[FieldPlan, ...]:
     return plan_of(field.cls).fields
 
 
+@cache
 def given_fields(cls: type[betterproto.Message], depth: int, least: int = 0) -> st.SearchStrategy[dict[str, Make]]:
     fields = [item for item in plan_of(cls).fields if can_be_drawn(item, depth)]
     if not fields:
@@ -127,6 +130,7 @@ def messages(cls: type[betterproto.Message], depth: int) -> st.SearchStrategy[Ma
 Operation = Callable[[Any, ModuleType], Any]
 
 
+@cache
 def operations(cls: type[betterproto.Message]) -> st.SearchStrategy[list[Operation]]:
     def assign(fields: dict[str, Make]) -> Operation:
         def act(message: Any, module: ModuleType) -> Any:

@@ -13,6 +13,7 @@ import betterproto
 import pytest
 
 import orbit_proto
+from orbit_lite import codec
 from orbit_lite.converters.presence import fields
 
 
@@ -25,12 +26,19 @@ class Wire:
     decode: Callable[[type[Any], bytes], Any]
 
 
-@pytest.fixture(scope="session", params=["codec", "betterproto"])
+WIRES = [Wire("codec", codec.encode, codec.decode), Wire("betterproto", bytes, lambda cls, data: cls.FromString(data))]
+
+
+@pytest.fixture(scope="session", params=WIRES, ids=lambda wire: wire.name)
 def wire(request: pytest.FixtureRequest) -> Wire:
-    if request.param == "betterproto":
-        return Wire("betterproto", bytes, lambda cls, data: cls.FromString(data))
-    codec = pytest.importorskip("orbit_lite.codec")
-    return Wire("codec", codec.encode, codec.decode)
+    chosen: Wire = request.param
+    return chosen
+
+
+@pytest.fixture(scope="session")
+def wires() -> list[Wire]:
+    """Both codecs, for a test whose values take longer to draw than to check."""
+    return WIRES
 
 
 class Google:

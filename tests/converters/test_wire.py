@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import betterproto
 import pytest
-from hypothesis import given, settings
+from hypothesis import given, note, settings
 from hypothesis import strategies as st
 
 from orbit_lite import converters
@@ -140,25 +140,21 @@ def test_no_converter_is_left_out() -> None:
 @each_case
 @few
 @given(data=st.data())
-def test_a_value_comes_back_from_the_wire(wire: Wire, case: Case, data: st.DataObject) -> None:
+def test_a_value_comes_back_from_our_bytes_and_from_googles(
+    wires: list[Wire], google: Google, case: Case, data: st.DataObject
+) -> None:
     value = data.draw(case.values)
-    message = case.converter.to_proto(value)
-    assert type(message) is case.cls
-    assert case.read(message) == value
-    if wire.name == "codec" or not is_lost_by_betterproto(message):
-        assert case.read(wire.decode(case.cls, wire.encode(message))) == value
-
-
-@each_case
-@few
-@given(data=st.data())
-def test_google_reads_our_bytes_and_we_read_its(wire: Wire, google: Google, case: Case, data: st.DataObject) -> None:
-    value = data.draw(case.values)
-    message = case.converter.to_proto(value)
-    twin = google.like(message)
-    if wire.name == "codec" or not is_lost_by_betterproto(message):
-        assert google.classes[case.cls].FromString(wire.encode(message)) == twin
-    assert case.read(wire.decode(case.cls, twin.SerializeToString())) == value
+    for wire in wires:
+        note(wire.name)
+        message = case.converter.to_proto(value)
+        assert type(message) is case.cls
+        assert case.read(message) == value
+        twin = google.like(message)
+        if wire.name == "codec" or not is_lost_by_betterproto(message):
+            encoded = wire.encode(message)
+            assert case.read(wire.decode(case.cls, encoded)) == value
+            assert google.classes[case.cls].FromString(encoded) == twin
+        assert case.read(wire.decode(case.cls, twin.SerializeToString())) == value
 
 
 @each_case

@@ -37,6 +37,7 @@ from orbit_lite.testing.etcd import LocalEtcd, find_etcd
 
 ROOT = Path(__file__).parents[2]
 PATIENCE = 120.0  # seconds without any output
+PAUSE = 0.2  # seconds before a question is repeated: each costs both sides a TLS handshake
 
 #: What a reader has whose page says `<!-- a cluster runs -->`.
 CLUSTER = (
@@ -193,11 +194,13 @@ class Reader:
     def _finish(self, place: str, real: str, words: Sequence[str], shown: str | None) -> None:
         """Run a command to its end. A question to a cluster is repeated for a while: it may need a moment."""
         until = time.monotonic() + (PATIENCE if words[0] == "orbit-lite" and words[1] != "invoke" else 0)
-        fits = False
-        while not fits:
+        while True:
             status, output = self._outcome(real, words)
             fits = status == 0 if shown is None else bool(re.fullmatch(pattern(shown), shape(output), re.DOTALL))
-            assert fits or time.monotonic() < until, f"{place}\n{output}"
+            if fits:
+                break
+            assert time.monotonic() < until, f"{place}\n{output}"
+            time.sleep(PAUSE)
         self._note_token(output)
 
     def _outcome(self, real: str, words: Sequence[str]) -> tuple[int, str]:
@@ -218,6 +221,7 @@ class Reader:
         if url := re.search(r" serves at (\S+)", program.output):
             while captured(lambda: main(["health", "readiness", "-e", url[1]]))[0]:
                 assert program.process.poll() is None, place
+                time.sleep(PAUSE)
         if shown is not None and shown.endswith("^C"):
             self._running.pop(command).stop()
 
