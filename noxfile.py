@@ -20,11 +20,35 @@ ROOT = Path(__file__).parent
 PROJECT = nox.project.load_toml("pyproject.toml")
 PYTHONS = nox.project.python_versions(PROJECT)
 PYPY_UNAVAILABLE = 3  # exit status of scripts/pypy.py when it finds no PyPy
+NO_TESTS = 5  # exit status of pytest when it collects none
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 #: What can differ on PyPy: generated code, buffers, asyncio, weak references, SQLite; and a node, to see the whole run.
 PYPY = ("actors", "records", "codec", "http2", "rpc", "storage", "services/actors/test_service.py", "node/test_node.py")
-#: What is alike everywhere and takes PyPy long: processes that start and end, and files with damage.
-NOT_PYPY = ("rpc/server/test_workers.py", "storage/test_damage.py")
+#: Files and tests that take PyPy long, and check logic that is the same everywhere. `pypy_full` runs them, too.
+NOT_PYPY = (
+    "actors/test_driver.py::test_a_flood_of_new_actors",
+    "actors/test_durable_schedules.py",
+    "actors/transactions/test_driver.py::test_the_sum_is_constant",
+    "codec/test_declarations.py",
+    "codec/test_descriptors.py::test_both_kinds_of_class",
+    "codec/test_message.py::test_betterprotos_dict_and_json",
+    "codec/test_message.py::test_both_bases",
+    "codec/test_message.py::test_it_does_what_betterprotos_does",
+    "http2/test_abuse.py",
+    "records/postgres/test_store.py",
+    "records/test_contract.py::test_a_commit_and_an_abort_that_race",
+    "records/test_contract.py::test_of_two_commits_that_race",
+    "records/test_machine.py::test_replicas_agree",
+    "rpc/client/balance",
+    "rpc/client/test_assignment.py",
+    "rpc/server/test_upkeep.py",
+    "rpc/server/test_workers.py",
+    "storage/test_crashes.py::test_nothing_acknowledged_is_lost_when_the_process_is_killed",
+    "storage/test_damage.py",
+    "storage/test_histories.py",
+)
+#: Ten times PyPy's defaults: most code of a test ends before compiling it pays.
+PYPY_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
 #: The packages that have fast paths, or choose between them and the plain ones.
 PLAIN = ("tests/http2", "tests/rpc", "tests/converters", "tests/actors", "tests/services", "tests/node/client")
 LOCK = ROOT / "requirements-dev.txt"
@@ -59,19 +83,36 @@ def types(session: nox.Session) -> None:
     """Run mypy --strict on package, tests and scripts, and on the documentation's programs as users see them."""
     session.install(".[testing]", *groups("types", "test", "peers"))
     session.run("mypy")
-    session.run("pytest", "-q", "tests/docs", "-k", "type_checkers")
+    session.run("pytest", "-q", "tests/docs/test_pages.py", "-k", "type_checkers")
 
 
 @nox.session(python=sorted({*PYTHONS, RUNNING}, key=lambda version: int(version.split(".")[1])))
 def tests(session: nox.Session) -> None:
     """Run the tests on the installed package."""
     session.install(".[testing,generate]", *groups("test", "peers"))
+    if not session.posargs:
+        # Import the test files once and collect nothing. Else all workers rewrite the same assertions at the same time.
+        nothing = ("-o", "python_functions=", "-o", "python_classes=")
+        session.run("pytest", "--collect-only", *nothing, silent=True, success_codes=[0, NO_TESTS])
     session.run("pytest", "-n", "auto", "--dist", "worksteal", *session.posargs)
 
 
 @nox.session(python=False)
 def pypy(session: nox.Session) -> None:
     """Run the tests that may differ on PyPy 3.11, from PATH or from scripts/pypy.py; `-- tests` runs all."""
+    left_out = [f"--{'deselect' if '::' in name else 'ignore'}=tests/{name}" for name in NOT_PYPY]
+    # PyPy takes long to rewrite assertions, so a failure shows the local variables instead.
+    chosen = [*(f"tests/{name}" for name in PYPY), *left_out, "--assert=plain", "--showlocals"]
+    run_on_pypy(session, PYPY_JIT, session.posargs or chosen)
+
+
+@nox.session(python=False)
+def pypy_full(session: nox.Session) -> None:
+    """Run all tests of the packages that `pypy` tests, with the default settings of PyPy's compiler."""
+    run_on_pypy(session, "default", [*(f"tests/{name}" for name in PYPY), *session.posargs])
+
+
+def run_on_pypy(session: nox.Session, jit: str, arguments: list[str]) -> None:
     found = subprocess.run([sys.executable, "scripts/pypy.py"], cwd=ROOT, capture_output=True, text=True, check=False)
     if found.returncode == PYPY_UNAVAILABLE:
         session.skip(found.stderr.strip().splitlines()[-1])
@@ -81,12 +122,11 @@ def pypy(session: nox.Session) -> None:
     environment = ROOT / ".nox" / "pypy"
     python = str(environment / "bin" / "python")
     if not runs(python):
-        session.run(found.stdout.strip(), "-m", "venv", "--clear", str(environment), external=True)
+        without_pip = ["--without-pip"] if find_uv()[0] else []
+        session.run(found.stdout.strip(), "-m", "venv", "--clear", *without_pip, str(environment), external=True)
     session.run(*installer(python), "-q", ".[testing]", *groups("test"), external=True)
-    left_out = [f"--ignore=tests/{name}" for name in NOT_PYPY]
-    chosen = session.posargs or [*(f"tests/{name}" for name in PYPY), *left_out]
-    # One process: each further one would warm up a compiler of its own.
-    session.run(python, "-m", "pytest", *chosen, external=True)
+    # One process: each further one would warm up a compiler of its own. -P: import the installed package.
+    session.run(python, "--jit", jit, "-P", "-m", "pytest", *arguments, external=True)
 
 
 def installer(python: str) -> tuple[str, ...]:
@@ -169,7 +209,8 @@ def interop(session: nox.Session) -> None:
 @nox.session
 def simulate(session: nox.Session) -> None:
     """Simulate many clusters of Raft, of actors and on etcd: `nox -s simulate -- --seeds 500` for fewer."""
-    session.install(".")
+    session.install(".[testing]", *groups("test"))
+    session.run("pytest", "-m", "seeds", "--all-seeds")
     for kind in ((), ("--actors",)):
         session.run("orbit-lite", "sim", *kind, *(session.posargs or ("--seeds", "20000")))
     session.run("orbit-lite", "sim", "--directory", *(session.posargs or ("--seeds", "2000")))

@@ -37,11 +37,25 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
 _FUZZ_UNTIL = time.monotonic() + float(os.environ.get("FUZZ_SECONDS", "inf"))
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--all-seeds", action="store_true", help="run the tests marked `seeds` with all their seeds")
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if mark := metafunc.definition.get_closest_marker("seeds"):
+        metafunc.parametrize("seed", range(mark.kwargs["of"] if metafunc.config.option.all_seeds else mark.args[0]))
+
+
+def pytest_sessionstart() -> None:
+    """Run the garbage collector less often: collecting the tests makes millions of objects and little garbage."""
+    if sys.implementation.name == "cpython":
+        gc.set_threshold(50_000)
+
+
 def pytest_collection_finish() -> None:
     """Keep the garbage collector from looking through all tests and modules again and again."""
-    if hasattr(gc, "freeze"):  # PyPy has none
+    if sys.implementation.name == "cpython":
         gc.freeze()
-        gc.set_threshold(10_000)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -25,7 +25,6 @@ from orbit_lite.raft import (
 if TYPE_CHECKING:
     from tests.raft.conftest import Cluster
 
-SEEDS = range(200)
 STEPS = 400
 
 
@@ -205,7 +204,7 @@ class Walk:
             assert cluster.data_of(member.node_id) == expected
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.seeds(60, of=200)
 def test_no_history_breaks_a_property_of_figure_3(cluster: Callable[..., Cluster], seed: int) -> None:
     config = RaftConfig(
         heartbeat_interval=0.1,

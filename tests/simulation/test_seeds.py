@@ -11,8 +11,6 @@ from orbit_lite.raft import RaftConfig
 from orbit_lite.raft.core import quorum
 from orbit_lite.testing.simulation import EFFECTS, KINDS, SimulationConfig, check_linearizability, run, run_seed
 
-BATCH = 12
-
 #: Seeds that once failed, when no run had an adversary, and why.
 ONCE = {
     36: "clients did not follow a leader's name to a node that joined later",
@@ -24,11 +22,17 @@ ONCE = {
 }
 
 
-@pytest.mark.parametrize("first", range(0, 10 * BATCH, BATCH))
-def test_no_rule_is_broken(first: int) -> None:
-    for seed in range(first, first + BATCH):
+def test_no_rule_is_broken_although_what_can_go_wrong_does() -> None:
+    """`nox -s simulate` goes on to seed 20,000."""
+    seen: Counter[str] = Counter()
+    for seed in range(40):
         report = run_seed(seed)
         assert not report.problem, f"orbit-lite sim --seeds 1 --first-seed {seed}: {report.rule}: {report.problem}"
+        seen.update(report.coverage)
+    assert len(set(KINDS) - set(seen)) <= 2
+    assert len(set(EFFECTS) - set(seen)) <= len(EFFECTS) // 4
+    assert seen["snapshot installed"]
+    assert seen["restart"]
 
 
 @pytest.mark.parametrize("seed", ONCE, ids=str)
@@ -42,16 +46,6 @@ def test_one_seed_is_one_run(nodes: int) -> None:
     first, second, other = run_seed(7, nodes), run_seed(7, nodes), run_seed(8, nodes)
     assert (first.digest, first.steps, first.time) == (second.digest, second.steps, second.time)
     assert first.digest != other.digest
-
-
-def test_what_can_go_wrong_does() -> None:
-    seen: Counter[str] = Counter()
-    for seed in range(40):
-        seen.update(run_seed(seed).coverage)
-    assert len(set(KINDS) - set(seen)) <= 2
-    assert len(set(EFFECTS) - set(seen)) <= len(EFFECTS) // 4
-    assert seen["snapshot installed"]
-    assert seen["restart"]
 
 
 @pytest.mark.parametrize("seconds", [0.8, 3.0])

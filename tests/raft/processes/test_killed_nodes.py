@@ -98,6 +98,7 @@ async def test_all_killed_at_once_come_back_with_all_that_was_acknowledged(proce
         await settle(cluster, load)
 
 
+@pytest.mark.crash
 @slow_to_start
 async def test_a_node_that_lost_its_disk_is_not_taken_for_the_one_it_was(processes: Processes) -> None:
     async with processes(3) as cluster:
@@ -119,6 +120,7 @@ async def test_a_node_that_lost_its_disk_is_not_taken_for_the_one_it_was(process
         assert verdict.ok is not False, str(verdict)
 
 
+@pytest.mark.crash
 @slow_to_start
 async def test_a_follower_far_behind_catches_up_by_snapshot_while_the_leader_stays(processes: Processes) -> None:
     patient = {"election_timeout_min": 3.0, "election_timeout_max": 4.0}  # a busy machine must not cause an election
