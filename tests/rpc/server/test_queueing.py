@@ -10,12 +10,15 @@ import pytest
 from grpclib.const import Cardinality, Handler
 
 from orbit_lite.errors import Executed, LoadShed
+from orbit_lite.fast import FAST
 from orbit_lite.rpc import ConnectionPool, Server, ServerConfig, TransportConfig, Unavailable
 from orbit_lite.rpc.wire.overload import is_critical
 from orbit_lite.security.permissions import METHODS
 
 WORK, VOTE = "/test.Busy/Work", "/orbit.consensus.RaftConsensus/RequestVote"
 IMPATIENT = ServerConfig(max_queue_time=0.005)
+#: On the plain path a server admits 32 calls at a time, so it needs more of them to see a standing queue.
+CALLS = 96 if FAST else 256
 
 
 class Busy:
@@ -35,7 +38,7 @@ class Busy:
 
 
 async def flood(channels: list[Any], path: str = WORK, **options: Any) -> list[BaseException]:
-    calls = (channels[n % len(channels)].unary_unary(path, b"", bytes, **options) for n in range(96))
+    calls = (channels[n % len(channels)].unary_unary(path, b"", bytes, **options) for n in range(CALLS))
     return [one for one in await asyncio.gather(*calls, return_exceptions=True) if isinstance(one, BaseException)]
 
 
@@ -47,7 +50,7 @@ async def test_late_calls_are_shed_without_running(connections: int) -> None:
         async with asyncio.timeout(40):
             while not (errors := await flood(channels)):
                 busy.ran = 0
-        assert busy.ran + len(errors) == 96
+        assert busy.ran + len(errors) == CALLS
         assert server.queue.shed == len(errors)
         for error in errors:
             assert isinstance(error, LoadShed)
@@ -63,7 +66,7 @@ async def test_a_pool_slows_a_burst_down_and_loses_no_call() -> None:
             while not server.queue.shed:
                 busy.ran = 0
                 assert not await flood([pool.channel(server.addresses[0])])
-        assert busy.ran == 96
+        assert busy.ran == CALLS
         samples: dict[str, Any] = {sample.name: sample.value for sample in pool.samples()}
         assert "orbit_pool_concurrency_limit" in samples
         assert samples["orbit_breaker_state"] == 0
