@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["Backoff", "Redial"]
+__all__ = ["FAILOVER", "Backoff", "Redial"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +26,10 @@ class Backoff:
         # Cap the exponent, so that the float cannot overflow.
         wait = min(self.longest, self.first * self.growth ** min(failures - 1, 100))
         return wait * (self.low + (self.high - self.low) * draw)
+
+
+#: Delays between the attempts of an actor call, with the default settings; see `RetryPolicy.failover`.
+FAILOVER = Backoff(0.1, 2.0, growth=2.0, low=0.5, high=1.0)
 
 
 class Redial:

@@ -40,7 +40,7 @@ from orbit_lite.actors.transactions.ports import OtherCoordinators
 from orbit_lite.actors.transactions.running import current_run, join_run, refuse_stream
 from orbit_lite.actors.values import values_of
 from orbit_lite.actors.views import ActorsDrained, ActorView
-from orbit_lite.backoff import Backoff
+from orbit_lite.backoff import FAILOVER, Backoff
 from orbit_lite.errors import (
     ConfigurationError,
     DeadlockError,
@@ -80,10 +80,12 @@ _log = logging.getLogger("orbit_lite.actors")
 
 _Result = TypeVar("_Result")
 
-#: Backoff and retry limit when the actor's node is shutting down or gone. They add up to a few seconds, in which a
+#: Retries when the actor's node is shutting down or gone. By default they take a few seconds, in which a
 #: restarting node hands off its actors. Calls that may have run, and calls to durable actors, are retried until their
 #: deadline: the cluster finds a new home when a dead node's lease expires.
-_PAUSE, _RETRIES = Backoff(0.05, 2.0, growth=2.0, low=0.5, high=1.0), 6
+_RETRIES = 5
+#: Before the only retry of a call in a transaction.
+_PAUSE = Backoff(0.05, low=0.5, high=1.0)
 #: Arguments above this size count twice while the message that brought them is kept, too.
 _LARGE = 4_096
 
@@ -93,8 +95,10 @@ class ActorSystem:
 
     registry: types hosted here; more may be registered at any time. invoker: calls other nodes. directory: says where
     each actor lives. records: keep the state of durable actors; None: this node hosts none, and runs no transactions.
-    coordinators: reaches the transactions of other nodes; None: there are no other nodes. `start` begins the sweep for
-    idle actors, `drain` and `close` end the system; or use `async with`.
+    coordinators: reaches the transactions of other nodes; None: there are no other nodes. backoff: between the attempts
+    of a call to another node; None: no retries.
+
+    `start` begins the sweep for idle actors, `drain` and `close` end the system; or use `async with`.
     """
 
     def __init__(
@@ -107,11 +111,13 @@ class ActorSystem:
         records: Records | None = None,
         coordinators: OtherCoordinators | None = None,
         config: ActorConfig | None = None,
+        backoff: Backoff | None = FAILOVER,
     ) -> None:
         self.node_id = node_id
         self.registry = registry
         self.config = config or ActorConfig()
         self._invoker = invoker
+        self._backoff = backoff
         self._tenancy = Tenancy(node_id, directory)
         self._in_flight = InFlight(self.config.call_memory_bytes)
         self._transactions = (
@@ -428,11 +434,13 @@ class ActorSystem:
         doubt: the first error after which the call may have run; then only a durable actor accepts a retry. Returns it.
         Raises the error if another attempt is useless.
         """
+        if self._backoff is None:
+            raise error
         now = asyncio.get_running_loop().time()
         if doubt is None and error.executed is not Executed.NO:
             doubt, call.attempt = error, Attempt.IF_DURABLE
             call.deadline = min(call.deadline, now + ANSWERS_KEPT / 2)
-        pause = _PAUSE.after(failures + 1, random.random())
+        pause = self._backoff.after(failures + 1, random.random())
         keeps_state = self._keeps_state(call)
         is_over = failures >= _RETRIES and not keeps_state if doubt is None else keeps_state is False
         is_useless = is_over or isinstance(error, OverloadedError | DeadlockError)

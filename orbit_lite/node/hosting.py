@@ -80,6 +80,7 @@ class Hosting:
             records=records,
             coordinators=TransactionPeers(self.peers, pool),
             config=config.actor_system.per_shard(count),
+            backoff=pool.policy.failover,
         )
         self._config = config
         self._pool = pool

@@ -72,8 +72,8 @@ class TransportConfig(Config):
     """Largest message in bytes, in both directions. Orbit-RS receives at most 4 MiB outside its TransactionService."""
 
     retry_attempts: int = whole(3, 0, 100)
-    """Retries of a failed call: 3 means at most 4 attempts. 0 = no retries. Neither this nor `[retry]` applies to
-    actor calls, Raft and etcd, whose retries must outlast a restart or an election."""
+    """Retries of a failed call: 3 means at most 4 attempts. 0 = no retries. Unless this is 0, actor calls get
+    as many as a failover takes, with the same backoff but at most 2 s apart. Raft and etcd always retry."""
 
     retry_backoff_initial: float = seconds(0.1, 0.0, 3600.0)
     """Upper bound of the delay before the first retry."""

@@ -13,7 +13,6 @@ import pytest
 
 from orbit_lite.actors import ActorConfig, ActorsDrained, ActorSystem, actor, driver
 from orbit_lite.actors.routing import refuse_repeat
-from orbit_lite.backoff import Backoff
 from orbit_lite.directory import Placement
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -343,11 +342,7 @@ async def test_two_nodes_that_each_think_the_other_hosts_an_actor_give_up(
         (InvocationFailed("no funds"), 1),
     ],
 )
-async def test_a_call_that_another_node_did_not_take_is_tried_again(
-    host: Host, monkeypatch: pytest.MonkeyPatch, error: OrbitError, times: int
-) -> None:
-    monkeypatch.setattr(driver, "_PAUSE", Backoff(0.0))
-
+async def test_a_call_that_another_node_did_not_take_is_tried_again(host: Host, error: OrbitError, times: int) -> None:
     class Leaving(Recorder):
         async def invoke(self, *args: Any, **options: Any) -> JsonText:
             result = await super().invoke(*args, **options)

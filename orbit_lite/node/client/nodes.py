@@ -45,8 +45,6 @@ _log = logging.getLogger("orbit_lite.node.client")
 
 #: Attempts to reach an actor's home directly, and the pauses after them.
 _MEETINGS, _PAUSE = 6, Backoff(growth=2.0)
-#: Backoff before a call is retried on a node where it failed.
-_AGAIN = Backoff(0.05, 2.0, growth=2.0, low=0.5, high=1.0)
 #: Minimum seconds before a failed home is called directly again.
 _AWAY = 0.5
 
@@ -203,6 +201,8 @@ class Failover:
         self._sent = sent
         self._tried: set[Way[ShardedPeer]] = set()
         self._pauses = 0
+        self._rule = None if nodes.rules is None else nodes.rules.retry
+        self._backoff = nodes.pool.policy.failover if self._rule is None else self._rule.backoff
 
     async def after(
         self, way: Way[ShardedPeer], error: OrbitError, deadline: float, doubt: OrbitError | None = None
@@ -215,7 +215,8 @@ class Failover:
         has_run = error.executed is not Executed.NO
         deadline = _within_scope(deadline)
         final = error if has_run or doubt is None else doubt
-        if not self._note(way, error) or (has_run and doubt is None) or monotonic() >= deadline:
+        may_resend = not has_run or (doubt is not None and self._backoff is not None)
+        if not self._note(way, error) or not may_resend or monotonic() >= deadline:
             raise final
         self._tried.add(way)
         try:
@@ -234,12 +235,12 @@ class Failover:
         return self._nodes.known(self._key, monotonic()) or await self._nodes.pick(deadline, self._tried)
 
     async def _pause(self, error: OrbitError, deadline: float) -> bool:
-        """Back off before retrying on a node. Return False at once if the deadline or retryPolicy forbids it."""
+        """Back off before retrying on a node. Return False at once if the deadline or the settings forbid it."""
         self._pauses += 1
-        rule = None if self._nodes.rules is None else self._nodes.rules.retry
-        if rule is not None and (self._pauses >= rule.attempts or error.code not in rule.codes):
+        rule, backoff = self._rule, self._backoff
+        if backoff is None or (rule is not None and (self._pauses >= rule.attempts or error.code not in rule.codes)):
             return False
-        pause = (_AGAIN if rule is None else rule.backoff).after(self._pauses, random.random())
+        pause = backoff.after(self._pauses, random.random())
         if monotonic() + pause >= deadline:
             return False
         await asyncio.sleep(pause)

@@ -8,9 +8,9 @@ which covers all attempts. A budget per endpoint keeps retries from multiplying 
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from orbit_lite.backoff import Backoff
+from orbit_lite.backoff import FAILOVER, Backoff
 from orbit_lite.errors import Executed, OrbitError, TimeoutError
 from orbit_lite.rpc.rpc_config import RetryConfig, TransportConfig
 from orbit_lite.rpc.wire.errors import RpcError
@@ -20,6 +20,8 @@ from orbit_lite.rpc.wire.overload import was_shed
 __all__ = ["PUSHBACK_METADATA", "RetryBudget", "RetryPolicy", "pushback_of"]
 
 _MILLISECONDS = re.compile(r"[0-9]{1,9}")
+#: Seconds. Calls that are retried until their deadline must not spin.
+_SHORTEST = 0.01
 
 
 class RetryBudget:
@@ -69,6 +71,19 @@ class RetryPolicy:
             low=1.0 - config.jitter,
             high=1.0,
         )
+
+    @property
+    def failover(self) -> Backoff | None:
+        """Delays between the attempts of an actor call; None = no retries.
+
+        Such a call must outlast the restart of a node, and find the actor's new home soon after. So neither the number
+        of attempts nor the budget ends it, and both delay and jitter have a limit.
+        """
+        if not self.transport.retry_attempts:
+            return None
+        backoff = self.backoff
+        first, longest = max(backoff.first, _SHORTEST), min(max(backoff.longest, _SHORTEST), FAILOVER.longest)
+        return replace(backoff, first=first, longest=longest, low=max(backoff.low, FAILOVER.low))
 
     def may_repeat(self, error: OrbitError, *, idempotent: bool) -> bool:
         """Return whether a retry is harmless and may help, apart from attempts, budget and deadline."""

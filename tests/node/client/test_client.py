@@ -117,6 +117,17 @@ async def call(client: OrbitClient, **options: Any) -> object:
     return await client.actor("Account", "a").invoke("get", **options)
 
 
+async def test_neither_client_nor_node_retries_if_retries_are_off(start: Any) -> None:
+    bad, transport = await start("bad"), TransportConfig(retry_attempts=0)
+    bad.error = DrainingError("it stops")
+    node = OrbitNode(port=0, transport=transport, placement={"Account": bad.node_id}, seed_nodes={bad.node_id: bad.url})
+    async with OrbitClient(bad.url, config=transport) as client, node:
+        for calls, caller in enumerate((client, node), 1):
+            with pytest.raises(DrainingError):
+                await caller.actor("Account", "a").invoke("get", timeout=5.0)
+            assert bad.calls == calls
+
+
 @pytest.mark.parametrize("error", [LeaseExpired("it is cut off", retryable=True), DrainingError("it stops")])
 async def test_a_node_that_is_cut_off_or_stops_spoils_no_call(start: Any, error: OrbitError) -> None:
     good, bad = await start("good"), await start("bad")
@@ -189,7 +200,7 @@ async def test_a_durable_actor_gets_a_call_again_that_may_have_run(start: Any) -
 async def test_a_client_goes_on_trying_until_the_calls_time_is_over(
     start: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite.node.client.nodes._AGAIN", Backoff(0.0001, 3600.0, growth=1e8))
+    monkeypatch.setattr("orbit_lite.rpc.RetryPolicy.failover", Backoff(0.0001, 3600.0, growth=1e8))
     node = await start("n1")
     node.error = DrainingError("it stops")
     async with OrbitClient(node.url) as client:
@@ -276,7 +287,7 @@ async def test_a_client_finds_nodes_by_dns_and_prefers_its_zone(start: Any) -> N
 
 
 async def test_a_shed_call_is_retried_for_as_long_as_it_has_time(start: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orbit_lite.node.client.nodes._AGAIN", Backoff(0.0))
+    monkeypatch.setattr("orbit_lite.rpc.RetryPolicy.failover", Backoff(0.0))
     busy, other = await start("busy"), await start("other")
     busy.error = other.error = LoadShed("too much")
     async with OrbitClient([busy.url, other.url]) as client:
@@ -312,7 +323,7 @@ async def test_a_node_may_be_replaced_while_a_call_pauses(start: Any, monkeypatc
         yield [new.url]
         await asyncio.Event().wait()
 
-    monkeypatch.setattr("orbit_lite.node.client.nodes._AGAIN", Announced())
+    monkeypatch.setattr("orbit_lite.rpc.RetryPolicy.failover", Announced())
     async with OrbitClient(nodes) as client:
         assert await call(client) == "new"
 

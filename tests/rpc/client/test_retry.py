@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_lite.backoff import FAILOVER, Backoff
 from orbit_lite.errors import ConnectError, ConnectionLost, Executed, OrbitError, OverloadedError, Status
 from orbit_lite.rpc.client.retry import PUSHBACK_METADATA, RetryBudget, RetryPolicy
 from orbit_lite.rpc.rpc_config import RetryConfig, TransportConfig
@@ -190,3 +191,18 @@ def test_without_a_budget_every_retry_is_made() -> None:
     config = RetryConfig(budget_tokens=0.0)
     budget = RetryBudget(config)
     assert all(decide(ConnectError("refused"), budget=budget, config=config) is not None for _ in range(50))
+
+
+@pytest.mark.parametrize(
+    ("transport", "config", "backoff"),
+    [
+        (TransportConfig(), RetryConfig(), FAILOVER),
+        (TransportConfig(retry_attempts=0), RetryConfig(), None),
+        (TransportConfig(retry_backoff_initial=0.2), RetryConfig(backoff_max=1, jitter=0), Backoff(0.2, 1, 2, 1, 1)),
+        (TransportConfig(retry_backoff_initial=0), RetryConfig(backoff_max=0), Backoff(0.01, 0.01, 2, 0.5, 1)),
+    ],
+)
+def test_actor_calls_back_off_as_the_settings_say_but_never_spin(
+    transport: TransportConfig, config: RetryConfig, backoff: Backoff | None
+) -> None:
+    assert RetryPolicy(transport, config).failover == backoff
