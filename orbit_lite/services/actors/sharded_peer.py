@@ -32,7 +32,7 @@ class ShardedPeer(ActorPeer):
         super().__init__(channel, **options)
         self.url = channel.endpoint.url
         #: Called with `urls` before the node's shards get other ports.
-        self.on_new_ports: Callable[[set[str]], None] = lambda _: None
+        self.on_new_ports: Callable[[set[str]], object] = lambda _: None
         self.limits: tuple[int | None, int | None] = None, None
         self._pool = pool
         self._probes = probes
