@@ -150,6 +150,16 @@ class Connection:
 
     # ---------------------------------------------------------------- output
 
+    @property
+    def has_output(self) -> bool:
+        """Whether there is output to take."""
+        return bool(self.out)
+
+    @property
+    def output_size(self) -> int:
+        """Bytes of output."""
+        return len(self.out)
+
     def take_output(self) -> bytearray:
         """Remove the output and return it, to be sent now."""
         out, self.out = self.out, bytearray()
@@ -392,7 +402,7 @@ class Connection:
                 self._widen(stream, short, lent=True)
 
     def is_held_up(self, stream: Stream) -> bool:
-        """Return whether the peer must wait for other messages to complete before it can complete this stream's."""
+        """Whether the peer must wait for other messages to complete before it can complete this stream's."""
         return self._lending is not None and self._lending.is_waiting(stream.id)
 
     def _lend(self) -> bool:

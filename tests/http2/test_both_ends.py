@@ -92,7 +92,7 @@ class BothEnds(RuleBasedStateMachine):
 
     def flush(self, source: End) -> None:
         target = self.server if source is self.client else self.client
-        if source.connection.out:
+        if source.connection.has_output:
             target.pipe.append(bytes(source.connection.take_output()))
 
     def deliver(self, end: End, size: int) -> None:
@@ -300,7 +300,7 @@ class BothEnds(RuleBasedStateMachine):
         assert self.server.connection.held == 0
         for end in self.ends:
             assert not end.connection.streams
-            assert not end.connection.out
+            assert not end.connection.has_output
             assert not end.pipe
             assert end.reader._pending == b""
 

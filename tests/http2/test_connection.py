@@ -621,7 +621,7 @@ def survives(reader: FrameReader, chunks: Iterable[bytes]) -> None:
         for chunk in (b"", PREFACE, SESSIONS[False]):
             assert reader.receive(chunk, 1.0) == []
         assert reader.handle_timer(1e9) == []
-        assert not connection.out
+        assert not connection.has_output
 
 
 @given(st.booleans(), st.booleans(), st.lists(st.binary(max_size=60) | FRAMES, max_size=20))

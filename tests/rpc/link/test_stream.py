@@ -179,7 +179,7 @@ async def test_large_messages_do_not_pile_up_until_the_turn_ends(pair: MakePair)
     joined, ours, _ = await opened(pair)
     for _ in range(BURST):
         assert ours.send_now(b"x" * 16_000)
-        assert len(joined.client.h2.out) < 64 * 1024
+        assert joined.client.h2.output_size < 64 * 1024
 
 
 @pytest.mark.fast_path
