@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from math import inf
 from typing import ClassVar, Protocol
 from weakref import ref
 
@@ -28,7 +27,6 @@ __all__ = [
     "call_scope",
     "current_call",
     "current_deadline",
-    "current_deadline_at",
     "current_metadata",
     "deadline_scope",
     "enter_call",
@@ -116,22 +114,12 @@ class CallContext:
         """This context; part of `Scope`."""
         return self
 
-    @property
-    def deadline_at(self) -> float:
-        """See `Scope`."""
-        return inf if self.deadline is None else self.deadline.at
-
 
 class Scope(Protocol):
     """The scope of running code: a call that is served, or a `deadline_scope`."""
 
     @property
     def deadline(self) -> Deadline | None: ...
-    @property
-    def deadline_at(self) -> float:
-        """The deadline in seconds of `time.monotonic()`, or inf."""
-        ...
-
     @property
     def context(self) -> CallContext | None: ...
     @property
@@ -149,11 +137,6 @@ class _Limited:
     has_ended: ClassVar[bool] = False
     deadline: Deadline | None
     around: Scope | None
-
-    @property
-    def deadline_at(self) -> float:
-        """See `Scope`."""
-        return inf if self.deadline is None else self.deadline.at
 
     @property
     def context(self) -> CallContext | None:
@@ -185,12 +168,6 @@ def current_deadline() -> Deadline | None:
     """Return the deadline of the running code, or None."""
     scope = _scope.get()
     return None if scope is None or scope.has_ended else scope.deadline
-
-
-def current_deadline_at() -> float:
-    """Return `current_deadline().at`, or inf. For speed: most calls need no Deadline."""
-    scope = _scope.get()
-    return inf if scope is None or scope.has_ended else scope.deadline_at
 
 
 def call_deadline(timeout: float | None, deadline: object | None) -> Deadline | None:

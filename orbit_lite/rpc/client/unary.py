@@ -14,7 +14,7 @@ from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.rpc.client.call import Caller, ClientCall
 from orbit_lite.rpc.client.target import UnaryMethod
-from orbit_lite.rpc.context import current_deadline_at
+from orbit_lite.rpc.context import current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.link.endings import forget_frames, undecodable
 from orbit_lite.rpc.link.stream import Stream
@@ -35,8 +35,9 @@ async def reply_of(
     target, method = channel.target, unary.method
     now = monotonic()
     at = now + timeout
-    if (outer := current_deadline_at()) < at:
-        at = outer
+    outer = current_deadline()
+    if outer is not None and outer.at < at:
+        at = outer.at
     if not FAST or target.interceptors or at <= now:
         return await _the_long_way(channel, method, request, at, metadata)
     try:

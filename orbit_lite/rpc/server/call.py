@@ -10,7 +10,6 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import cached_property
-from math import inf
 from time import monotonic
 from typing import Any, Generic, TypeVar, cast
 from weakref import ref
@@ -58,6 +57,17 @@ def _recorder(sizes: Histogram, method: Method) -> Callable[[int], None]:
     return sizes.new.append if method.is_unary else sizes.record
 
 
+def _measured(read: Callable[[bytes], Any], sizes: Histogram, method: Method) -> Callable[[bytes], Any]:
+    """Return `read`, but let it record the size of each message."""
+    record = _recorder(sizes, method)
+
+    def measure(data: bytes) -> Any:
+        record(len(data))
+        return read(data)
+
+    return measure
+
+
 class ServedMethod:
     """A method with the functions that decode its requests and encode its replies. packed: replies may be compressed.
 
@@ -65,7 +75,7 @@ class ServedMethod:
     stats: counts its calls, and measures its messages; None = nothing does.
     """
 
-    __slots__ = ("decode", "frame", "frame_packed", "max_size", "method", "record", "stats")
+    __slots__ = ("decode", "frame", "frame_packed", "max_size", "method", "stats")
 
     def __init__(self, method: Method, max_size: int, *, packed: bool, stats: MethodStats | None = None) -> None:
         self.method = method
@@ -73,11 +83,9 @@ class ServedMethod:
         #: Largest message in bytes, in both directions.
         self.max_size = max_size
         self.decode: Callable[[bytes], Any] = decoder(method.request_type)
-        #: Gets the size of each request.
-        self.record: Callable[[int], None] | None = None
         write, record = encoder(method.reply_type), None
         if stats is not None:
-            self.record = _recorder(stats.requests, method)
+            self.decode = _measured(self.decode, stats.requests, method)
             record = _recorder(stats.replies, method)
         #: Encodes a reply and adds its prefix.
         self.frame: Callable[[object], bytes] = framer(write, max_size, record=record)
@@ -137,13 +145,8 @@ class ServerCall(Generic[Q, R]):
             self._opening = PACKED_RESPONSE_HEAD
         #: When the call arrived, in seconds of `time.monotonic()`.
         self.started = monotonic()
-        #: See `Scope`.
-        self.deadline_at = inf if head.timeout is None else self.started + head.timeout
-
-    @property
-    def deadline(self) -> Deadline | None:
-        """When the caller stops waiting."""
-        return None if self.deadline_at == inf else Deadline(self.deadline_at)
+        #: When the caller stops waiting.
+        self.deadline = None if head.timeout is None else Deadline(self.started + head.timeout)
 
     @property
     def context(self) -> CallContext:
@@ -223,7 +226,11 @@ class ServerCall(Generic[Q, R]):
     def _take_ready(self) -> Q:
         """Return a stream's message that has been found already."""
         self.stream.turns -= 1
-        return self._read(self._reader.ready.popleft())
+        try:
+            message: Q = self._served.decode(self._reader.ready.popleft())
+        except OrbitError as error:
+            raise _undecodable(error) from error
+        return message
 
     def take_request(self) -> Q | None:
         """Return the request of a unary call if it is complete and was not taken yet. Raises as `recv_message`."""
@@ -233,14 +240,15 @@ class ServerCall(Generic[Q, R]):
         if whole is None:
             return None
         self._received = 1
-        return self._read(whole)
+        try:
+            message: Q = self._served.decode(whole)
+        except OrbitError as error:
+            raise _undecodable(error) from error
+        return message
 
     def _read(self, data: bytes) -> Q:
-        record, decode = self._served.record, self._served.decode
-        if record is not None:
-            record(len(data))
         try:
-            message: Q = decode(data)
+            message: Q = self._served.decode(data)
         except OrbitError as error:
             raise _undecodable(error) from error
         return message

@@ -330,10 +330,10 @@ class Server:
                 idle.pop()
         if FAST and not idle and not self._closing:  # if the handler has closed the server, nobody would end a new one
             idle.append(ParkedTask(stream.loop, self._park))
-        if head.timeout is not None and not call.is_over:
+        if (deadline := call.deadline) is not None and not call.is_over:
             if self._expiry is None:
                 self._expiry = Expiry(stream.loop, self._calls.values)
-            self._expiry.add(call, call.deadline_at)
+            self._expiry.add(call, deadline.at)
 
     def _park(self, parked: ParkedTask) -> bool:
         """Keep a task for later calls. Return False if it is not needed."""

@@ -9,15 +9,13 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable
 from contextlib import aclosing
 from functools import partial
-from math import inf
 from time import monotonic
 from typing import Any, Protocol
 
 from orbit_lite.converters.actors import read_call, read_short, write_result
 from orbit_lite.errors import ConversionError, DrainingError, OrbitError
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassingHandler
-from orbit_lite.rpc import Internal, Metadata, ServerCall, current_call, current_metadata
-from orbit_lite.rpc.context import current_deadline_at
+from orbit_lite.rpc import Internal, Metadata, ServerCall, current_call, current_deadline, current_metadata
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services.actors.peer import INVOKE, STREAM
@@ -101,8 +99,8 @@ class ActorsService(lite.ActorsBase):
             return None
         if self._allow is not None:
             self._allow(reference.addressable_type, method)
-        at = current_deadline_at()
-        timeout = None if at == inf else at - monotonic()
+        deadline = current_deadline()
+        timeout = None if deadline is None else deadline.at - monotonic()
         pass_on = None if forwards else partial(self._pass_on, data)
         return self._handler.handle_at_once(reference, method, arguments, call_id, timeout=timeout, pass_on=pass_on)
 
@@ -144,8 +142,8 @@ class ActorsService(lite.ActorsBase):
         check_invocation(request, self._allow)
         if len(request.call_id) > _LONGEST_ID:
             raise ConversionError("call_id", f"at most {_LONGEST_ID} characters are allowed")
-        at = current_deadline_at()
-        return request, attempts, None if at == inf else at - monotonic()
+        deadline = current_deadline()
+        return request, attempts, None if deadline is None else deadline.at - monotonic()
 
     async def _pass_on(self, call: bytes, node_id: NodeId, attempts: int, timeout: float) -> JsonText:
         metadata = _callers_metadata()
