@@ -178,6 +178,7 @@ class ActorSystem:
         try:
             if call.caller is not None and call.caller.hold is not None:
                 await call.caller.hold(call)
+                cell = self._cells.get(reference)  # the earlier one may have closed meanwhile
             while True:
                 if cell is None or not cell.may_run():
                     found = None

@@ -216,6 +216,18 @@ async def test_a_call_of_a_method_leaves_when_earlier_changes_are_durable(host: 
     assert await bob.invoke("get") == 5
 
 
+async def test_a_held_call_activates_an_actor_that_has_ended_meanwhile(host: Host, records: MemoryRecords) -> None:
+    system = host(Account, records=records)
+    alice, bob = system.ref("Account", "alice"), system.ref("Account", "bob")
+    await asyncio.gather(alice.invoke("get"), bob.invoke("credit", 1))
+    records.delay = lambda: 1.0
+    calls = start(alice, "credit", 5), start(alice, "send", 5, "bob")
+    await asyncio.sleep(0.5)
+    assert await system.deactivate_idle(now=now() + 1e6) == 1
+    await asyncio.gather(*calls)
+    assert await bob.invoke("get") == 6
+
+
 async def test_a_stream_gives_durable_values_and_commits_at_its_end(alice: ActorRef, records: MemoryRecords) -> None:
     await alice.invoke("get")
     records.delay = lambda: 1.0
