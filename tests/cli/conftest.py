@@ -143,7 +143,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
 @pytest.fixture
 def own_node(start: Start, tmp_path: Path) -> Iterator[dict[str, Any]]:
     """A node like `node` for a single test, which may drain or stop it."""
-    with serving(start, tmp_path) as ready:
+    with serving(start, tmp_path, "--node-id", "test:own") as ready:
         yield ready
 
 

@@ -15,14 +15,14 @@ from orbit_lite.cli.top import bars, looks
 Orbit = Callable[..., Any]
 
 
-def test_without_a_terminal_it_takes_one_look(orbit: Orbit, node: dict[str, Any]) -> None:
-    orbit("invoke", "-e", node["url"], "Echo", "a", "echo", "1")
-    orbit("invoke", "-e", node["url"], "Echo", "a", "refuse")
-    while "Echo.refuse" not in (found := orbit("top", "-e", node["url"])).out:
+def test_without_a_terminal_it_takes_one_look(orbit: Orbit, own_node: dict[str, Any]) -> None:
+    orbit("invoke", "-e", own_node["url"], "Echo", "a", "echo", "1")
+    orbit("invoke", "-e", own_node["url"], "Echo", "a", "refuse")
+    while "Echo.refuse" not in (found := orbit("top", "-e", own_node["url"])).out:
         assert found.status == 0, found.err  # the second with the calls is not over yet
     lines = found.out.splitlines()
     assert lines[0].startswith("1 of 1 nodes work")
-    assert any(line.startswith("test:one") and " up " in line for line in lines)
+    assert any(line.startswith("test:own") and " up " in line for line in lines)
     assert next(line for line in lines if "Echo.refuse" in line).split()[1:3] == ["1", "1"]
 
 
