@@ -309,7 +309,7 @@ def package(session: nox.Session) -> None:
         "python", "-m", "pip", "download", "--quiet", "--require-hashes", "-r", requirements, *pure, "-d", wheels
     )
     session.run(
-        *("pex", *map(str, Path("dist").glob("*.whl")), "--no-pypi", f"--find-links={wheels}"),
+        *("pex", "orbit-lite", *(f"--pre-resolved-dists={path}" for path in (*Path("dist").glob("*.whl"), wheels))),
         *("--console-script=orbit-lite", "--venv=prepend", "--interpreter-constraint=>=3.11"),
         *("--python-shebang=/usr/bin/env python3", "--output-file=dist/orbit-lite.pyz"),
     )

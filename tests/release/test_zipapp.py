@@ -40,9 +40,11 @@ def python(request: pytest.FixtureRequest) -> str:
             pytest.skip(f"no PyPy: {reason}")
     folders = [folder for folder in os.get_exec_path() if not Path(folder).with_name("pyvenv.cfg").exists()]
     found = shutil.which(name, path=os.pathsep.join(folders))
-    if found is None or subprocess.run([found, "-c", "import sys; sys.exit(sys.version_info < (3, 11))"]).returncode:
+    # Ask for the real path: a shim of pyenv does not work in another environment.
+    ask = "import sys; assert sys.version_info >= (3, 11); print(sys.executable, end='')"
+    if found is None or not (path := subprocess.run([found, "-c", ask], capture_output=True, text=True).stdout):
         pytest.skip(f"no {name} here, or it is too old")
-    return found
+    return path
 
 
 @pytest.fixture
