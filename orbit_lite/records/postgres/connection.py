@@ -54,6 +54,15 @@ class Conflict(StateUnavailable):
 
 
 class _Driver(native.Connection):  # type: ignore[misc]  # it has no types
+    _sock: Any = None
+
+    def __init__(self, user: str, **options: object) -> None:
+        try:
+            super().__init__(user, **options)
+        except BaseException:
+            self.close()  # the driver does not close itself if its first write fails
+            raise
+
     def check_replicated(self) -> None:
         """Raise if the server has stopped waiting for its standby. It reports success then, with a warning."""
         while self.notices:
@@ -62,7 +71,8 @@ class _Driver(native.Connection):  # type: ignore[misc]  # it has no types
 
     def close(self) -> None:
         """Close the socket's file, too. Else PyPy keeps a descriptor of each failed login until it collects garbage."""
-        file = self._sock
+        if (file := self._sock) is None:
+            return
         with suppress(native.Error, OSError):  # the connection has broken
             super().close()
         with suppress(OSError):
