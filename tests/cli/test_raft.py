@@ -65,7 +65,7 @@ def test_the_leader_shows_its_log_and_what_it_knows_of_its_followers(orbit: Orbi
         r"^role +leader in term [0-9]+$",
         r"^log +1\.\.[0-9]+, committed [0-9]+, applied [0-9]+$",
         rf"^{re.escape(identity(leader))} +(-|{leader.url}) +yes +leader +- +-$",
-        rf"^{re.escape(identity(follower))} +(-|{follower.url}) +yes +(replicate|probe) +[0-9]+ +[0-9.]+$",
+        rf"^{re.escape(identity(follower))} +{follower.url} +yes +(replicate|probe) +[0-9]+ +[0-9.]+$",
     ):
         assert re.search(expected, told.out, re.MULTILINE), expected
 

@@ -122,6 +122,7 @@ class NodeConsensus:
             backup=partial(backup, self.consensus, self._machines),
             add=self._admission.add,
             removed=self._lock_out,
+            addresses=self.transport.addresses,
         )
         return [*raft_services(self.consensus, voters_only={CERTIFICATES}), AdmissionService(self._admission), admin]
 

@@ -71,7 +71,8 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
 
     allow_remote: let other machines change the cluster and copy its data. backup: yields the bytes of a backup file, in
     pieces of at most 1 MiB; None = this node makes no backups. add: replaces `RaftConsensus.add_node`, which does not
-    check who answers at an address. removed: called with each node that was removed.
+    check who answers at an address. removed: called with each node that was removed. addresses: returns where this node
+    reaches its peers; the log has no address for a founder at first.
     """
 
     def __init__(
@@ -82,20 +83,23 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         backup: Callable[[], AsyncGenerator[bytes, None]] | None = None,
         add: AddNode | None = None,
         removed: Callable[[NodeId], Awaitable[None]] | None = None,
+        addresses: Callable[[], Mapping[NodeId, str]] = dict,
     ) -> None:
         self._consensus = consensus
         self._allow_remote = allow_remote
         self._backup = backup
         self._add: AddNode = add or consensus.add_node
         self._removed = removed
+        self._addresses = addresses
 
     async def get_raft_status(self, get_raft_status_request: lite.GetRaftStatusRequest) -> lite.GetRaftStatusResponse:
         consensus = self._consensus
         status = consensus.status()
         followers = {follower.node_id: follower for follower in status.followers}
-        members = []
+        members, addresses = [], self._addresses()
         for member in status.configuration.members:
-            answer = lite.RaftMember(node_id=str(member.node_id), address=member.address, voter=member.voter)
+            address = member.address or addresses.get(member.node_id, "")
+            answer = lite.RaftMember(node_id=str(member.node_id), address=address, voter=member.voter)
             if (follower := followers.get(member.node_id)) is not None:
                 answer.state = follower.state.value
                 answer.match_index = follower.match_index

@@ -194,6 +194,11 @@ async def test_any_node_takes_a_snapshot_of_its_own(cluster: Cluster) -> None:
         assert (await client.status()).snapshot_index == index > 0
 
 
+async def test_a_founder_has_an_address_before_the_log_knows_it(connect: Connect, cluster: Cluster) -> None:
+    client = RaftAdminClient(await connect(RaftAdminService(cluster.leader, addresses=lambda: {B: "http://b:1"})))
+    assert {member.node_id: member.address for member in (await client.status()).members} == {A: "", B: "http://b:1"}
+
+
 @pytest.mark.parametrize("name", ["", "("])
 async def test_a_name_that_cannot_be_read_changes_nothing(connect: Connect, cluster: Cluster, name: str) -> None:
     stub = lite.RaftAdminStub(await connect(RaftAdminService(cluster.leader)))
