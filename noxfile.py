@@ -160,10 +160,12 @@ def pure(session: nox.Session) -> None:
 @nox.session
 def lowest(session: nox.Session) -> None:
     """Run the tests on the lowest allowed version of every run-time dependency."""
-    constraints = Path(session.create_tmp()) / "lowest.txt"
+    constraints = session.cache_dir / "lowest.txt"  # `create_tmp` would move the tests' own projects into this one
     constraints.write_text("".join(f"{lower_bound(text)}\n" for text in PROJECT["project"]["dependencies"]))
     session.install(".[testing]", *groups("test", "peers"), "-c", str(constraints), env={"UV_CONSTRAINT": ""})
-    session.run("pytest", "-n", "auto", *session.posargs)
+    # These check the repository, with tools or texts that need newer versions of click and rich.
+    left_out = ("architecture/test_import_contracts.py", "docs/test_reference.py")
+    session.run("pytest", "-n", "auto", *(f"--ignore=tests/{name}" for name in left_out), *session.posargs)
 
 
 def lower_bound(text: str) -> str:

@@ -82,7 +82,7 @@ def print_table(columns: Sequence[Column], rows: Iterable[Sequence[object]], *, 
     if not lines:
         print(empty)
         return
-    table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
+    table = Table(box=None, padding=(0, 2, 0, 0), header_style="bold")
     for column, cells in zip(columns, zip(*lines, strict=True), strict=True):
         name, is_number = column.lstrip(">"), column.startswith(">")
         longest = max(cell_len(word) for text in (name, *cells) for word in text.split() or [""])
@@ -90,7 +90,8 @@ def print_table(columns: Sequence[Column], rows: Iterable[Sequence[object]], *, 
     for line in lines:
         table.add_row(*map(Text, line))
     out = console()
-    if sum(column.min_width or 0 for column in table.columns) + 2 * len(columns) - 2 > out.width:
+    out.width += 2  # for the last column's padding, which is stripped; older versions of rich miscount `pad_edge`
+    if sum(column.min_width or 0 for column in table.columns) + 2 * len(columns) > out.width:
         out.width = _PIPE_WIDTH
     with out.capture() as capture:
         out.print(table)
