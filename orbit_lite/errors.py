@@ -27,8 +27,8 @@ __all__ = [
     "AddressableNotFound",
     "AuthenticationError",
     "BreakerOpen",
-    "ChangeRefused",
     "ClusterError",
+    "CommitRefused",
     "ConfigurationError",
     "ConnectError",
     "ConnectionLost",
@@ -313,7 +313,7 @@ class LoadShed(OverloadedError):
     orb_code = "ORB-1320"
 
 
-class ChangeRefused(ClusterError):
+class CommitRefused(ClusterError):
     """A commit was refused because the actor has a newer life or record. Nothing has changed; a retry may succeed."""
 
     code = Status.ABORTED

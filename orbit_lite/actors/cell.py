@@ -33,8 +33,8 @@ from orbit_lite.actors.tenancy import Tenancy
 from orbit_lite.actors.transactions.circles import Circles
 from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.errors import (
-    ChangeRefused,
     ClusterError,
+    CommitRefused,
     DrainingError,
     Executed,
     InvocationFailed,
@@ -399,7 +399,7 @@ class Cell:
             self._is_unlocking = True  # the lock ends with its last call
             for call in self.around.in_flight:
                 if call.transaction == transaction and call.reference == self.reference:
-                    call.cut("its transaction was rolled back", ChangeRefused)
+                    call.cut("its transaction was rolled back", CommitRefused)
             return is_ours
         self._is_unlocking = False
         if not self._end_transaction(change):

@@ -26,7 +26,7 @@ from orbit_lite.actors.registry import ActorType, Method
 from orbit_lite.actors.routing import Moved
 from orbit_lite.actors.state import StateType, inherit
 from orbit_lite.errors import (
-    ChangeRefused,
+    CommitRefused,
     Executed,
     InvocationFailed,
     OrbitError,
@@ -151,7 +151,7 @@ class DurableCell(Cell):
                 raise
             executed = Executed.MAYBE if stage is Stage.SAVING else Executed.NO
             problem = f"{quote(call.method)} on {quote(str(call.reference))} depends on a state that was not saved"
-            may_repeat = error.retryable or not isinstance(error, ChangeRefused)
+            may_repeat = error.retryable or not isinstance(error, CommitRefused)
             raise type(error)(f"{problem}: {error.message}", executed=executed, retryable=may_repeat) from error
 
     def _begin(self, call: ActorCall, method: Method) -> Any:
@@ -372,12 +372,12 @@ class DurableCell(Cell):
             elif self.mailbox.current is None:
                 self.retire()
             for call in self.mailbox.running:
-                call.cut("the actor's state was not saved", ChangeRefused)
+                call.cut("the actor's state was not saved", CommitRefused)
 
     def _living(self) -> DurableLife:
-        """Return the actor's life. Raises ChangeRefused if it has ended."""
+        """Return the actor's life. Raises CommitRefused if it has ended."""
         if self.life is None:
-            raise ChangeRefused(f"{quote(str(self.reference))} begins a new life", executed=Executed.NO)
+            raise CommitRefused(f"{quote(str(self.reference))} begins a new life", executed=Executed.NO)
         return self.life
 
     # ------------------------------------------------------------ life

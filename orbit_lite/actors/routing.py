@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from orbit_lite.actors.registry import refusal
-from orbit_lite.errors import AddressableNotFound, ChangeRefused, InvocationFailed, Status
+from orbit_lite.errors import AddressableNotFound, CommitRefused, InvocationFailed, Status
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.shards import node_of
 
@@ -43,7 +43,7 @@ def refuse_repeat(reference: AddressableReference, method: str) -> InvocationFai
     return refusal(method, reference.addressable_type, reason, Status.FAILED_PRECONDITION)
 
 
-class Moved(ChangeRefused):
+class Moved(CommitRefused):
     """The actor left this node while the call waited. No caller sees this: the node routes the call again."""
 
 

@@ -182,7 +182,7 @@ class Records(Protocol):
         """Start making changes durable. Changes to one actor take effect in the order of the calls.
 
         The result completes when they are durable and applied on this node; it need not be awaited. It raises
-        ChangeRefused when nothing has changed, and StateUnknown when the outcome is unknown. A transaction whose id has
+        CommitRefused when nothing has changed, and StateUnknown when the outcome is unknown. A transaction whose id has
         committed before is refused, too; `recall` then has its outcome.
         """
         ...

@@ -12,7 +12,7 @@ from typing import Any
 from orbit_lite.actors.held import PREPARE, held_state
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.converters.records import actor_to_text
-from orbit_lite.errors import ChangeRefused, InvocationFailed
+from orbit_lite.errors import CommitRefused, InvocationFailed
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Json, Life, TransactionOperation
 from orbit_lite.records.journal import Journal
 
@@ -81,7 +81,7 @@ class HoldingJournal(Journal):
         change = Change(actor, life.epoch, life.version, life.version + 1, state)
         try:
             await self.commit(ChangeSet([change], transaction, begun=self.index))
-        except ChangeRefused:
+        except CommitRefused:
             return False
         return True
 

@@ -18,7 +18,7 @@ from typing import Any, Final, Protocol, TypeVar
 from orbit_lite.background import spawn
 from orbit_lite.converters.records import actor_to_text, call_from_proto, change_to_proto
 from orbit_lite.errors import (
-    ChangeRefused,
+    CommitRefused,
     DrainingError,
     Executed,
     OrbitError,
@@ -410,8 +410,8 @@ class Journal:
             waiting.clear()
 
 
-def _refusal(reason: str, *, retryable: bool = True) -> ChangeRefused:
-    return ChangeRefused(f"nothing has changed: {reason}", retryable=retryable)
+def _refusal(reason: str, *, retryable: bool = True) -> CommitRefused:
+    return CommitRefused(f"nothing has changed: {reason}", retryable=retryable)
 
 
 def _finish(waiting: asyncio.Future[_T], result: _T) -> None:

@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
-from orbit_lite.errors import AuthenticationError, ChangeRefused, ConfigurationError, OverloadedError, ParseError, quote
+from orbit_lite.errors import AuthenticationError, ConfigurationError, Executed, OverloadedError, ParseError, quote
 from orbit_lite.model import Identity, NodeId, Role
-from orbit_lite.rpc import FailedPrecondition
+from orbit_lite.rpc import FailedPrecondition, Unavailable
 from orbit_lite.security.authority import Authority, check_hosts, draw_serial
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.entries import Enrol, Entry, Invite, Issue, Revoke, Trust, Withdraw, encode
@@ -182,7 +182,7 @@ class Registrar:
 
     async def _sign(self, identity: Identity, serial: int, hosts: Sequence[str]) -> ClusterFile:
         if self.authority is None or self.lacks:
-            raise ChangeRefused("the authority is being replaced: try again")
+            raise Unavailable("the authority is being replaced: try again", executed=Executed.NO)
         return await asyncio.to_thread(
             self.authority.issue,
             identity,

@@ -147,7 +147,7 @@ CODES: dict[str, Explanation] = {
         "wait go on by themselves.",
     ),
     "ORB-1308": Explanation(
-        "ChangeRefused",
+        "CommitRefused",
         "The actor has moved to another node, or was changed there, while this change was saved. Nothing has changed.",
         "",
         "Repeat the call. Proxies do this by themselves where it is safe.",

@@ -12,7 +12,7 @@ import pytest
 
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.directory import Placement
-from orbit_lite.errors import ChangeRefused, NodeNotFound
+from orbit_lite.errors import CommitRefused, NodeNotFound
 from orbit_lite.model import AddressableReference, ChangeSet, InvocationRequest, JsonText, Life, NodeId
 from orbit_lite.testing.clock import VirtualTimeLoop
 
@@ -98,7 +98,7 @@ class MemoryRecords:
         changes, done = self._waiting.popleft()
         rows = [self.rows[change.actor] for change in changes.changes]
         if any((row.epoch, row.version) != (c.epoch, c.read) for row, c in zip(rows, changes.changes, strict=True)):
-            done.set_exception(ChangeRefused("the actor has a newer life or record"))
+            done.set_exception(CommitRefused("the actor has a newer life or record"))
             return
         for row, change in zip(rows, changes.changes, strict=True):
             row.version, row.state = change.version, change.state

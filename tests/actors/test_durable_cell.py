@@ -13,7 +13,7 @@ import pytest
 from orbit_lite.actors import ActorContext, ActorRef, ActorSystem, actor, durable_cell
 from orbit_lite.actors.calls import current_call
 from orbit_lite.errors import (
-    ChangeRefused,
+    CommitRefused,
     ConfigurationError,
     Executed,
     InvocationFailed,
@@ -269,7 +269,7 @@ async def test_a_lost_commit_fails_what_depends_on_it_and_the_rest_begins_a_new_
     records.rows[ALICE].epoch += 100  # as when another node has claimed the actor
     outcomes = await asyncio.gather(changing, reading, running, return_exceptions=True)
     for outcome in outcomes:
-        assert isinstance(outcome, ChangeRefused)
+        assert isinstance(outcome, CommitRefused)
         assert (outcome.executed, outcome.retryable) == (Executed.MAYBE, True)
     assert await waiting == 7
     assert records.claims == 2
@@ -278,7 +278,7 @@ async def test_a_lost_commit_fails_what_depends_on_it_and_the_rest_begins_a_new_
 async def test_an_idle_actor_begins_a_new_life_after_a_lost_commit(alice: ActorRef, records: MemoryRecords) -> None:
     await alice.invoke("credit", 5)
     records.rows[ALICE].epoch += 100
-    with pytest.raises(ChangeRefused):
+    with pytest.raises(CommitRefused):
         await alice.invoke("credit", 5)
     assert await alice.invoke("get") == 5
 
@@ -323,7 +323,7 @@ async def test_a_repeated_method_repeats_its_calls_under_the_same_ids(host: Host
     bob = system.ref("Account", "bob")
     await handle(system, "get", "[]", Attempt.FIRST, "id-0")
     records.rows[ALICE].epoch += 100
-    with pytest.raises(ChangeRefused):
+    with pytest.raises(CommitRefused):
         await handle(system, "send", '[5,"bob"]', Attempt.FIRST)
     assert await bob.invoke("get") == 5
     await handle(system, "send", '[5,"bob"]', Attempt.IF_DURABLE)

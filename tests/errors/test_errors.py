@@ -12,8 +12,8 @@ from orbit_lite.errors import (
     AddressableNotFound,
     AuthenticationError,
     BreakerOpen,
-    ChangeRefused,
     ClusterError,
+    CommitRefused,
     ConfigurationError,
     ConnectError,
     ConnectionLost,
@@ -70,7 +70,7 @@ MEANINGS: list[tuple[type[OrbitError], type, Status, Executed, bool, str]] = [
     (OverloadedError, ClusterError, Status.RESOURCE_EXHAUSTED, NO, True, "Cluster error: "),
     (LoadShed, OverloadedError, Status.UNAVAILABLE, NO, True, "Cluster error: "),
     (StateUnavailable, ClusterError, Status.UNAVAILABLE, NO, True, "Cluster error: "),
-    (ChangeRefused, ClusterError, Status.ABORTED, NO, True, "Cluster error: "),
+    (CommitRefused, ClusterError, Status.ABORTED, NO, True, "Cluster error: "),
     (StateUnknown, ClusterError, Status.UNAVAILABLE, MAYBE, False, "Cluster error: "),
     (TransactionAborted, ClusterError, Status.ABORTED, NO, False, "Cluster error: "),
     (TransactionInDoubt, ClusterError, Status.UNAVAILABLE, MAYBE, False, "Cluster error: "),
@@ -126,7 +126,7 @@ def test_an_error_is_retryable_only_where_a_retry_may_help() -> None:
         LoadShed,
         BreakerOpen,
         StateUnavailable,
-        ChangeRefused,
+        CommitRefused,
         DeadlockError,
     }
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite.errors import ChangeRefused
+from orbit_lite.errors import CommitRefused
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Life, Outcome, StringKey
 from orbit_lite.records import ACTORS, Journal, LoneLog, RecordsAdministration, RecordsMachine
 from orbit_lite.records.journal import Log
@@ -81,14 +81,14 @@ async def place(kind: Any, tmp_path: Path) -> AsyncIterator[Place]:
 async def test_a_commit_needs_the_latest_epoch_and_version(place: Place) -> None:
     first = await place.change(ALICE)
     await place.one.commit(ChangeSet([first]))
-    with pytest.raises(ChangeRefused, match="has version 1, not 0"):
+    with pytest.raises(CommitRefused, match="has version 1, not 0"):
         await place.one.commit(ChangeSet([first]))
     life = await place.other.claim(ALICE)
     assert life == Life(life.epoch, 1, b"1")
     assert life.epoch > first.epoch
     good = await place.change(BOB)
     late, beside = (place.one.commit(ChangeSet([one])) for one in (replace(first, read=1, version=2), good))
-    with pytest.raises(ChangeRefused, match="another life"):
+    with pytest.raises(CommitRefused, match="another life"):
         await late
     await beside
 
@@ -99,7 +99,7 @@ async def test_a_deleted_record_stays_deleted_and_its_answers_stay(place: Place)
     await place.save(ALICE, None)
     life = await place.other.claim(ALICE)
     assert life == Life(life.epoch, 0, None, {"c2": "8"})
-    with pytest.raises(ChangeRefused):
+    with pytest.raises(CommitRefused):
         await place.one.commit(ChangeSet([first]))
     assert [await place.other.answer(ALICE, call) for call in ("c1", "c2", "c3")] == ["7", "8", None]
     assert await place.other.answer(BOB, "c1") is None
@@ -124,7 +124,7 @@ async def test_a_claim_keeps_the_state_that_a_commit_of_the_same_entry_has_only_
 async def test_a_transaction_changes_nothing_if_an_actor_that_it_has_read_has_changed(place: Place) -> None:
     alice, bob = await place.change(ALICE), await place.change(BOB)
     await place.other.commit(ChangeSet([bob]))
-    with pytest.raises(ChangeRefused):
+    with pytest.raises(CommitRefused):
         await place.one.commit(ChangeSet([alice, replace(bob, version=0)], "t", "5", await place.begin("t")))
     assert await place.state(ALICE) is None
     assert await place.other.recall("t") is None
@@ -135,11 +135,11 @@ async def test_an_abort_refuses_earlier_attempts_and_an_id_commits_once(place: P
     for _ in range(2):
         begun = await place.begin("t")
         assert await place.other.settle("t") == Outcome(is_committed=False)
-        with pytest.raises(ChangeRefused, match="aborted"):
+        with pytest.raises(CommitRefused, match="aborted"):
             await place.one.commit(ChangeSet([alice], "t", "5", begun))
     begun = await place.begin("t")
     await place.one.commit(ChangeSet([alice], "t", "5", begun))
-    with pytest.raises(ChangeRefused, match="committed before"):
+    with pytest.raises(CommitRefused, match="committed before"):
         await place.other.commit(ChangeSet([bob], "t", "6", begun))
     assert await place.other.settle("t") == await place.other.begin("t") == Outcome(is_committed=True, result="5")
 

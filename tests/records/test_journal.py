@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Mapping
 
 import pytest
 
-from orbit_lite.errors import ChangeRefused, DrainingError, ParseError, StateUnknown
+from orbit_lite.errors import CommitRefused, DrainingError, ParseError, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Outcome
 from orbit_lite.raft import NotLeader, ProposalLost
 from orbit_lite.records import Journal, LoneLog, RecordsMachine
@@ -57,7 +57,7 @@ async def test_changes_of_one_actor_that_wait_together_become_one_entry(journal:
 async def test_a_change_of_an_earlier_life_is_refused(journal: Journal) -> None:
     epoch = (await journal.claim(ALICE)).epoch
     await journal.claim(ALICE)
-    with pytest.raises(ChangeRefused, match="another life"):
+    with pytest.raises(CommitRefused, match="another life"):
         await journal.commit(ChangeSet([change(ALICE, epoch, 0, b"late")]))
     assert (await journal.claim(ALICE)).state is None
 
@@ -65,7 +65,7 @@ async def test_a_change_of_an_earlier_life_is_refused(journal: Journal) -> None:
 async def test_a_transaction_changes_all_its_actors_or_none(journal: Journal) -> None:
     alice, bob = await asyncio.gather(journal.claim(ALICE), journal.claim(BOB))
     both = ChangeSet([change(ALICE, alice.epoch, 0, b"a"), change(BOB, bob.epoch, 1, b"b")], "t1", "5", journal.index)
-    with pytest.raises(ChangeRefused, match="version 0, not 1"):
+    with pytest.raises(CommitRefused, match="version 0, not 1"):
         await journal.commit(both)
     assert await journal.recall("t1") is None
     assert (await journal.claim(ALICE)).state is None
@@ -75,7 +75,7 @@ async def test_a_transaction_that_was_settled_never_commits(journal: Journal) ->
     epoch = (await journal.claim(ALICE)).epoch
     attempt = ChangeSet([change(ALICE, epoch, 0, b"a")], "t1", "5", journal.index)
     assert await journal.settle("t1") == Outcome(is_committed=False)
-    with pytest.raises(ChangeRefused, match="aborted"):
+    with pytest.raises(CommitRefused, match="aborted"):
         await journal.commit(attempt)
     await journal.commit(ChangeSet(attempt.changes, "t1", "5", journal.index))  # another attempt may
     assert await journal.settle("t1") == await journal.recall("t1") == Outcome(is_committed=True, result="5")
@@ -135,7 +135,7 @@ async def test_a_change_that_is_too_large_is_refused_alone(journal: Journal) -> 
     alice, bob = await asyncio.gather(journal.claim(ALICE), journal.claim(BOB))
     large = journal.commit(ChangeSet([change(ALICE, alice.epoch, 0, b"x" * (1 << 21))]))
     small = journal.commit(ChangeSet([change(BOB, bob.epoch, 0, b"x")]))
-    with pytest.raises(ChangeRefused, match="at most") as caught:
+    with pytest.raises(CommitRefused, match="at most") as caught:
         await large
     assert not caught.value.retryable
     await small
@@ -144,7 +144,7 @@ async def test_a_change_that_is_too_large_is_refused_alone(journal: Journal) -> 
 async def test_what_waits_at_the_end_is_refused(journal: Journal) -> None:
     epoch = (await journal.claim(ALICE)).epoch
     await journal.close()
-    with pytest.raises(ChangeRefused, match="shutting down"):
+    with pytest.raises(CommitRefused, match="shutting down"):
         await journal.commit(ChangeSet([change(ALICE, epoch, 0, b"late")]))
     with pytest.raises(DrainingError):
         await journal.claim(ALICE)
@@ -155,7 +155,7 @@ async def test_a_change_that_has_no_bytes_is_refused_alone(journal: Journal) -> 
     call = LaterCall("remind", BOB, "remind", "[]", due=1 << 70)
     wrong = journal.commit(ChangeSet([Change(ALICE, alice.epoch, 0, 1, b"", later=[call])]))
     right = journal.commit(ChangeSet([change(BOB, bob.epoch, 0, b"x")]))
-    with pytest.raises(ChangeRefused, match="outside the range"):
+    with pytest.raises(CommitRefused, match="outside the range"):
         await wrong
     await right
 

@@ -9,10 +9,10 @@ import pytest
 
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OverloadedError, ParseError
 from orbit_lite.model import Identity, NodeId, Role
-from orbit_lite.rpc import FailedPrecondition
+from orbit_lite.rpc import FailedPrecondition, Unavailable
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.entries import Enrol, encode
+from orbit_lite.security.entries import Enrol, Trust, encode
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.registrar import INVITED, MACHINE, Registrar
 from orbit_lite.security.signing import can_sign
@@ -232,3 +232,19 @@ async def test_a_client_that_missed_a_rotation_joins_again_under_its_name(office
     await registrar.issue(file.identity, by="1")
     await registrar.rotate(finish=True)
     assert await registrar.enrol((await registrar.invite(INVITED["client"], 60, once=True)).secret, "web", [])
+
+
+async def test_a_request_that_meets_a_new_authority_can_be_repeated(
+    office: Office, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    registrar, file = await founded(office)
+    new, propose = Authority.found(NOW), office.log.propose
+
+    async def overtaken(machine: str, data: bytes, *, timeout: float | None = None) -> bytes:
+        await propose(machine, encode(Trust(new.pair.certificate, new.expires)))
+        return await propose(machine, data)
+
+    monkeypatch.setattr(office.log, "propose", overtaken)
+    with pytest.raises(Unavailable, match="being replaced") as caught:
+        await registrar.issue(file.identity, by="1")
+    assert caught.value.retryable

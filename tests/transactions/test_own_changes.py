@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit_lite.errors import ChangeRefused, StateUnknown, TransactionAborted, TransactionInDoubt
+from orbit_lite.errors import CommitRefused, StateUnknown, TransactionAborted, TransactionInDoubt
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Life, TransactionOperation
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ class Rows:
     async def commit(self, changes: ChangeSet) -> None:
         for change in changes.changes:
             if self.rows[change.actor][:2] != (change.epoch, change.read):
-                raise ChangeRefused("another life has begun")
+                raise CommitRefused("another life has begun")
         for change in changes.changes:
             if change.state is None:
                 del self.rows[change.actor]
@@ -64,7 +64,7 @@ def test_all_commit_when_the_own_changes_are_committed(worlds: type[World]) -> N
 
 def test_all_abort_when_the_own_changes_are_refused(worlds: type[World]) -> None:
     async def refuse(marker: Change) -> None:
-        raise ChangeRefused("the account has changed")
+        raise CommitRefused("the account has changed")
 
     async def story(world: World) -> None:
         start(world)
@@ -109,7 +109,7 @@ def test_another_node_learns_from_the_records_what_a_dead_coordinator_decided(
         with pytest.raises(TransactionInDoubt):
             await world.nodes["n1"].driver.commit(OPERATIONS, own=commit)
         await world.settle()
-        with pytest.raises((ChangeRefused, KeyError)):  # the dead coordinator's commit comes too late
+        with pytest.raises((CommitRefused, KeyError)):  # the dead coordinator's commit comes too late
             await rows.commit(ChangeSet(markers))
 
     assert balances(worlds().run(story)) == [5 * is_committed] * 3

@@ -20,7 +20,7 @@ from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.actors.transactions.ports import Enlisted, OtherCoordinators
 from orbit_lite.actors.transactions.running import Joined, Run, run_transaction
 from orbit_lite.errors import (
-    ChangeRefused,
+    CommitRefused,
     ConfigurationError,
     Executed,
     InternalError,
@@ -390,7 +390,7 @@ class LocalRun:
         try:
             await commit(self._outside, own)
         except TransactionAborted as error:
-            raise ChangeRefused(error.message, retryable=error.retryable) from error
+            raise CommitRefused(error.message, retryable=error.retryable) from error
         except TransactionInDoubt as error:
             raise StateUnknown(error.message) from error
 
@@ -398,7 +398,7 @@ class LocalRun:
         name = changes.transaction
         try:
             await asyncio.shield(proposal)  # the caller may leave; the proposal continues
-        except ChangeRefused as error:
+        except CommitRefused as error:
             with suppress(OrbitError):  # the next attempt asks again
                 if self._is_named and (known := await self._transactions.recall(name)) is not None:
                     return known
@@ -410,7 +410,7 @@ class LocalRun:
 
     def _decided(self, proposal: asyncio.Future[None]) -> None:
         error = StateUnknown("the node was stopped") if proposal.cancelled() else proposal.exception()
-        if error is None or isinstance(error, ChangeRefused):
+        if error is None or isinstance(error, CommitRefused):
             self._coordinator.decide(is_committed=error is None)
         self._transactions.forget(self.attempt, is_aborted=self.state is State.ABORTED)
         if self.state is State.ABORTED:

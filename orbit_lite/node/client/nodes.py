@@ -15,8 +15,8 @@ from orbit_lite.backoff import Backoff
 from orbit_lite.converters import ConnectionInfoResponseConverter
 from orbit_lite.errors import (
     BreakerOpen,
-    ChangeRefused,
     ClusterError,
+    CommitRefused,
     ConnectError,
     ConnectionLost,
     DeadlockError,
@@ -260,7 +260,7 @@ class Failover:
                 nodes.unlearn(way)
         if isinstance(error, OverloadedError):
             return False  # the actor is overloaded, whichever node takes the call
-        if not isinstance(error, DeadlockError | ChangeRefused):  # those are about the actor
+        if not isinstance(error, DeadlockError | CommitRefused):  # those are about the actor
             nodes.avoid(way, monotonic() - self._sent if error.executed is Executed.NO else 0.0)
         return way is not nodes.only or not isinstance(error, ConnectError) or isinstance(error, BreakerOpen)
 

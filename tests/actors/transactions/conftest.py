@@ -14,7 +14,7 @@ import pytest
 from orbit_lite.actors import ActorConfig, ActorRegistry, ActorSystem
 from orbit_lite.actors.transactions.coordinator import State
 from orbit_lite.directory import Placement
-from orbit_lite.errors import ChangeRefused, ConnectError, OrbitError
+from orbit_lite.errors import CommitRefused, ConnectError, OrbitError
 from orbit_lite.model import (
     AddressableReference,
     Change,
@@ -68,12 +68,12 @@ class Log:
         name = changes.transaction
         end = self.ends.get(name)
         if isinstance(end, Outcome):
-            raise ChangeRefused(f"{name} has committed before")
+            raise CommitRefused(f"{name} has committed before")
         if end is not None and changes.begun < end.index:
-            raise ChangeRefused(f"{name} was aborted")
+            raise CommitRefused(f"{name} was aborted")
         for change in changes.changes:
             if self.rows[change.actor][:2] != (change.epoch, change.read):
-                raise ChangeRefused(f"{change.actor} has changed")
+                raise CommitRefused(f"{change.actor} has changed")
         for change in changes.changes:
             if change.version != change.read:
                 self.rows[change.actor] = change.epoch, change.version, change.state

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit_lite.errors import ChangeRefused, StateUnavailable
+from orbit_lite.errors import CommitRefused, StateUnavailable
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Life
 from orbit_lite.records import Journal, LoneLog, RecordsMachine
 from orbit_lite.records.postgres.moving import _copy, move_records, open_store
@@ -37,7 +37,7 @@ async def test_nobody_uses_records_that_are_moved_in_part_and_a_late_copy_change
         await move_records(store.database, log, machine, "group")
     with pytest.raises(StateUnavailable, match="not finished copying"):
         await open_store(store.database)
-    with pytest.raises(ChangeRefused, match="has moved its records"):
+    with pytest.raises(CommitRefused, match="has moved its records"):
         await old.commit(ChangeSet([Change(ALICE, epoch, 1, 2, b"2")]))
 
     machine.dies = False

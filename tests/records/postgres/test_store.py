@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit_lite.errors import ChangeRefused, ConfigurationError, Executed, StateUnavailable, StateUnknown
+from orbit_lite.errors import CommitRefused, ConfigurationError, Executed, StateUnavailable, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, TransactionEnd
 from orbit_lite.records import ACTORS, Journal
 from orbit_lite.records.ports import Counts
@@ -103,7 +103,7 @@ async def test_a_frozen_server_leaves_a_commit_unknown_and_a_dead_one_refuses_th
             await journal.commit(changes)
         assert "timed out" in store.problem
         postgres.kill()
-        with pytest.raises(ChangeRefused, match=r"nothing has changed.*refused"):
+        with pytest.raises(CommitRefused, match=r"nothing has changed.*refused"):
             await journal.commit(changes)
     finally:
         postgres.kill()
@@ -136,7 +136,7 @@ async def test_nodes_that_start_at_once_and_fight_for_an_actor_lose_no_commit(co
     for read in range(5):
         commits = [journal.commit(ChangeSet([replace(first, read=read, version=read + 1)])) for journal, _ in nodes]
         ends = await asyncio.gather(*commits, return_exceptions=True)
-        assert sorted(type(end).__name__ for end in ends) == [*["ChangeRefused"] * 3, "NoneType"]
+        assert sorted(type(end).__name__ for end in ends) == [*["CommitRefused"] * 3, "NoneType"]
 
 
 async def test_a_commit_is_refused_if_a_claim_ends_while_its_statement_runs(connect: Connect) -> None:
@@ -148,7 +148,7 @@ async def test_a_commit_is_refused_if_a_claim_ends_while_its_statement_runs(conn
     while not await other.database.reader.run("SELECT 1 FROM pg_locks WHERE NOT granted"):
         pass
     await other.database.writer.run("COMMIT")
-    with pytest.raises(ChangeRefused, match="another life"):
+    with pytest.raises(CommitRefused, match="another life"):
         await commit
 
 
@@ -197,7 +197,7 @@ async def test_an_attempt_whose_abort_may_be_forgotten_is_refused_also_by_a_node
     journal, store = await connect()
     changes = await change(journal)
     vars(store.database)["_read_ms"] -= 3_600_000
-    with pytest.raises(ChangeRefused, match="too long ago"):
+    with pytest.raises(CommitRefused, match="too long ago"):
         await journal.commit(replace(changes, transaction="t", begun=journal.index))
 
 
@@ -224,7 +224,7 @@ async def test_results_and_aborts_outlast_a_jump_of_the_servers_clock(connect: C
     await Upkeep(store).probe()
     await Upkeep(store).tidy()
     assert [(await journal.settle(name)).is_committed for name in ("paid", "late")] == [True, False]
-    with pytest.raises(ChangeRefused, match="aborted"):
+    with pytest.raises(CommitRefused, match="aborted"):
         await journal.commit(late)
     assert await store.database.read_clock("abs(ticked_ms - clock_ms) < 600000") == [True]  # it ticks again
 
