@@ -59,6 +59,7 @@ _NEXT: Mapping[tuple[StateType, Signal], StateType] = {
     (StateType.PREPARING, Signal.NOT_BEGUN): StateType.ABORTED,
     (StateType.COMMITTING, Signal.OVERRULED): StateType.ABORTING,
     (StateType.COMMITTING, Signal.LAST_ACKNOWLEDGEMENT): StateType.COMMITTED,
+    (StateType.ABORTING, Signal.NOT_BEGUN): StateType.ABORTED,  # its caller left while it began
     (StateType.ABORTING, Signal.OVERRULED): StateType.COMMITTING,
     (StateType.ABORTING, Signal.LAST_ACKNOWLEDGEMENT): StateType.ABORTED,
 }

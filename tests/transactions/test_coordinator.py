@@ -91,3 +91,12 @@ def test_no_order_of_answers_commits_without_all_votes_or_changes_the_outcome(in
             outcome.add(coordinator.state in (StateType.COMMITTING, StateType.COMMITTED))
         assert (coordinator.state in FINAL) is (not coordinator.unanswered)
     assert len(outcome) <= 1
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+def test_a_transaction_that_cannot_begin_ends_also_after_its_caller_has_left(has_left: bool) -> None:
+    coordinator = Coordinator([A])
+    if has_left:
+        coordinator.give_up("its caller has left")
+    coordinator.drop("the log did not take it in time")
+    assert coordinator.state is StateType.ABORTED
