@@ -11,6 +11,7 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import cache
 from itertools import count
@@ -24,6 +25,7 @@ from orbit_lite.fast import FAST
 from orbit_lite.security.certificates import Subject
 from orbit_lite.security.signing import can_sign, sign
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
+from orbit_lite.testing.processes.cluster import reserve
 
 # Examples take as long as the machine is busy, so no deadline and no complaint about slow generation:
 # the time limit of a test is pytest's. Where CI is set, Hypothesis would derandomize, and ignore the run's seed.
@@ -230,3 +232,10 @@ def postgres() -> Iterator[LocalPostgres]:
 def database_url(postgres: LocalPostgres) -> str:
     """The `state` for a cluster with a schema of its own."""
     return f"{postgres.url}?schema=test_{uuid.uuid4().hex}"
+
+
+@pytest.fixture(scope="module")
+def reserve_port() -> Iterator[Callable[[], int]]:
+    """Return a free port for a node. The system gives it to nobody else, also while the node is down."""
+    with ExitStack() as held:
+        yield lambda: held.enter_context(reserve()).getsockname()[1]

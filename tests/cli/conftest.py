@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import socket
 import subprocess
 import sys
 import time
@@ -210,19 +209,12 @@ def start_raft(start: Start) -> StartRaft:
 MakeNodes: TypeAlias = Callable[..., list[RaftNode]]
 
 
-@pytest.fixture(scope="session")
-def make_nodes() -> MakeNodes:
+@pytest.fixture(scope="module")
+def make_nodes(reserve_port: Callable[[], int]) -> MakeNodes:
     """Return nodes with these names, each with a free port and its own folder. They are not started."""
 
     def make(folder: Path, *names: str) -> list[RaftNode]:
-        taken = [socket.create_server(("127.0.0.1", 0)) for _ in names]
-        nodes = [
-            RaftNode(name, listener.getsockname()[1], folder / name)
-            for name, listener in zip(names, taken, strict=True)
-        ]
-        for listener in taken:
-            listener.close()
-        return nodes
+        return [RaftNode(name, reserve_port(), folder / name) for name in names]
 
     return make
 

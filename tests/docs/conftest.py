@@ -15,7 +15,6 @@ import select
 import shlex
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -92,10 +91,10 @@ class Program:
 class Reader:
     """Follows one page. folder: where its files are."""
 
-    def __init__(self, folder: Path, patch: pytest.MonkeyPatch) -> None:
+    def __init__(self, folder: Path, patch: pytest.MonkeyPatch, reserve_port: Callable[[], int]) -> None:
         self._folder = folder
         self._patch = patch
-        self._ports: defaultdict[str, int] = defaultdict(free_port)
+        self._ports: defaultdict[str, int] = defaultdict(reserve_port)
         self._running: dict[str, Program] = {}
         self._token = ""
         self.database = _DATABASE
@@ -325,12 +324,6 @@ STAND_INS: dict[str, Callable[[Sequence[str]], list[str]]] = {
 # ---------------------------------------------------------------- helpers
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port: int = listener.getsockname()[1]
-        return port
-
-
 def captured(program: Callable[[], int | None]) -> tuple[int, str]:
     """Run a program of ours within this process, which saves its start."""
     output = io.StringIO()
@@ -353,7 +346,7 @@ def pattern(shown: str) -> str:
 
 
 @pytest.fixture
-def reader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reader]:
+def reader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reserve_port: Callable[[], int]) -> Iterator[Reader]:
     for name in os.environ:
         if name.startswith("ORBIT_"):
             monkeypatch.delenv(name)
@@ -367,6 +360,6 @@ def reader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reader]:
     defaults = NodeConfig.__init__.__kwdefaults__
     assert defaults is not None
     monkeypatch.setitem(defaults, "port", 0)  # for programs that name no port
-    reader = Reader(tmp_path, monkeypatch)
+    reader = Reader(tmp_path, monkeypatch, reserve_port)
     yield reader
     reader.leave()

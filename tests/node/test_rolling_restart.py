@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import socket
+from collections.abc import Callable
 
 import pytest
 
@@ -28,14 +28,6 @@ class Teller:
         return await self.context.actor("Teller", other).invoke("where")
 
 
-def free_ports(count: int) -> list[int]:
-    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [listener.getsockname()[1] for listener in listeners]
-    for listener in listeners:
-        listener.close()
-    return ports
-
-
 async def started(number: int, ports: list[int], shards: int) -> OrbitNode:
     seeds = {NodeId(f"n{other}"): f"http://127.0.0.1:{port}" for other, port in enumerate(ports) if other != number}
     config = NodeConfig(node_id=NodeId(f"n{number}"), port=ports[number], announce_interval=0.1, seed_nodes=seeds)
@@ -53,8 +45,8 @@ async def settled(nodes: list[OrbitNode]) -> None:
 
 
 @pytest.mark.parametrize("shards", [1, 2])
-async def test_a_rolling_restart_under_load_loses_no_call(shards: int) -> None:
-    ports = free_ports(3)
+async def test_a_rolling_restart_under_load_loses_no_call(reserve_port: Callable[[], int], shards: int) -> None:
+    ports = [reserve_port() for _ in range(3)]
     nodes = [await started(number, ports, shards) for number in range(3)]
     await settled(nodes)
     calls, is_over = 0, False

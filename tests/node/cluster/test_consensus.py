@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
@@ -18,14 +17,6 @@ from orbit_lite.node.admin.health import LIVENESS
 from orbit_lite.raft import NotLeader, RaftConfig
 from orbit_lite.rpc import Channel
 from orbit_lite.services import AdminClient, RaftAdminClient, RaftReport, ServingStatus
-
-
-def free_ports(count: int) -> list[int]:
-    taken = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [listener.getsockname()[1] for listener in taken]
-    for listener in taken:
-        listener.close()
-    return ports
 
 
 class Ledger:
@@ -44,9 +35,9 @@ class Ledger:
 
 
 class Cluster:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, reserve_port: Callable[[], int]) -> None:
         self.folder = folder
-        self.ports = dict(zip((NodeId(f"n{number}") for number in range(1, 5)), free_ports(4), strict=True))
+        self.ports = {NodeId(f"n{number}"): reserve_port() for number in range(1, 5)}
         self.nodes: dict[NodeId, OrbitNode] = {}
         self.ledgers: dict[NodeId, Ledger] = {}
 
@@ -83,8 +74,8 @@ async def until_member(node: OrbitNode) -> None:
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
-    found = Cluster(tmp_path)
+async def cluster(tmp_path: Path, reserve_port: Callable[[], int]) -> AsyncIterator[Cluster]:
+    found = Cluster(tmp_path, reserve_port)
     await asyncio.gather(*(found.start(name) for name in list(found.ports)[:3]))
     yield found
     await asyncio.gather(*(node.stop() for node in found.nodes.values()))

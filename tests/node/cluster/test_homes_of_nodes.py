@@ -6,9 +6,8 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import weakref
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -61,14 +60,10 @@ class Lodger:
 
 
 class Cluster:
-    def __init__(self, folder: Path, lease: float) -> None:
-        listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
-        ports = [listener.getsockname()[1] for listener in listeners]
-        for listener in listeners:
-            listener.close()
+    def __init__(self, folder: Path, lease: float, reserve_port: Callable[[], int]) -> None:
         self.folder = folder
         self.lease = lease
-        self.ports = {NodeId(f"n{number}"): port for number, port in enumerate(ports, 1)}
+        self.ports = {NodeId(f"n{number}"): reserve_port() for number in range(1, 4)}
         self.nodes: dict[str, OrbitNode] = {}
 
     async def start(self, name: NodeId) -> OrbitNode:
@@ -128,17 +123,10 @@ def lease() -> float:
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path, lease: float) -> AsyncIterator[Cluster]:
+async def cluster(tmp_path: Path, lease: float, reserve_port: Callable[[], int]) -> AsyncIterator[Cluster]:
     ACTIVE.clear()
-    for attempt in range(3):  # another program may take a port before the node does
-        found = Cluster(tmp_path / str(attempt), lease)
-        started = await asyncio.gather(*(found.start(name) for name in found.ports), return_exceptions=True)
-        problems = [problem for problem in started if isinstance(problem, BaseException)]
-        if not problems:
-            break
-        await found.stop()
-    else:
-        raise problems[0]
+    found = Cluster(tmp_path, lease, reserve_port)
+    await asyncio.gather(*(found.start(name) for name in found.ports))
     yield found
     await found.stop()
 

@@ -108,8 +108,8 @@ class Shop:
 
 
 @pytest.fixture
-async def shop(tmp_path: Path, unused_tcp_port_factory: Callable[[], int]) -> AsyncIterator[Shop]:
-    shop = Shop(tmp_path, (unused_tcp_port_factory(), unused_tcp_port_factory()), Journal())
+async def shop(tmp_path: Path, reserve_port: Callable[[], int]) -> AsyncIterator[Shop]:
+    shop = Shop(tmp_path, (reserve_port(), reserve_port()), Journal())
     await shop.start()
     await shop.node.actor("Account", "alice").invoke("credit", 100)
     await shop.warehouse.actor("Stock", "tea").invoke("add", 10)
