@@ -7,6 +7,7 @@ import json
 import shutil
 import socket
 import subprocess
+import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator
 from contextlib import suppress
@@ -77,8 +78,12 @@ async def test_prometheus_scrapes_a_node_and_loads_the_alerts(node: OrbitNode, t
     )
 
     def ask(path: str) -> Any:
-        with urllib.request.urlopen(f"http://{address}/api/v1/{path}", timeout=5) as reply:
-            return json.load(reply)["data"]
+        try:
+            with urllib.request.urlopen(f"http://{address}/api/v1/{path}", timeout=5) as reply:
+                return json.load(reply)["data"]
+        except urllib.error.HTTPError as error:
+            error.close()  # it holds the reply open
+            raise
 
     try:
         found: list[Any] = []
