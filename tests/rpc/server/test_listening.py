@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import resource
 import socket
+import sys
 
 import pytest
 
@@ -27,7 +28,7 @@ async def test_connections_are_accepted_a_few_at_a_time_and_the_system_keeps_the
     while len(made) < len(clients):
         await asyncio.sleep(0)
         most, before = max(most, len(made) - before), len(made)
-    assert most <= 17  # newer versions of asyncio accept one more than they are asked to
+    assert most <= (17 if sys.version_info >= (3, 13) else 16)  # newer asyncio accepts one more than it is asked to
     listeners.stop()
     for client in clients:
         client.close()
