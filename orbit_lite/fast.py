@@ -14,7 +14,7 @@ The last column counts Python calls at both ends of a tiny unary call, which tak
 | `rpc.link.connection`, `rpc.link.stream`, `rpc.client.call` and `rpc.server.call` send and receive without a coroutine unless they must wait | `open_stream`, `send_data`, `read` | 200; 47 a message |
 | `rpc.link.wakeup` resumes a task as soon as its message is read | resumes it in the loop's next iteration | 7, and that iteration |
 | `rpc.server.serving` and `rpc.server.routes` start handlers eagerly, without betterproto's wrapper | a task for each call | 21, and the task |
-| `actors.at_once` starts a method eagerly, and tracks the call only if it waits; `actors.driver` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer | |
+| `actors.at_once` runs a method without `await` in one step; `actors.driver` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer | |
 | `converters.actors` and `converters.commands` parse our own encoding by position | the parsers of protobuf and JSON | |
 
 The codec's compiled functions have no plain path. Tests compare them with google.protobuf.

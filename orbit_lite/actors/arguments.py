@@ -111,6 +111,8 @@ def render_json(value: object, name: str) -> str:
 
     Raises SerializationError when it is not a JSON value; the message begins with `name`.
     """
+    if type(value) is int and -_SMALL < value < _SMALL:
+        return repr(value)
     texts = _simple_texts((value,))
     return write_json(json_copy(value, name)) if texts is None else texts[0]
 

@@ -15,7 +15,7 @@ import math
 import secrets
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Any
+from typing import Any, Final
 from zlib import crc32
 
 from orbit_lite.actors.mailbox import Call
@@ -23,7 +23,7 @@ from orbit_lite.actors.registry import refusal
 from orbit_lite.errors import DrainingError, Executed, OrbitError, Status, TimeoutError, quote
 from orbit_lite.model import Attempt, Json, JsonText, NodeId
 
-__all__ = ["ActorCall", "Stage", "call_ids", "current_call"]
+__all__ = ["RUNNING", "SEEKING", "ActorCall", "Stage", "call_ids", "current_call"]
 
 #: The call whose method or hook runs now, also in the tasks that it started.
 current_call: contextvars.ContextVar[ActorCall | None] = contextvars.ContextVar("orbit_lite.actor_call", default=None)
@@ -46,6 +46,9 @@ class Stage(enum.Enum):
     HELD = "while earlier changes of its caller were saved"
 
 
+#: For speed: see `mailbox.IDLE`.
+SEEKING: Final = Stage.SEEKING
+RUNNING: Final = Stage.RUNNING
 _BEGUN = (Stage.RUNNING, Stage.SAVING)
 
 

@@ -10,22 +10,20 @@ The instance comes and goes with activation; the cell stays as long as calls wai
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
-import secrets
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import Any, ClassVar, TypeVar
+from typing import Any, TypeVar
 
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.arguments import parse_arguments, parsed_size, render_json
-from orbit_lite.actors.calls import ActorCall, Stage, current_call
+from orbit_lite.actors.calls import RUNNING, ActorCall, Stage, current_call
+from orbit_lite.actors.failures import lease_over, method_failed
 from orbit_lite.actors.in_flight import InFlight
 from orbit_lite.actors.mailbox import BUSY, Mailbox, MailboxState
 from orbit_lite.actors.places import Places
 from orbit_lite.actors.ports import ActorCaller
-from orbit_lite.actors.raised import write_exception
 from orbit_lite.actors.reference import ActorContext
 from orbit_lite.actors.registry import ActorType, Method
 from orbit_lite.actors.routing import Moved
@@ -40,7 +38,6 @@ from orbit_lite.errors import (
     InvocationFailed,
     LeaseExpired,
     OrbitError,
-    SerializationError,
     TransactionAborted,
     quote,
 )
@@ -83,8 +80,6 @@ class Cell:
 
     reference: as `ActorType.canonical` returns it. epoch: of the actor's life here; see `Homes.epoch_of`.
     """
-
-    keeps_state: ClassVar[bool] = False
 
     __slots__ = (
         "_activation",
@@ -150,54 +145,32 @@ class Cell:
         try:
             if not is_first and self.epoch and not self.may_run():
                 raise self._lease_over(call, Executed.NO)
-            call.enter(Stage.RUNNING)
+            call.enter(RUNNING)
             work = self._begin(call, method)
             if sink is not None:
                 work = self._pour(call, work, give, sink)
-            return await self._complete(call, work, give, gives_many=sink is not None)
+            try:
+                result = await work
+            except BaseException as error:
+                if (told := self._told(call, error)) is None:
+                    raise
+                raise told from error
+            if call.ending is not None:
+                call.was_cut()  # the method returned anyway
+            if self.epoch and not self.may_run():
+                raise self._lease_over(call, Executed.MAYBE)
+            return self._result(call, result, give) if sink is None else give(None, "the result")
         finally:
-            self._leave(call, token)
-
-    async def go_on(
-        self,
-        call: ActorCall,
-        work: Awaitable[Any],
-        token: contextvars.Token[ActorCall | None],
-        give: Callable[[object, str], _Result],
-    ) -> _Result:
-        """Run the rest of a method that has begun already; see `at_once.Begun`."""
-        try:
-            return await self._complete(call, work, give)
-        finally:
-            self._leave(call, token)
-
-    async def _complete(
-        self, call: ActorCall, work: Awaitable[Any], give: Callable[[object, str], _Result], *, gives_many: bool = False
-    ) -> _Result:
-        """Wait for a method to finish, and return the caller's result."""
-        try:
-            result = await work
-        except BaseException as error:
-            if (told := self._told(call, error)) is None:
-                raise
-            raise told from error
-        if call.ending is not None:
-            call.was_cut()  # the method returned anyway
-        if self.epoch and not self.may_run():
-            raise self._lease_over(call, Executed.MAYBE)
-        return give(None, "the result") if gives_many else self._result(call, result, give)
-
-    def _leave(self, call: ActorCall, token: contextvars.Token[ActorCall | None]) -> None:
-        current_call.reset(token)
-        self.calls += 1
-        self.pass_on(call)
+            current_call.reset(token)
+            self.calls += 1
+            self.pass_on(call)
 
     def _method_for(self, call: ActorCall, *, gives_many: bool) -> Method:
         """Return the call's method. Raises InvocationFailed if there is none for it, or if it would wait for itself."""
         try:
             method = self.actor_type.methods.get(call.method) or self.actor_type.method(call.method)
             if method.gives_many is not gives_many:
-                raise method.refuse_form(self.actor_type.name)
+                raise method.refuse_form()
             if call.parent is not None and not self.actor_type.is_reentrant:
                 call.refuse_circle()
         except OrbitError:
@@ -269,17 +242,15 @@ class Cell:
                 self.around.in_flight.grow(call, size - call.size)
             arguments = tuple(parse_arguments(arguments))
         if tuple(map(type, arguments)) not in method.fitting:
-            arguments = method.take(self.actor_type.name, arguments)
+            arguments = method.take(arguments)
         return method.function(self.instance, *arguments)
 
     def _result(self, call: ActorCall, result: object, give: Callable[[object, str], _Result]) -> _Result:
-        form = self.actor_type.methods[call.method].result
         try:
-            return give(result if form is None else form.dump(result, "the result"), "the result")
-        except SerializationError as error:
-            problem = f"returned no JSON: {error.message}"
-            call.refused = InvocationFailed.of(call.method, self.actor_type.name, problem)
-            raise call.refused from None
+            return self.actor_type.methods[call.method].write_result(result, give)
+        except InvocationFailed as error:
+            call.refused = error
+            raise
 
     def pass_on(self, call: ActorCall) -> None:
         """End the turn of a call, and begin what comes next."""
@@ -335,34 +306,7 @@ class Cell:
             return call.ending
         if call.transaction is not None and isinstance(error, TransactionAborted):
             return error
-        return self._failed(call.method, error, "") if call.blames(error) else None
-
-    def _failed(self, method: str, cause: BaseException, doing: str) -> InvocationFailed:
-        """Return the caller's error.
-
-        It has the text of an InvocationFailed or of a registered exception, but only the class of any other error.
-        """
-        name = self.actor_type.name
-        if type(cause) in self.actor_type.errors:
-            text = str(cause)
-            failed = InvocationFailed.of(method, name, f"{type(cause).__name__}{text and f': {text}'}")
-            failed.raised = write_exception(cause)
-            return failed
-        if isinstance(cause, InvocationFailed):
-            return InvocationFailed.of(method, name, cause.message)
-        if isinstance(cause, AttributeError) and cause.name == "state" and self.actor_type.state is None:
-            cause.add_note(f"The class has to annotate it, such as `state: {name}State`. Then the cluster keeps it.")
-        mark = secrets.token_hex(4)
-        _log.error(
-            "%s of %s raised %s (reference %s)",
-            method,
-            quote(str(self.reference)),
-            type(cause).__name__,
-            mark,
-            exc_info=cause,
-            extra={"method": f"{name}.{method}", "code": InvocationFailed.orb_code},
-        )
-        return InvocationFailed.of(method, name, f"{doing}{type(cause).__name__} (reference {mark})")
+        return method_failed(self.actor_type, self.reference, call.method, error) if call.blames(error) else None
 
     # ------------------------------------------------------------ transactions
 
@@ -440,10 +384,7 @@ class Cell:
         return True
 
     def _lease_over(self, call: ActorCall, executed: Executed) -> LeaseExpired:
-        what = f"{quote(call.method)} on {quote(str(self.reference))}"
-        when = "before it ran" if executed is Executed.NO else "while it ran"
-        problem = f"node {self.around.node_id} lost the right to run the actor {when}"
-        return LeaseExpired(f"{what}: {problem}", executed=executed)
+        return lease_over(self.around.node_id, self.reference, call.method, executed)
 
     # ------------------------------------------------------------ life
 
@@ -503,7 +444,7 @@ class Cell:
         except BaseException as error:
             if not hook.blames(error):
                 raise
-            self._failed("on_deactivate", error, "")
+            method_failed(self.actor_type, self.reference, "on_deactivate", error)  # logs it
         finally:
             hook.end()
 
@@ -537,7 +478,7 @@ class Cell:
         if isinstance(cause, ClusterError) and cause.retryable:
             self._close(cause)  # it may succeed later, or on another node
         else:
-            self._close(self._failed("on_activate", cause, "not activated: "))
+            self._close(method_failed(self.actor_type, self.reference, "on_activate", cause, "not activated: "))
 
     def _close(self, error: OrbitError) -> None:
         self.instance = None

@@ -22,10 +22,11 @@ from typing import Any, Self, TypeVar
 
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.arguments import hold_arguments, json_copy, parse_result, render_arguments, render_json
-from orbit_lite.actors.at_once import Begun, run_at_once
+from orbit_lite.actors.at_once import AtOnce
 from orbit_lite.actors.calls import ActorCall, Stage, call_ids, current_call
 from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.durable_cell import DurableCell
+from orbit_lite.actors.failures import failure_kind
 from orbit_lite.actors.in_flight import InFlight
 from orbit_lite.actors.population import Population
 from orbit_lite.actors.ports import OtherNodes
@@ -47,7 +48,6 @@ from orbit_lite.errors import (
     DrainingError,
     Executed,
     LoadShed,
-    NetworkError,
     OrbitError,
     OverloadedError,
     TimeoutError,
@@ -151,6 +151,7 @@ class ActorSystem:
         self._gate: asyncio.Event | None = None
         #: The calls that `handle` has served, as `Type.method`, even those for other nodes.
         self.stats = CallStats()
+        self._at_once = AtOnce(self, self.stats)
 
     @cached_property
     def _loop(self) -> asyncio.AbstractEventLoop:
@@ -204,7 +205,7 @@ class ActorSystem:
             self.stats.method(f"{reference.addressable_type}.{method}").latency.record(monotonic() - began)
             return result
         except BaseException as error:
-            if failure := _kind(error, is_away=isinstance(found, Forward)):
+            if failure := failure_kind(error, is_away=isinstance(found, Forward)):
                 self._count(reference.addressable_type, method, failure, began)
             if doubt is not None and isinstance(error, OrbitError) and error.executed is Executed.NO:
                 raise doubt from error
@@ -296,7 +297,7 @@ class ActorSystem:
                     if call.attempt > request.attempt:  # its method began here, and yielded to a transaction
                         request, pass_on = dataclasses.replace(request, attempt=call.attempt), None
         except BaseException as error:
-            failure = _kind(error, is_away=isinstance(found, Forward))
+            failure = failure_kind(error, is_away=isinstance(found, Forward))
             raise
         finally:
             if call is not None:
@@ -304,62 +305,38 @@ class ActorSystem:
             if failure or not isinstance(found, Forward):
                 self._count(request.reference.addressable_type, request.method, failure, began)
 
-    def handle_at_once(
-        self,
-        reference: AddressableReference,
-        method: str,
-        arguments: JsonText,
-        call_id: str,
-        *,
-        timeout: float | None = None,
-        pass_on: PassOn | None = None,
-    ) -> str | Awaitable[JsonText] | None:
-        """Begin to serve a call whose actor is idle here, or lives elsewhere; PassingHandler. Raises as `handle`."""
-        if self._is_draining or self._gate is not None or not self._in_flight.has_room(len(arguments)):
+    def run_at_once(self, reference: AddressableReference, method: str, arguments: JsonText) -> str | None:
+        """Serve a call in one step; see `PassingHandler` and `at_once`. Raises as `handle`."""
+        cell = self._cells.get(reference)
+        if cell is None or self._is_draining or self._gate is not None:
+            return None
+        return self._at_once.run(cell, method, arguments)
+
+    def pass_on_at_once(
+        self, reference: AddressableReference, method: str, arguments: JsonText, timeout: float | None, pass_on: PassOn
+    ) -> Awaitable[JsonText] | None:
+        """Forward a call whose actor is known to live elsewhere; see `PassingHandler`."""
+        if not FAST or self._is_draining or self._gate is not None or current_call.get() is not None:
+            return None
+        if reference in self._cells or (home := self._seeker.other_home(reference)) is None:
             return None
         began = monotonic()
-        cell = self._cells.get(reference)
-        if cell is None:
-            home = self._seeker.other_home(reference)
-            if home is None or pass_on is None or current_call.get() is not None or not FAST:
-                return None
-            try:
-                call = self._call(None, reference, method, arguments, timeout)
-            except OrbitError:  # `handle` raises it again, and counts it
-                return None
-            return self._leave(call, pass_on(home, 1, self._hand_on(call, home)), began)
-        found = run_at_once(cell, method, arguments, call_id, timeout)
-        if isinstance(found, str):
-            self._in_flight.ended += 1
-            self.stats.method(f"{reference.addressable_type}.{method}").latency.record(monotonic() - began)
-            return found
-        return None if found is None else self._go_on(found, began)
+        try:
+            call = self._call(None, reference, method, arguments, timeout)
+        except OrbitError:  # `handle` raises it again, and counts it
+            return None
+        return self._leave(call, pass_on(home, 1, self._hand_on(call, home)), began)
 
     async def _leave(self, call: ActorCall, answer: Awaitable[JsonText], began: float) -> JsonText:
         """Wait for the answer to a forwarded call."""
         try:
             return await answer
         except BaseException as error:
-            if failure := _kind(error, is_away=True):
+            if failure := failure_kind(error, is_away=True):
                 self._count(call.reference.addressable_type, call.method, failure, began)
             raise
         finally:
             self._in_flight.remove(call)
-
-    async def _go_on(self, begun: Begun, began: float) -> JsonText:
-        """Track a call that started on the fast path until it ends."""
-        call = begun.call
-        stats = self.stats.method(f"{call.reference.addressable_type}.{call.method}")
-        self._in_flight.take_over(call)
-        try:
-            value = await begun.cell.go_on(call, begun.work, begun.token, render_json)
-        except BaseException as error:
-            stats.failed(_kind(error), monotonic() - began)
-            raise
-        finally:
-            self._in_flight.remove(call)
-        stats.latency.record(monotonic() - began)
-        return value
 
     def _count(self, addressable_type: str, method: str, failure: str, began: float) -> None:
         """Count a call that was served. failure: the error's code, or nothing."""
@@ -698,13 +675,3 @@ class ActorSystem:
         return (
             f"<ActorSystem {self.node_id} {state}, {len(self._cells)} actors, {len(self._in_flight)} calls in flight>"
         )
-
-
-def _kind(error: BaseException, *, is_away: bool = False) -> str:
-    """Return the name under which this node counts a failed call; "" = it is not counted.
-
-    is_away: the call was forwarded. The other node counts it, unless it never arrived.
-    """
-    if is_away and not isinstance(error, NetworkError):
-        return ""
-    return getattr(error, "orb_code", type(error).__name__)

@@ -20,6 +20,7 @@ from orbit_lite.actors.arguments import parse_result, render_json
 from orbit_lite.actors.calls import ActorCall, Stage
 from orbit_lite.actors.cell import Cell, Surroundings
 from orbit_lite.actors.durable import DurableLife
+from orbit_lite.actors.failures import method_failed
 from orbit_lite.actors.held import held_state
 from orbit_lite.actors.mailbox import MailboxState
 from orbit_lite.actors.registry import ActorType, Method
@@ -67,8 +68,6 @@ class DurableCell(Cell):
     life: None before the claim, and once the life has ended. To commit what the actor's calls did, take
     `life.change()`, hand it to the records, let the life accept it, and `follow` the commit.
     """
-
-    keeps_state = True
 
     __slots__ = ("_claimed", "_commit", "_entered", "_given", "_records", "_state_type", "life")
 
@@ -190,7 +189,7 @@ class DurableCell(Cell):
             except BaseException as error:
                 if self.life is None or call.ending is not None or not call.blames(error):
                     raise
-                call.refused = failure = self._failed(call.method, error, "")
+                call.refused = failure = method_failed(self.actor_type, self.reference, call.method, error)
                 self._save(self.life, call, f"{_FAILED}{failure.raised}\n{failure.message}")
                 raise failure from error
 

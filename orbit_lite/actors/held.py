@@ -68,14 +68,14 @@ def prepare_method(owner: str, methods: Mapping[str, Method], states: StateType)
         for name, data in operations:
             if (method := methods.get(name)) is None or method.gives_many:
                 raise refusal(name, owner, "no such method takes part in transactions", Status.UNIMPLEMENTED)
-            await method.function(instance, *method.take(owner, _arguments(owner, method, data)))
+            await method.function(instance, *method.take(_arguments(method, data)))
         inherit(given, instance.state)
         instance.state = HeldState(transaction, before, states.dump(instance.state))
 
-    return Method(PREPARE, prepare, "transaction, operations", 2, 2)
+    return Method(owner, PREPARE, prepare, "transaction, operations", 2, 2)
 
 
-def _arguments(owner: str, method: Method, data: Json) -> Sequence[Json]:
+def _arguments(method: Method, data: Json) -> Sequence[Json]:
     """Return the arguments for an operation's data: a list has them in order, an object by name."""
     if data is None:
         return ()
@@ -91,5 +91,5 @@ def _arguments(owner: str, method: Method, data: Json) -> Sequence[Json]:
         arguments.append(given.pop(name))
     if given:
         reason = f"takes ({method.parameters}), got {', '.join(sorted(data))}"
-        raise refusal(method.name, owner, reason, Status.INVALID_ARGUMENT)
+        raise refusal(method.name, method.owner, reason, Status.INVALID_ARGUMENT)
     return arguments

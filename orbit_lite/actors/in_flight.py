@@ -11,7 +11,7 @@ import math
 from collections.abc import Iterator
 from contextvars import Context
 
-from orbit_lite.actors.calls import ActorCall, Stage
+from orbit_lite.actors.calls import SEEKING, ActorCall
 from orbit_lite.errors import OverloadedError
 from orbit_lite.model import NodeId
 
@@ -50,18 +50,11 @@ class InFlight:
 
     def add(self, call: ActorCall) -> None:
         """Add a call; `remove` must follow. Raises OverloadedError when all calls together hold too much memory."""
-        if not self.has_room(call.size):
-            raise self._full(call.size + CALL_SIZE)
-        self.take_over(call)
-
-    def has_room(self, size: int) -> bool:
-        """Return whether `add` takes a call of this size."""
-        return (size + CALL_SIZE) * 2 <= self._memory - self._held
-
-    def take_over(self, call: ActorCall) -> None:
-        """Add a call that has begun, since there was room for it; `remove` must follow."""
-        call.size += CALL_SIZE
-        self._held += call.size
+        size = call.size + CALL_SIZE
+        if size * 2 > self._memory - self._held:
+            raise self._full(size)
+        call.size = size
+        self._held += size
         self._calls[call] = None
         if call.deadline < self._next_look:
             self._look_at(call.deadline)
@@ -98,7 +91,7 @@ class InFlight:
         if not call.is_over:
             call.end()
         self._held -= call.size
-        if call.stage is not Stage.SEEKING or call.ending is not None:
+        if call.stage is not SEEKING or call.ending is not None:
             self.ended += 1
         if call.away is None:
             self._calls.pop(call, None)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import dis
 import inspect
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from types import FunctionType
 from typing import Any, TypeVar, get_args, get_type_hints
 
 from orbit_lite.actors.forms import Form, form_of
@@ -13,11 +15,14 @@ from orbit_lite.model import Json
 
 __all__ = ["Method", "read_only", "refusal"]
 
+_Result = TypeVar("_Result")
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 _READ_ONLY = "__orbit_read_only__"
 #: How many valid combinations of argument types each method caches.
 _REMEMBERED = 64
+#: The instructions at which a coroutine may suspend.
+_WAITS = frozenset(code for name, code in dis.opmap.items() if "YIELD" in name or "AWAIT" in name)
 
 
 def read_only(function: _Function) -> _Function:
@@ -35,13 +40,17 @@ def refusal(method: str, addressable_type: str, reason: str, code: Status) -> In
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A method that can be called. function: takes the instance first. least, most: the number of arguments.
+    """A method that can be called.
+
+    owner: the name of its actor type. function: takes the instance first. least, most: the number of arguments.
+    may_wait: False if it is a coroutine function without any `await`. label: its name in metrics.
 
     gives_many: it is an async generator, for `ActorRef.stream`. takes: names and forms of the arguments; the last one
     repeats where a method takes `*args`, and None stands for any JSON value. result: the form of the result, or of each
     value; None: it is JSON as it is. `typed` sets both. fitting: argument types that need no check.
     """
 
+    owner: str
     name: str
     function: Callable[..., Any]
     parameters: str
@@ -49,12 +58,17 @@ class Method:
     most: float
     gives_many: bool = False
     is_read_only: bool = False
+    may_wait: bool = True
     takes: tuple[tuple[str, Form | None], ...] = ()
     result: Form | None = None
     fitting: set[tuple[type, ...]] = field(default_factory=set, compare=False)
+    label: str = field(init=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "label", f"{self.owner}.{self.name}")
 
     @classmethod
-    def of(cls, owner: str, function: Callable[..., Any]) -> Method:
+    def of(cls, owner: str, name: str, function: Callable[..., Any]) -> Method:
         """Inspect a function. Raises ConfigurationError for a keyword-only parameter without a default."""
         signature = inspect.signature(function)
         own = list(signature.parameters.values())[1:]
@@ -68,19 +82,19 @@ class Method:
                     most = float("inf")
                 case inspect.Parameter.KEYWORD_ONLY if parameter.default is inspect.Parameter.empty:
                     raise ConfigurationError(
-                        f"actor {owner}: {function.__name__} needs the keyword {parameter.name!r}, but arguments "
+                        f"actor {owner}: {name} needs the keyword {parameter.name!r}, but arguments "
                         "travel by position; give it a default or move it before the *"
                     )
         shown = ", ".join(str(parameter.replace(annotation=inspect.Parameter.empty)) for parameter in own)
         gives_many, is_read_only = inspect.isasyncgenfunction(function), hasattr(function, _READ_ONLY)
-        return cls(function.__name__, function, shown, least, most, gives_many, is_read_only)
+        return cls(owner, name, function, shown, least, most, gives_many, is_read_only, _may_wait(function))
 
-    def typed(self, owner: str) -> Method:
+    def typed(self) -> Method:
         """Return the method with the forms that its annotations ask for.
 
         Raises ConfigurationError for an annotation with an undefined name, or whose values JSON cannot carry.
         """
-        what = f"actor {owner}: {self.name}"
+        what = f"actor {self.owner}: {self.name}"
         try:
             # Json is a recursive alias: its name must resolve in every module.
             hints = get_type_hints(self.function, {"Json": Any}, inspect.unwrap(self.function).__globals__)
@@ -103,12 +117,12 @@ class Method:
         is_plain = result is None or result.plain is not None
         return replace(self, takes=tuple(takes), result=None if is_plain else result, fitting=set())
 
-    def refuse_form(self, addressable_type: str) -> InvocationFailed:
+    def refuse_form(self) -> InvocationFailed:
         """Return the error for a call that used `invoke` instead of `stream`, or the other way round."""
         reason = "returns a stream: use `stream`" if self.gives_many else "returns one value: use `invoke`"
-        return refusal(self.name, addressable_type, reason, Status.INVALID_ARGUMENT)
+        return refusal(self.name, self.owner, reason, Status.INVALID_ARGUMENT)
 
-    def take(self, addressable_type: str, args: Sequence[Json]) -> tuple[Any, ...]:
+    def take(self, args: Sequence[Json]) -> tuple[Any, ...]:
         """Return the arguments as the method takes them.
 
         Raises InvocationFailed (INVALID_ARGUMENT, not executed) if the count is wrong or an argument does not fit.
@@ -118,13 +132,13 @@ class Method:
             if self.most == float("inf"):
                 takes = f"at least {self.least}"
             reason = f"takes {takes} argument{'' if takes == '1' else 's'} ({self.parameters}), got {len(args)}"
-            raise refusal(self.name, addressable_type, reason, Status.INVALID_ARGUMENT)
+            raise refusal(self.name, self.owner, reason, Status.INVALID_ARGUMENT)
         forms = self.forms(len(args))
         pairs = zip(args, forms, strict=True)
         try:
             taken = tuple([arg if form is None else form.load(arg, name) for arg, (name, form) in pairs])
         except SerializationError as error:
-            raise refusal(self.name, addressable_type, error.message, Status.INVALID_ARGUMENT) from error
+            raise refusal(self.name, self.owner, error.message, Status.INVALID_ARGUMENT) from error
         if len(self.fitting) < _REMEMBERED and all(form is None or form.is_known_by_type for _, form in forms):
             self.fitting.add(tuple(map(type, args)))
         return taken
@@ -135,6 +149,13 @@ class Method:
             return [("", None)] * count
         return self.takes[:count] + self.takes[-1:] * (count - len(self.takes))
 
+    def write_result(self, result: object, give: Callable[[object, str], _Result]) -> _Result:
+        """Convert the method's result to JSON, and return what `give` makes of that. Raises InvocationFailed."""
+        try:
+            return give(result if self.result is None else self.result.dump(result, "the result"), "the result")
+        except SerializationError as error:
+            raise InvocationFailed.of(self.name, self.owner, f"returned no JSON: {error.message}") from None
+
     def read_result(self, value: Json) -> Any:
         """Convert JSON to the method's result. Raises SerializationError."""
         try:
@@ -142,3 +163,10 @@ class Method:
         except SerializationError as error:
             error.executed = Executed.YES
             raise
+
+
+def _may_wait(function: Callable[..., Any]) -> bool:
+    """Return False if the function returns a coroutine that ends in its first step."""
+    if type(function) is not FunctionType or not function.__code__.co_flags & inspect.CO_COROUTINE:
+        return True
+    return not _WAITS.isdisjoint(function.__code__.co_code[::2])  # each instruction has two bytes

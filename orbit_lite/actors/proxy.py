@@ -64,8 +64,7 @@ def proxy_to(cls: type, key: Key | str | int | None, caller: ActorCaller, timeou
         if actor_type is None:
             raise ConfigurationError(f"{cls.__name__} is not an actor: decorate it with @actor(NAME)")
         members: dict[str, Any] = {
-            name: _sender(method.typed(actor_type.name), actor_type.errors)
-            for name, method in actor_type.methods.items()
+            name: _sender(method.typed(), actor_type.errors) for name, method in actor_type.methods.items()
         }
         proxy = type(cls.__name__, (Proxy,), {"__slots__": (), "_actor_type": actor_type, **members})
         setattr(cls, _MARK, proxy)

@@ -74,7 +74,7 @@ class ActorType:
         except TypeError as error:
             hint = f"say what its instances need: register({self.cls.__name__}, name=value)"
             raise ConfigurationError(f"actor {self.name}: {error}; {hint}") from error
-        methods = {name: method.typed(self.name) for name, method in self.methods.items()}
+        methods = {name: method.typed() for name, method in self.methods.items()}
         make = partial(self.cls, **given) if given else self.cls
         if (state := state_type(self.cls, self.upgrades)) is None:
             return replace(self, methods=methods, make=make)
@@ -191,7 +191,7 @@ def _inspect(name: str, cls: type, key: KeyKind | None, options: ActorOptions) -
         if hook in functions and not inspect.iscoroutinefunction(functions[hook]):
             raise ConfigurationError(f"actor {name}: {hook} must be an `async def`")
     methods = {
-        function_name: Method.of(name, function)
+        function_name: Method.of(name, function_name, function)
         for function_name, function in functions.items()
         if not function_name.startswith("_") and function_name not in _HOOKS and _can_be_called(function)
     }

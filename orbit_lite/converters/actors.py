@@ -47,6 +47,8 @@ __all__ = [
 _ARGUMENTS, _FORWARDS, _CALL_ID, _ATTEMPT, _VALUE = b"\x32", b"\x38", b"\x42", b"\x48", b"\x0a"  # field and wire type
 _TYPE, _KEY, _METHOD = b"\x0a", b"\x12", b"\x2a"
 _ARGUMENTS_TAG, _FORWARDS_TAG, _CALL_ID_TAG = _ARGUMENTS[0], _FORWARDS[0], _CALL_ID[0]
+#: The first byte of a recorded call's id.
+_RECORDED = ord("@")
 #: For speed: tag and length of a short field, by length. Both are ASCII, so a field of ASCII text is text as a whole.
 _SHORT_ARGUMENTS, _SHORT_CALL_ID, _SHORT_VALUE = (
     tuple(tag.decode() + chr(size) for size in range(128)) for tag in (_ARGUMENTS, _CALL_ID, _VALUE)
@@ -116,27 +118,28 @@ def read_call(data: bytes) -> tuple[InvocationRequest, int]:
 def read_short(data: bytes) -> tuple[AddressableReference, str, bytes, str, int] | None:
     """Return the call as `read_call` does: actor, method, arguments, id, and how often it was passed on.
 
-    Fast path: return None unless this is a short message of `write_call` whose actor and method are cached. The end of
-    the names is guessed from lengths of one byte. A wrong guess is harmless: it matches no cached names.
+    Fast path: return None unless this is a short message of `write_call` whose actor and method are cached, and no call
+    that only nodes may make. The end of the names is guessed from lengths of one byte. A wrong guess is harmless: it
+    matches no cached names.
     """
     try:
         at = 2 + data[1]
         at += 2 + data[at + 1]
         at += 2 + data[at + 1]
         names, size = _KNOWN.get(data[:at]), data[at + 1]
-        end = at + 2 + size
-        if names is None or data[at] != _ARGUMENTS_TAG or not 0 < size < 128 or not FAST:
+        if names is None or data[at] != _ARGUMENTS_TAG or not 0 < size < 128:
             return None
-        arguments, forwards, call_id = data[at + 2 : end], 0, ""
-        if len(data) != end and data[end] == _CALL_ID_TAG:
-            start, size = end + 2, data[end + 1]
-            end = start + size
-            if size > 127:
+        end = at + 2 + size
+        arguments, forwards, call_id, left = data[at + 2 : end], 0, "", len(data) - end
+        if left and data[end] == _CALL_ID_TAG:
+            size = data[end + 1] + 2
+            if size > 129 or data[end + 2] == _RECORDED:
                 return None
-            call_id = data[start:end].decode()
-        if len(data) != end:
-            forwards = data[end + 1]
-            if data[end] != _FORWARDS_TAG or forwards > 127 or len(data) != end + 2:
+            call_id = data[end + 2 : end + size].decode()
+            left -= size
+        if left:
+            forwards = data[-1]
+            if left != 2 or data[-2] != _FORWARDS_TAG or forwards > 127:
                 return None
     except (IndexError, UnicodeDecodeError):
         return None
@@ -148,7 +151,7 @@ def _read_any(data: bytes) -> tuple[InvocationRequest, int]:
     state = raw_state(_read_request(data))  # holds only fields that are set, with the right types
     addressable_type, method = state.get("type", ""), state.get("method", "")
     reference = domain("type", AddressableReference.of, addressable_type, state.get("key") or _key(state))
-    if len(data) <= _SHORT:
+    if FAST and len(data) <= _SHORT and not method.startswith("$"):
         if len(_KNOWN) >= _REMEMBERED:
             _KNOWN.clear()
         _KNOWN[_named(reference, method)] = reference, method

@@ -53,25 +53,28 @@ def read_requests(
     if head is None or head.plain != "request" or h2.goaway_sent is not None:
         return begin
     read, first, step = _opening_reader(len(first_block)), data[begin : begin + 5], end - begin + 9
-    at, size, count, window = begin, len(data), 0, h2.receive_window
-    places, expected = h2.config.max_concurrent_streams - h2.held, h2.highest_inbound + 1 | 1
-    while (start := at + step) < size and at < until and count < most and count < places:
+    at, size, count, window, streams = begin, len(data), 0, h2.receive_window, h2.streams
+    its_window, our_window = h2.peer.initial_window_size, h2.stream_window
+    largest, first_id = min(_WHOLE, our_window), h2.highest_inbound + 1 | 1
+    most = min(most, h2.config.max_concurrent_streams - h2.held)
+    for expected in range(first_id, min(first_id + 2 * most, LAST_STREAM_ID + 1), 2):
+        if (start := at + step) >= size or at >= until:
+            break
         opening, stream_id, block, high, length, kind, its_stream = read(data, at)
         stop = start + length
-        if opening != first or block != first_block or kind != _LAST_DATA or high or not length or stop > size:
+        if opening != first or block != first_block or kind != _LAST_DATA or high or stop > size:
             break
-        if stream_id != expected or its_stream != expected or expected > LAST_STREAM_ID:
+        if stream_id != expected or its_stream != expected or not 0 < length <= largest or length > window:
             break
-        if length > _WHOLE or length > window or length > h2.stream_window:
-            break
-        stream = h2.streams[stream_id] = Stream(stream_id, h2.peer.initial_window_size, h2.stream_window)
+        stream = streams[stream_id] = Stream(stream_id, its_window, our_window)
         stream.got_head = True
         stream.can_receive = False
         events.append(RequestReceived(stream, head, data[start:stop], True))
-        h2.highest_inbound = stream_id
-        at, count, expected = stop, count + 1, expected + 2
+        at = stop
+        count += 1
         window -= length
     if count:
+        h2.highest_inbound = first_id + 2 * (count - 1)
         h2.held += count
         _settle(h2, at - begin - 9 * count, window)
     return at
@@ -108,7 +111,9 @@ def read_responses(
         stream.can_receive = False
         del streams[stream_id]
         events.append(ResponseReceived(stream, head, data[start:stop], tail))
-        at, count, window = last, count + 1, window - length
+        at = last
+        count += 1
+        window -= length
     if count:
         h2.budgets.finished += count
         _settle(h2, at - begin - 9 * count, window)

@@ -156,19 +156,16 @@ class PassingHandler(Protocol):
         """
         ...
 
-    def handle_at_once(
-        self,
-        reference: AddressableReference,
-        method: str,
-        arguments: JsonText,
-        call_id: str,
-        *,
-        timeout: float | None = None,
-        pass_on: PassOn | None = None,
-    ) -> str | Awaitable[JsonText] | None:
-        """Start an invocation, and return its result if it has finished. None: it did not start, so use `handle`.
+    def run_at_once(self, reference: AddressableReference, method: str, arguments: JsonText) -> str | None:
+        """Fast path: run an invocation without waiting, and return its result. None: it did not start."""
+        ...
 
-        Await a returned awaitable immediately: the invocation continues in the current task.
+    def pass_on_at_once(
+        self, reference: AddressableReference, method: str, arguments: JsonText, timeout: float | None, pass_on: PassOn
+    ) -> Awaitable[JsonText] | None:
+        """Fast path: forward an invocation for the first time. Await the result of `pass_on` at once.
+
+        None: it did not start, so use `handle`.
         """
         ...
 

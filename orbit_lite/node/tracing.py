@@ -45,9 +45,13 @@ class TracedActorSystem(ActorSystem):
         work = super().handle(request, **options)
         return work if moment() is None else in_span(request.reference, request.method, work)
 
-    def handle_at_once(self, *call: Any, **options: Any) -> Any:
-        """Start serving a call; PassingHandler. A traced call takes the regular path, which creates spans."""
-        return super().handle_at_once(*call, **options) if moment() is None else None
+    def run_at_once(self, *call: Any) -> str | None:
+        """See `PassingHandler`. A traced call takes the regular path, which creates spans."""
+        return super().run_at_once(*call) if moment() is None else None
+
+    def pass_on_at_once(self, *call: Any) -> Awaitable[JsonText] | None:
+        """See `run_at_once`."""
+        return super().pass_on_at_once(*call) if moment() is None else None
 
 
 def traced(system: type[ActorSystem], ratio: float | None) -> Callable[..., ActorSystem]:

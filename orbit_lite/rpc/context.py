@@ -27,6 +27,7 @@ __all__ = [
     "call_scope",
     "current_call",
     "current_deadline",
+    "current_identity",
     "current_metadata",
     "deadline_scope",
     "enter_call",
@@ -114,6 +115,11 @@ class CallContext:
         """This context; part of `Scope`."""
         return self
 
+    @property
+    def caller(self) -> Caller | None:
+        """The identity; part of `Scope`."""
+        return self.identity
+
 
 class Scope(Protocol):
     """The scope of running code: a call that is served, or a `deadline_scope`."""
@@ -122,6 +128,8 @@ class Scope(Protocol):
     def deadline(self) -> Deadline | None: ...
     @property
     def context(self) -> CallContext | None: ...
+    @property
+    def caller(self) -> Caller | None: ...
     @property
     def metadata(self) -> Metadata: ...
     @property
@@ -143,6 +151,10 @@ class _Limited:
         return None if self.around is None else self.around.context
 
     @property
+    def caller(self) -> Caller | None:
+        return None if self.around is None else self.around.caller
+
+    @property
     def metadata(self) -> Metadata:
         return NOTHING if self.around is None else self.around.metadata
 
@@ -156,6 +168,12 @@ def current_call() -> CallContext | None:
     """Return the call that is being served here, or None outside a handler."""
     scope = _scope.get()
     return None if scope is None else scope.context
+
+
+def current_identity() -> Caller | None:
+    """Return `current_call().identity` without creating that context; None outside a handler."""
+    scope = _scope.get()
+    return None if scope is None else scope.caller
 
 
 def current_metadata() -> Metadata:

@@ -14,6 +14,7 @@ from orbit_lite.errors import AuthenticationError, ClusterError, Status, quote
 from orbit_lite.model import Identity, InvocationRequest, NodeId, Role
 from orbit_lite.model.shards import split_shard
 from orbit_lite.rpc import CallContext, PermissionDenied, current_call
+from orbit_lite.rpc.context import current_identity
 from orbit_lite.rpc.tls import Caller
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 
@@ -88,8 +89,7 @@ def check_name(node_id: NodeId, kind: type[ClusterError] = ClusterError) -> None
 
 def caller_metadata() -> tuple[tuple[str, str], ...]:
     """Return the metadata that names the client whose call is being served, for downstream calls."""
-    call = current_call()
-    identity = None if call is None else call.identity
+    identity = current_identity()
     if not isinstance(identity, Identity) or Role.NODE in identity.roles:
         return ()
     return ((CALLER_METADATA, _text(identity)),)

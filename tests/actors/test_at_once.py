@@ -15,7 +15,7 @@ from orbit_lite.actors import ActorConfig, ActorContext, ActorSystem, actor
 from orbit_lite.actors.calls import current_call
 from orbit_lite.actors.in_flight import CALL_SIZE
 from orbit_lite.directory import Placement
-from orbit_lite.errors import Executed, InvocationFailed, OrbitError, OverloadedError, TimeoutError
+from orbit_lite.errors import InvocationFailed, OrbitError, OverloadedError, TimeoutError
 from orbit_lite.model import AddressableReference, InvocationRequest, Json, NodeId, PassOn
 from orbit_lite.testing.clock import VirtualTimeLoop
 
@@ -74,6 +74,12 @@ class Worker:
         await asyncio.sleep(0.1)
         raise KeyError("secret")
 
+    async def exit(self) -> None:
+        raise SystemExit
+
+    async def give_up(self) -> None:
+        raise asyncio.CancelledError
+
     async def no_json(self) -> object:
         return {1, 2}
 
@@ -129,6 +135,8 @@ CALLS = st.sampled_from(
         ("divide", "[0]"),
         ("refuse", "[]"),
         ("fail_late", "[]"),
+        ("exit", "[]"),
+        ("give_up", "[]"),
         ("no_json", "[]"),
         ("ask_other", "[7]"),
         ("ask_itself", "[]"),
@@ -150,10 +158,7 @@ async def plain(system: ActorSystem, method: str, arguments: str) -> object:
 
 
 async def at_once(system: ActorSystem, method: str, arguments: str) -> object:
-    begun = system.handle_at_once(ONE, method, arguments.encode(), "", timeout=5.0)
-    if begun is None:
-        return await plain(system, method, arguments)
-    return begun if isinstance(begun, str) else await begun
+    return system.run_at_once(ONE, method, arguments.encode()) or await plain(system, method, arguments)
 
 
 async def outcome(way: Way, system: ActorSystem, method: str, arguments: str) -> object:
@@ -222,9 +227,8 @@ async def passed_on(system: ActorSystem, way: str, answers: list[str]) -> list[o
     told: list[object] = []
     for answer in answers:
         if way == "at once":
-            begun = system.handle_at_once(ONE, "note", b"[1]", "", timeout=5.0, pass_on=other_node(answer))
+            begun = system.pass_on_at_once(ONE, "note", b"[1]", 5.0, other_node(answer))
             assert begun is not None
-            assert not isinstance(begun, str)
         else:
             call = InvocationRequest(ONE, "note", b"[1]")
             begun = system.handle(call, source=None, timeout=5.0, pass_on=other_node(answer))
@@ -259,61 +263,31 @@ def test_both_ways_pass_a_call_on_alike(
 async def worker(host: Callable[..., ActorSystem]) -> ActorSystem:
     """A system whose actor ONE is idle and has taken each kind of argument."""
     system = host(Worker)
-    for method, arguments in (("note", "[1]"), ("wait", "[0.5]"), ("ask_other", "[1]"), ("clean_up", "[]")):
-        with pytest.raises(TimeoutError) if method == "clean_up" else nothing():
-            await plain(system, method, arguments)
+    await plain(system, "note", "[1]")
+    await plain(system, "wait", "[0.5]")
     return system
 
 
-class nothing:  # noqa: N801  # reads as pytest.raises does
-    def __enter__(self) -> None: ...
-    def __exit__(self, *_: object) -> None: ...
-
-
 @pytest.mark.fast_path
-async def test_a_method_that_waits_for_nothing_has_run_before_the_next_step(worker: ActorSystem) -> None:
-    assert worker.handle_at_once(ONE, "note", b"[1]", "") == "3"
+async def test_a_method_without_await_has_run_before_the_next_step(worker: ActorSystem) -> None:
+    assert worker.run_at_once(ONE, "note", b"[1]") == "2"
 
 
-@pytest.mark.fast_path
-async def test_a_method_that_waits_keeps_its_turn_and_its_time_limit(worker: ActorSystem) -> None:
-    begun = worker.handle_at_once(ONE, "wait", b"[9.0]", "", timeout=2.0)
-    assert not isinstance(begun, str)
-    assert begun is not None
-    assert worker.handle_at_once(ONE, "note", b"[1]", "") is None  # the actor is busy
-    with pytest.raises(TimeoutError) as caught:
-        await begun
-    assert caught.value.executed is Executed.MAYBE
-    assert worker.handle_at_once(ONE, "note", b"[1]", "") == "3"
+async def test_a_method_that_may_wait_does_not_begin_at_once(worker: ActorSystem) -> None:
+    assert worker.run_at_once(ONE, "wait", b"[0.5]") is None
+    assert await plain(worker, "note", "[1]") == "2"
 
 
-async def test_a_cancelled_caller_cancels_the_method_that_has_begun(worker: ActorSystem) -> None:
-    async def call() -> object:
-        return await at_once(worker, "clean_up", "[]")
-
-    task = asyncio.create_task(call())
+async def test_no_call_overtakes_a_method_that_waits(worker: ActorSystem) -> None:
+    waiting = asyncio.create_task(worker.ref("Worker", "one").invoke("wait", 0.5))
     await asyncio.sleep(0.1)
-    task.cancel()
-    with pytest.raises(asyncio.CancelledError):
-        await task
-    assert worker.in_flight == 0
-    assert await plain(worker, "note", "[1]") == "4"  # `clean_up` has noted its end twice
-
-
-async def test_a_call_that_runs_out_of_time_with_its_caller_leaves_the_mailbox(worker: ActorSystem) -> None:
-    busy = asyncio.create_task(worker.ref("Worker", "two").invoke("wait", 9.0))
-    await asyncio.sleep(0.1)
-    with pytest.raises(TimeoutError):
-        await at_once(worker, "ask_other", "[1]")
-    view = worker.view(TWO)
-    assert view is not None
-    assert (view.state, view.mailbox_depth) == ("busy", 0)
-    await busy
+    assert worker.run_at_once(ONE, "note", b"[1]") is None
+    await waiting
 
 
 async def test_a_draining_node_takes_no_call_at_once(worker: ActorSystem) -> None:
     await worker.drain(0.0)
-    assert worker.handle_at_once(ONE, "note", b"[1]", "") is None
+    assert worker.run_at_once(ONE, "note", b"[1]") is None
 
 
 @pytest.mark.fast_path
@@ -321,7 +295,7 @@ async def test_actors_leave_in_the_order_of_their_last_calls(host: Callable[...,
     system = host(Worker, config=ActorConfig(max_addressables=2))
     for key in ("one", "two"):
         await system.ref("Worker", key).invoke("note", 1)
-    assert system.handle_at_once(ONE, "note", b"[1]", "") == "2"
+    assert system.run_at_once(ONE, "note", b"[1]") == "2"
     await system.ref("Worker", "three").invoke("note", 1)
     assert system.view(ONE) is not None
     assert system.view(TWO) is None
@@ -338,11 +312,12 @@ async def test_an_actor_whose_method_waits_leaves_its_place_to_nobody(host: Call
 
 
 @pytest.mark.fast_path
-async def test_no_call_begins_at_once_when_calls_hold_too_much_memory(host: Callable[..., ActorSystem]) -> None:
+async def test_a_call_that_runs_at_once_needs_none_of_the_memory_for_calls(host: Callable[..., ActorSystem]) -> None:
     system = host(Worker, config=ActorConfig(call_memory_bytes=MEMORY))
     await plain(system, "note", "[1]")
     waiting = [asyncio.create_task(system.ref("Worker", "two").invoke("wait", 1.0)) for _ in range(MEMORY // CALL_SIZE)]
     await asyncio.sleep(0.5)
-    assert system.handle_at_once(ONE, "note", b"[1]", "") is None
+    with pytest.raises(OverloadedError):
+        await plain(system, "note", "[1]")
+    assert system.run_at_once(ONE, "note", b"[1]") == "2"
     await asyncio.gather(*waiting, return_exceptions=True)
-    assert system.handle_at_once(ONE, "note", b"[1]", "") == "2"

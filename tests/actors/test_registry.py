@@ -113,7 +113,7 @@ def test_the_nearest_definition_counts() -> None:
     ("name", "count"), [("debit", 1), ("debit", 2), ("add_all", 0), ("add_all", 50), ("history", 0), ("audit", 1)]
 )
 def test_a_fitting_number_of_arguments_is_accepted(name: str, count: int) -> None:
-    type_of(Account).method(name).take("Account", [0] * count)
+    type_of(Account).method(name).take([0] * count)
 
 
 @pytest.mark.parametrize(
@@ -127,7 +127,7 @@ def test_a_fitting_number_of_arguments_is_accepted(name: str, count: int) -> Non
 )
 def test_a_wrong_number_of_arguments_says_what_the_method_takes(name: str, count: int, reason: str) -> None:
     with pytest.raises(InvocationFailed) as raised:
-        type_of(Account).method(name).take("Account", [0] * count)
+        type_of(Account).method(name).take([0] * count)
     assert raised.value.message == f"{name} on Account - {reason}"
     assert raised.value.code is Status.INVALID_ARGUMENT
     assert raised.value.executed is Executed.NO
@@ -140,7 +140,7 @@ def test_a_minimum_of_arguments_is_said_where_there_is_no_maximum() -> None:
             return first + sum(more)
 
     with pytest.raises(InvocationFailed, match="takes at least 1 argument"):
-        type_of(Sum).method("add").take("Sum", [])
+        type_of(Sum).method("add").take([])
 
 
 # ---------------------------------------------------------------- classes that cannot work
@@ -201,9 +201,9 @@ def test_errors_of_one_name_are_refused() -> None:
 
 def test_a_check_without_annotations_says_nothing_about_one_with_them() -> None:
     method = type_of(Account).method("debit")
-    method.take("Account", ["x"])
+    method.take(["x"])
     with pytest.raises(InvocationFailed, match="debit on Account - amount must be int, not the text 'x'"):
-        method.typed("Account").take("Account", ["x"])
+        method.typed().take(["x"])
 
 
 def test_options_are_checked_where_they_are_written() -> None:

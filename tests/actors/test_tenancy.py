@@ -363,11 +363,8 @@ async def test_a_call_that_runs_at_once_tells_that_the_lease_ended_meanwhile(
 ) -> None:
     Guest.on_lost = lambda: setattr(agreement, "has_lease", False)
     await system.handle(InvocationRequest(ALICE, "lose", "[false]"), source=None)
-    assert system.handle_at_once(ALICE, "lose", "[false]", "") == '"done"'
-    begun = system.handle_at_once(ALICE, "lose", "[true]", "")
-    assert begun is not None
-    assert not isinstance(begun, str)
+    assert system.run_at_once(ALICE, "lose", "[false]") == '"done"'
     with pytest.raises(LeaseExpired) as caught:
-        await begun
+        system.run_at_once(ALICE, "lose", "[true]")
     assert caught.value.executed is Executed.MAYBE
-    assert system.handle_at_once(ALICE, "lose", "[false]", "") is None
+    assert system.run_at_once(ALICE, "lose", "[false]") is None

@@ -156,12 +156,12 @@ class ServerCall(Generic[Q, R]):
             head = self._head
             context = self._context = CallContext(
                 self.method.path,
-                peer := self.stream.peer,
+                self.stream.peer,
                 head.metadata,
                 self.deadline,
                 head.user_agent,
                 ref(self),
-                self.identity or peer.identity,
+                self.caller,
             )
         return context
 
@@ -186,6 +186,11 @@ class ServerCall(Generic[Q, R]):
     def peer(self) -> Peer:
         """The caller."""
         return self.stream.peer
+
+    @property
+    def caller(self) -> Caller | None:
+        """The identity that a guard has set, else the one in the peer's certificate."""
+        return self.identity or self.stream.peer.identity
 
     @property
     def user_agent(self) -> str | None:

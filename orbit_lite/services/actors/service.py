@@ -6,11 +6,11 @@ runs in the gRPC handler, so the caller's deadline or cancellation ends it.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
 from time import monotonic
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from orbit_lite.converters.actors import read_call, read_short, write_result
 from orbit_lite.errors import ConversionError, DrainingError, OrbitError
@@ -74,35 +74,25 @@ class ActorsService(lite.ActorsBase):
     async def invoke(self, data: bytes) -> bytes:  # type: ignore[override]  # `__mapping__` says that messages stay bytes
         """Return the InvokeResponse to an InvokeRequest. Raises the call's error, as the caller gets it."""
         try:
-            begun = self._begin(data)
-            if begun is None:
-                request, attempts, timeout = self._read(data)
-                begun = self._handler.handle(
-                    request,
-                    source=self._source(),
-                    attempts=attempts,
-                    timeout=timeout,
-                    pass_on=partial(self._pass_on, data),
-                )
-            value = begun if isinstance(begun, str) else await begun
+            # Fast path: a short call that any client may make.
+            if not self.is_draining and (short := read_short(data)) is not None:
+                reference, method, arguments, call_id, forwards = short
+                if self._allow is not None:
+                    self._allow(reference.addressable_type, method)
+                if (result := self._handler.run_at_once(reference, method, arguments)) is not None:
+                    return write_result(result)
+                timeout, pass_on = _time_left(), partial(self._pass_on, data)
+                if not forwards and (answer := self._handler.pass_on_at_once(*short[:3], timeout, pass_on)) is not None:
+                    return cast(bytes, await answer)
+                request = InvocationRequest(reference, method, arguments, call_id=call_id)
+            else:
+                (request, forwards), timeout, pass_on = self._read(data), _time_left(), partial(self._pass_on, data)
+            value = await self._handler.handle(
+                request, source=self._source(), attempts=forwards, timeout=timeout, pass_on=pass_on
+            )
         except OrbitError as error:
             raise for_caller(error)  # noqa: B904  # it is the same error
         return value if type(value) is _Response else write_result(value)
-
-    def _begin(self, data: bytes) -> str | Awaitable[JsonText] | None:
-        """Begin a short call that any client may make, as `PassingHandler.handle_at_once` does. Raises as `_read`."""
-        short = read_short(data)
-        if short is None or self.is_draining:
-            return None
-        reference, method, arguments, call_id, forwards = short
-        if (call_id and call_id[0] == "@") or "$" in method:
-            return None
-        if self._allow is not None:
-            self._allow(reference.addressable_type, method)
-        deadline = current_deadline()
-        timeout = None if deadline is None else deadline.at - monotonic()
-        pass_on = None if forwards else partial(self._pass_on, data)
-        return self._handler.handle_at_once(reference, method, arguments, call_id, timeout=timeout, pass_on=pass_on)
 
     async def serve_stream(self, call: ServerCall[bytes, bytes]) -> None:
         """Send each value of a streaming method, as fast as the caller reads them. Raises as `invoke`."""
@@ -122,28 +112,27 @@ class ActorsService(lite.ActorsBase):
             return ""
 
         try:
-            request, attempts, timeout = self._read(data)
+            request, attempts = self._read(data)
             await self._handler.handle(
-                request, source=self._source(), attempts=attempts, timeout=timeout, pass_on=pass_on, sink=send
+                request, source=self._source(), attempts=attempts, timeout=_time_left(), pass_on=pass_on, sink=send
             )
         except OrbitError as error:
             raise for_caller(error)  # noqa: B904  # it is the same error
 
     def _source(self) -> NodeId | None:
-        """Return our own id if the node drains and another of its shards calls: that work is already in flight."""
+        """Return our own id if the node drains and another of its shards calls: the handler still serves those."""
         call = current_call() if self.is_draining else None
         return self.node_id if call is not None and call.peer.host is None else None
 
-    def _read(self, data: bytes) -> tuple[InvocationRequest, int, float | None]:
-        """Return the call in an InvokeRequest, how often it was forwarded, and the seconds that it has left."""
+    def _read(self, data: bytes) -> tuple[InvocationRequest, int]:
+        """Return the call in an InvokeRequest, and how often it was forwarded. Raises OrbitError if it may not run."""
         if self.is_draining and self._source() is None:
             raise DrainingError(f"node {self.node_id} takes no new calls")
         request, attempts = read_call(data)
         check_invocation(request, self._allow)
         if len(request.call_id) > _LONGEST_ID:
             raise ConversionError("call_id", f"at most {_LONGEST_ID} characters are allowed")
-        deadline = current_deadline()
-        return request, attempts, None if deadline is None else deadline.at - monotonic()
+        return request, attempts
 
     async def _pass_on(self, call: bytes, node_id: NodeId, attempts: int, timeout: float) -> JsonText:
         metadata = _callers_metadata()
@@ -157,6 +146,11 @@ def for_caller(error: OrbitError) -> OrbitError:
     error.peer = None
     error.metadata = ((EXECUTED_METADATA, error.executed.value),)
     return error
+
+
+def _time_left() -> float | None:
+    deadline = current_deadline()
+    return None if deadline is None else deadline.at - monotonic()
 
 
 def _callers_metadata() -> Metadata | None:

@@ -62,8 +62,10 @@ class Node:
             self.services.append(ShardsService(self.node_id, self.shard_ports))
             self.services.append(ActorsService(self.node_id, self, self))
 
-    def handle_at_once(self, *_: object, **__: object) -> None:
+    def run_at_once(self, *_: object) -> None:
         """Leave all calls to `handle`."""
+
+    pass_on_at_once = run_at_once
 
     async def handle(
         self,

@@ -63,8 +63,10 @@ class Cluster:
             await asyncio.Event().wait()
         return f"{source} {attempts}"
 
-    def handle_at_once(self, *_: object, **__: object) -> None:
+    def run_at_once(self, *_: object) -> None:
         """Leave every call to `handle`."""
+
+    pass_on_at_once = run_at_once
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ from orbit_lite.errors import (
     DrainingError,
     Executed,
     InvocationFailed,
+    OrbitError,
     Status,
 )
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassOn, Sink
@@ -36,8 +37,10 @@ class Host:
         self.passed: list[tuple[NodeId, bytes, int, Metadata | None]] = []
         self.was_cancelled = asyncio.Event()
 
-    def handle_at_once(self, *_: object, **__: object) -> None:
+    def run_at_once(self, *_: object) -> None:
         """Leave all calls to `handle`."""
+
+    pass_on_at_once = run_at_once
 
     async def handle(
         self,
@@ -140,12 +143,13 @@ async def test_an_error_keeps_its_class_and_says_whether_the_call_ran(
     assert failed.value.executed is executed  # type: ignore[attr-defined]  # an OrbitError
 
 
+class Eager(Host):
+    def run_at_once(self, *_: object) -> str:  # type: ignore[override]
+        return '"done"'
+
+
 @pytest.mark.fast_path
 async def test_rules_also_hold_for_calls_that_begin_at_once(connect: Any) -> None:
-    class Eager(Host):
-        def handle_at_once(self, *_: object, **__: object) -> str:  # type: ignore[override]
-            return '"done"'
-
     def allow(actor: str, method: str) -> None:
         if (actor, method) == ("Here", "secret"):
             raise AuthenticationError("not for you", code=Status.PERMISSION_DENIED)
@@ -157,6 +161,16 @@ async def test_rules_also_hold_for_calls_that_begin_at_once(connect: Any) -> Non
             await call(channel, "secret")
     await call(channel, "echo")
     assert await call(channel, "echo") == '"done"'
+
+
+@pytest.mark.parametrize(("method", "call_id"), [("$prepare", ""), ("echo", "@recorded")])
+async def test_calls_that_only_nodes_may_make_never_begin_at_once(connect: Any, method: str, call_id: str) -> None:
+    host = Eager()
+    channel = await connect(ActorsService(HERE, host, host))
+    request = lite.InvokeRequest(type="Here", key="a", method=method, arguments="[]", call_id=call_id)
+    for _ in range(3):
+        with pytest.raises(OrbitError, match="only nodes"):
+            await lite.ActorsStub(channel).invoke(request)
 
 
 async def test_an_error_names_the_actor_s_method(channel: Channel) -> None:
