@@ -31,21 +31,24 @@ _REDIAL: Final = Backoff(0.05, longest=1.0, growth=2.0)
 _MOST_PREPARED: Final = 64
 #: SQLSTATEs of a lost race: serialization failure, deadlock, and a key or object that exists.
 _CONFLICTS: Final = ("40001", "40P01", "23505", "42P06", "42P07", "42710")
-#: The statement was rolled back: read-only server, refused statement, cancelled, no lock.
-_ROLLED_BACK: Final = ("25", "42", "57014", "55P03")
+#: The statement was rolled back: read-only server, refused statement, no lock. A timeout (57014) proves nothing:
+#: CockroachDB reports it in place of any other result.
+_ROLLED_BACK: Final = ("25", "42", "55P03")
 #: Waiting does not help: wrong login, unknown database, missing privilege.
 _MISCONFIGURED: Final = ("28", "3D", "42501")
 #: A prepared statement is unknown, or exists already: the session is not this connection's own.
 _POOLED: Final = ("26000", "42P05")
 #: Each server gets the settings that it knows. A plan is made once, perhaps for empty tables, and must suit full ones.
-#: The second to last lets CockroachDB change different rows of a table in several parts of a statement.
+#: The second to last lets CockroachDB change different rows of a table in several parts of a statement. That server's
+#: generic plans use no index for a set of keys, so it keeps its own choice of plans.
 _SETTINGS: Final = """
 SELECT set_config(name, wanted, false) FROM pg_settings JOIN (VALUES
     ('statement_timeout', '{limit}'), ('idle_in_transaction_session_timeout', '{limit}'), ('bytea_output', 'hex'),
     ('default_transaction_isolation', 'read committed'), ('plan_cache_mode', 'force_generic_plan'), ('jit', 'off'),
     ('enable_seqscan', 'off'), ('enable_hashjoin', 'off'), ('enable_mergejoin', 'off'), ('enable_bitmapscan', 'off'),
     ('enable_multiple_modifications_of_table', 'on'), ('synchronous_commit', 'on')
-) AS ours (name, wanted) USING (name) WHERE name <> 'synchronous_commit' OR setting = 'off'
+) AS ours (name, wanted) USING (name) WHERE (name <> 'synchronous_commit' OR setting = 'off')
+    AND (name <> 'plan_cache_mode' OR position('CockroachDB' IN version()) = 0)
 """
 
 

@@ -114,7 +114,8 @@ def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
         _definition(CALLS, "leased_for BIGINT NOT NULL DEFAULT 0, leased_ms BIGINT NOT NULL DEFAULT 0, "),
         *(index(table.name, "span") for table in (TRANSACTIONS, ANSWERS, REPEATED)),
         *(index(CALLS.name, column) for column in ("actor_id", "name_id")),
-        "CREATE INDEX IF NOT EXISTS calls_due ON $schema.calls (at_ms ASC, id ASC)",
+        # All rows meet the condition. Without it, a plan for an empty table reads this whole index to find an id.
+        "CREATE INDEX IF NOT EXISTS calls_due ON $schema.calls (at_ms ASC, id ASC) WHERE at_ms >= 0",
         # A step has numbers for all calls that fit into an entry. Those below the start are for imported calls.
         f"CREATE SEQUENCE IF NOT EXISTS $schema.call_numbers INCREMENT BY {1 << 17} START WITH {1 << 48}",
         "CREATE TABLE IF NOT EXISTS $schema.store (id BIGINT PRIMARY KEY, version BIGINT, uuid TEXT, is_open BOOLEAN,"
@@ -193,7 +194,10 @@ def _text(verb: str, table: Table) -> str:
     arrays = ", ".join(f":{verb}_{table.name}_{name}::{table.columns[name]}[]" for name in names)
     given, if_accepted = f"unnest({arrays}) AS given ({columns})", "EXISTS (SELECT 1 FROM accepted)"
     if verb == "check":  # all nodes lock in the same order
-        return f"SELECT 1 FROM {given} JOIN {target} AS kept USING ({columns}) ORDER BY given.id FOR UPDATE OF kept"
+        # The join implies the condition. Without it, a plan for a tiny table reads all rows when the table has grown.
+        wanted = f"kept.id = ANY(:check_{table.name}_id::{table.columns['id']}[])"
+        join = f"{given} JOIN {target} AS kept USING ({columns})"
+        return f"SELECT 1 FROM {join} WHERE {wanted} ORDER BY given.id FOR UPDATE OF kept"
     if verb == "delete":
         return f"DELETE FROM {target} WHERE id = ANY({arrays}) AND {if_accepted}"
     insert = f"INSERT INTO {target} ({columns}) SELECT * FROM {given} WHERE {if_accepted}"

@@ -62,7 +62,7 @@ WITH chosen AS (
     WHERE id = ANY(ARRAY(SELECT id FROM chosen)) RETURNING at_ms, id
 )
 SELECT * FROM taken UNION ALL
-(SELECT at_ms, id FROM $schema.calls WHERE at_ms > :now ORDER BY at_ms, id LIMIT 1)
+(SELECT at_ms, id FROM $schema.calls WHERE at_ms > 0 AND at_ms > :now ORDER BY at_ms, id LIMIT 1)
 """
 _RENEW: Final = f"""
 UPDATE $schema.calls SET leased_ms = {NOW_MS} + {_LEASE_MS}

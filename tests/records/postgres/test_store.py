@@ -249,3 +249,37 @@ async def test_a_pooler_that_swaps_sessions_is_named_as_the_cause(connect: Conne
     await store.database.writer.run("DEALLOCATE ALL")
     with pytest.raises(ConfigurationError, match="session mode"):
         await store.database.writer.run("DEALLOCATE ALL")
+
+
+async def test_plans_for_almost_empty_tables_read_few_pages_of_full_ones(connect: Connect) -> None:
+    journal, store = await connect()
+    database = store.database
+    if not await database.reader.run("SELECT 1 FROM pg_proc WHERE proname = 'pg_stat_force_next_flush'"):
+        pytest.skip("needs PostgreSQL 15")
+
+    async def work() -> int:
+        """Commit, record a call and deliver it. Return how many pages of both tables the server has read so far."""
+        await journal.commit(await change(journal, later=[LaterCall("x", ALICE, "ring", "[]", 5)]))
+        (_, call), *_ = await store.take_due(5, 10, ())
+        vars(store)["_renewed_ms"] = 0
+        await store.take_due(5, 10, [call.number])
+        await journal.commit(await change(journal, cancelled=["x"]))
+        return await pages()
+
+    async def pages() -> int:
+        for connection in (database.writer, database.reader):
+            await connection.run("SELECT pg_stat_force_next_flush()::TEXT")
+        [[count]] = await database.reader.run(
+            "SELECT sum(heap_blks_hit + heap_blks_read + idx_blks_hit + idx_blks_read)::BIGINT"
+            " FROM pg_statio_user_tables WHERE relid IN ('$schema.records'::REGCLASS, '$schema.calls'::REGCLASS)"
+        )
+        return int(count)
+
+    await journal.commit(await change(journal))
+    await database.writer.run("VACUUM ANALYZE $schema.records, $schema.calls")
+    await work()
+    many = "FROM generate_series(1, 50000) AS n"
+    await database.writer.run(f"INSERT INTO $schema.records SELECT n::TEXT::BYTEA, 1, 1 {many}")
+    await database.writer.run(f"INSERT INTO $schema.calls SELECT n, 1, n::TEXT::BYTEA, n::TEXT::BYTEA, n + 9 {many}")
+    before = await pages()
+    assert await work() - before < 150  # one index of either table has more
