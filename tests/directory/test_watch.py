@@ -64,7 +64,7 @@ async def test_a_restored_machine_replaces_all_waiting_changes() -> None:
     register(other, "x")
     async with Watch(machine) as watch:
         register(machine, "a")
-        machine.restore(other.snapshot())
+        machine.restore(b"".join(other.snapshot()))
         assert await anext(watch) == Resync(1)
         register(machine, "b")
         assert key(await anext(watch)) == "b"

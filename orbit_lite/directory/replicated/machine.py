@@ -18,12 +18,12 @@ add (`_slack`): the node can rely on `lease_ms` from the moment when it asked fo
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Any, Final, TypeAlias
 
+from orbit_lite.directory.documents import dump
 from orbit_lite.directory.replicated.commands import (
     LONGEST_TICK_MS,
     ActorPlacement,
@@ -54,6 +54,8 @@ MAX_NODES: Final = 1_000
 MAX_ACTORS: Final = 1_000_000
 
 _FORMAT = 1
+#: Actors in one piece of a snapshot.
+_PIECE = 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,9 +280,9 @@ class DirectoryMachine:
 
     # ------------------------------------------------------------ snapshots
 
-    def snapshot(self) -> bytes:
-        """Return the whole directory as bytes; equal directories give equal bytes."""
-        document = {
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the whole directory in pieces, which may be made in another thread; equal states give equal bytes."""
+        rest = {
             "format": _FORMAT,
             "index": self.index,
             "now_ms": self.now_ms,
@@ -289,12 +291,8 @@ class DirectoryMachine:
                 {**register_to_json(record.register), "expires_ms": record.expires_ms}
                 for _, record in sorted(self._nodes.items())
             ],
-            "actors": [
-                [*reference_to_json(reference), str(placement.node_id), placement.epoch]
-                for reference, placement in sorted(self._actors.items())
-            ],
         }
-        return json.dumps(document, ensure_ascii=False, separators=(",", ":"), sort_keys=True).encode()
+        return _written(self._actors.copy(), rest)
 
     def restore(self, data: bytes) -> None:
         """Replace the directory with the snapshot's. Raises ParseError, and changes nothing then."""
@@ -325,6 +323,19 @@ class DirectoryMachine:
 
     def __repr__(self) -> str:
         return f"<DirectoryMachine {len(self._nodes)} nodes, {len(self._actors)} actors at {self.index}>"
+
+
+def _written(actors: Mapping[AddressableReference, ActorPlacement], rest: Mapping[str, object]) -> Iterator[bytes]:
+    """Yield one JSON object with the actors first, `_PIECE` of them at a time."""
+    references = sorted(actors)
+    yield b'{"actors":['
+    for start in range(0, len(references), _PIECE):
+        rows = [
+            [*reference_to_json(reference), str(actors[reference].node_id), actors[reference].epoch]
+            for reference in references[start : start + _PIECE]
+        ]
+        yield (b"," if start else b"") + dump(rows)[1:-1]
+    yield b"]," + dump(rest)[1:]
 
 
 def _slack(lease_ms: int) -> int:

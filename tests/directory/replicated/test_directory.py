@@ -76,7 +76,7 @@ class Cluster:
     def join(self, node_id: NodeId) -> Log:
         log = self.logs[node_id] = Log(self, node_id)
         if node_id != A:
-            log.machine.restore(self.logs[A].machine.snapshot())
+            log.machine.restore(b"".join(self.logs[A].machine.snapshot()))
         return log
 
     def count(self, kind: type) -> int:

@@ -353,12 +353,12 @@ def test_a_replica_from_a_snapshot_answers_like_one_that_saw_everything(history:
     for command in history[:cut]:
         whole.tell(command)
         check(whole.machine)
-    late.machine.restore(whole.machine.snapshot())
+    late.machine.restore(b"".join(whole.machine.snapshot()))
     late.index = whole.index
     for command in history[cut:]:
         assert whole.tell(command) == late.tell(command)
         check(late.machine)
-    assert whole.machine.snapshot() == late.machine.snapshot()
+    assert b"".join(whole.machine.snapshot()) == b"".join(late.machine.snapshot())
 
 
 @given(HISTORIES)
@@ -390,10 +390,24 @@ def test_a_follower_of_the_changes_knows_the_directory(history: list[Command]) -
         assert nodes == {node_id: record.register for node_id, record in replica.machine.nodes.items()}
 
 
+def test_a_snapshot_comes_in_pieces_and_misses_what_happens_while_they_are_made(replica: Replica) -> None:
+    replica.register()
+    for number in range(2_500):
+        replica.tell(Place(AddressableReference.of("Account", number), A))
+    placed, pieces = dict(replica.machine.actors), replica.machine.snapshot()
+    replica.tell(Place(ALICE, A))
+    written = list(pieces)
+    assert max(map(len, written)) < sum(map(len, written)) / 2
+    other = Replica()
+    other.machine.restore(b"".join(written))
+    assert len(placed) == 2_500
+    assert other.machine.actors == placed
+
+
 def test_a_restored_replica_tells_its_followers_to_resync(replica: Replica) -> None:
     replica.register()
     other = Replica()
-    other.machine.restore(replica.machine.snapshot())
+    other.machine.restore(b"".join(replica.machine.snapshot()))
     assert other.changes == [Resync(1)]
 
 
@@ -403,16 +417,16 @@ def test_a_restored_replica_tells_its_followers_to_resync(replica: Replica) -> N
 )
 def test_a_malformed_snapshot_is_refused_and_changes_nothing(replica: Replica, data: bytes) -> None:
     replica.register()
-    before = replica.machine.snapshot()
+    before = b"".join(replica.machine.snapshot())
     with pytest.raises(ParseError):
         replica.machine.restore(data)
-    assert replica.machine.snapshot() == before
+    assert b"".join(replica.machine.snapshot()) == before
 
 
 def test_an_actor_on_a_node_that_is_not_there_is_no_snapshot(replica: Replica) -> None:
     replica.register()
     replica.tell(Place(ALICE, A))
-    damaged = replica.machine.snapshot().replace(b'"node":"(default:a)"', b'"node":"(default:x)"')
+    damaged = b"".join(replica.machine.snapshot()).replace(b'"node":"(default:a)"', b'"node":"(default:x)"')
     with pytest.raises(ParseError, match="which is not there"):
         replica.machine.restore(damaged)
 

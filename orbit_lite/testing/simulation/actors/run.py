@@ -303,4 +303,4 @@ def _state_of(member: Member) -> tuple[object, ...]:
     recent = records.state.recent
     rows = recent.records, recent.repeated, recent.results, recent.calls
     decisions = b"".join(member.machines[DECISIONS].snapshot())
-    return (records.state.head, *rows, member.machines[LiteKind.DIRECTORY].snapshot(), decisions)
+    return (records.state.head, *rows, b"".join(member.machines[LiteKind.DIRECTORY].snapshot()), decisions)
