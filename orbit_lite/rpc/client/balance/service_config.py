@@ -34,7 +34,7 @@ T = TypeVar("T")
 #: Larger values of maxAttempts and choiceCount are capped at these.
 _MOST_ATTEMPTS, _MOST_CHOICES = 5, 10
 _UINT32 = (1 << 32) - 1
-_DURATION = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?s")
+_DURATION = re.compile(r"([0-9]{1,12}(\.[0-9]{0,9})?|\.[0-9]{1,9})s")
 _NUMBER = re.compile(r"[0-9]{1,18}(\.[0-9]{1,18})?")
 
 
@@ -153,17 +153,22 @@ def _attempts(policy: _Object) -> int:
     return min(_MOST_ATTEMPTS, policy.whole("maxAttempts", low=2))
 
 
+def _plain(name: object) -> str:
+    return str(name).replace("_", "").lower()
+
+
 class _Object:
-    """A JSON object with its place in the config. Fields may be in camelCase or snake_case; null means absent."""
+    """A JSON object with its place in the config. Names of fields ignore case and `_`; null means absent."""
 
     def __init__(self, value: object, place: str) -> None:
         if not isinstance(value, Mapping):
             raise ConfigurationError(f"{place}={shown(value)}: must be a JSON object")
         self.fields: Mapping[str, object] = value
+        self._values = {_plain(name): one for name, one in value.items()}
         self._place = place
 
     def _find(self, field: str, default: object = None) -> object:
-        value = self.fields.get(field, self.fields.get(re.sub("(?=[A-Z])", "_", field).lower()))
+        value = self._values.get(_plain(field))
         return default if value is None else value
 
     def __contains__(self, field: str) -> bool:

@@ -29,6 +29,13 @@ WHOLE = """{
 }"""
 
 
+def test_names_and_durations_may_be_spelled_as_grpc_go_allows() -> None:
+    policy = {"MaxAttempts": 4, "InitialBackoff": ".01s", "MaxBackoff": "1.s", "BackoffMultiplier": 1.0}
+    rules = {"Name": [{"Service": "a.B"}], "Timeout": "2s", "retryPolicy": {**policy, "RetryableStatusCodes": [14]}}
+    retry = Retry(4, Backoff(0.01, 1.0, 1.0), frozenset({Status.UNAVAILABLE}))
+    assert read_service_config({"MethodConfig": [rules]}).of_method("/a.B/Get") == MethodRules(2.0, retry=retry)
+
+
 def test_every_part_is_read_and_the_most_specific_name_applies() -> None:
     config = read_service_config(WHOLE)
     outliers = Outliers(2.0, success_rate=None, failure_percentage=Criterion(50, 50), counts_all_errors=True)
