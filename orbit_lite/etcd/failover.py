@@ -2,6 +2,8 @@
 
 All calls go to one member until it fails, then to the next. Each client begins at a random one, which spreads many
 clients. A call is retried until its deadline if it certainly had no effect, or if a second execution does no harm.
+
+A name may stand for several members. Once every endpoint has failed, each address of such a name takes its turn.
 """
 
 from __future__ import annotations
@@ -20,8 +22,10 @@ from orbit_lite.etcd.credentials import Login
 from orbit_lite.etcd.errors import translate
 from orbit_lite.etcd.etcd_config import EtcdConfig
 from orbit_lite.etcd.methods import STATUS, Method
+from orbit_lite.rpc.client.balance.resolve import look_up
 from orbit_lite.rpc.client.pool import ConnectionPool, PooledChannel
 from orbit_lite.rpc.context import current_deadline
+from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.rpc_config import BreakerConfig, TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.wire.errors import Unauthenticated
@@ -39,6 +43,8 @@ BACKOFF = Backoff(0.05, 1.0, growth=2.0, low=0.5, high=1.0)
 ATTEMPT_SHARE = 1 / 3
 #: New tokens for one call. The first may already be outdated while an operator changes roles.
 LOGINS = 2
+#: Most seconds that a call waits for the lookup of the members' names.
+_LOOKUP = 1.0
 
 
 class Failover:
@@ -47,14 +53,17 @@ class Failover:
     def __init__(self, config: EtcdConfig, ssl: TlsLike | None, timeout: float) -> None:
         self.timeout = timeout
         self.login = Login(config)
-        self._share = ATTEMPT_SHARE if len(config.endpoints) > 1 else 1.0
         transport = TransportConfig(
-            connect_timeout=min(5.0, timeout * self._share), keep_alive_interval=10.0, keep_alive_timeout=5.0
+            connect_timeout=min(5.0, timeout * _share(len(config.endpoints))),
+            keep_alive_interval=10.0,
+            keep_alive_timeout=5.0,
         )
         # Without a leader all members fail alike, and no breaker must delay the leases once there is one again.
         self.pool = ConnectionPool(transport, breaker=BreakerConfig(failures=None), ssl=ssl)
         self.channels = [self.pool.channel(endpoint.url, retry=False) for endpoint in config.endpoints]
         self.current = random.choice(self.channels)
+        self._members = self.channels
+        self._departures = 0  # since the last lookup
 
     def call(
         self, method: Method[R], request: object, timeout: float | None, *, needs_leader: bool = True
@@ -84,10 +93,13 @@ class Failover:
         end = now + (self.timeout if timeout is None else timeout)
         if (outer := current_deadline()) is not None:
             end = min(end, outer.at)
-        patience = (end - now) * self._share
+        patience = (end - now) * _share(len(self._members))
         failures, logins, may_have_run = 0, 0, False
         answer: OrbitError | None = None
         while True:
+            if self._departures >= len(self._members):
+                await self._look_up(min(_LOOKUP, (end - now) * ATTEMPT_SHARE))
+                now = monotonic()
             channel, shown = self.current, login.metadata
             try:
                 # A login needs a leader. So a call that needs none uses its token until etcd refuses it.
@@ -109,7 +121,7 @@ class Failover:
                 raise error
             if answer is None or isinstance(answer, ConnectError) or not isinstance(error, ConnectError):
                 answer = error
-            rounds, rest = divmod(failures, len(self.channels))
+            rounds, rest = divmod(failures, len(self._members))
             delay = 0.0 if rest else BACKOFF.after(rounds, random.random())
             # An attempt in the last moment would only replace the reason by "deadline exceeded", and NO by MAYBE.
             if (may_have_run and not is_idempotent) or monotonic() + delay + BACKOFF.first >= end:
@@ -120,8 +132,28 @@ class Failover:
     def leave(self, channel: PooledChannel, error: OrbitError) -> None:
         """Go on to the next member after a failure, unless another call has done that already."""
         if channel is self.current:
-            self.current = self.channels[(self.channels.index(channel) + 1) % len(self.channels)]
+            self.current = self._members[(self._members.index(channel) + 1) % len(self._members)]
+            self._departures += 1
             log.debug("trying etcd at %s next: %s", self.current.endpoint, error)
+
+    async def _look_up(self, timeout: float) -> None:
+        """Replace each name that has several addresses by those. If a lookup fails, the members stay as they are."""
+        self._departures = 0
+        try:
+            async with asyncio.timeout(timeout):
+                urls = [url for channel in self.channels for url in await _addresses(channel.endpoint)]
+        except OSError as error:  # so is the timeout
+            log.debug("cannot look up the members of etcd: %r", error)
+            return
+        if self.pool.is_closed:
+            return
+        known = {channel.endpoint.url: channel for channel in (*self.channels, *self._members)}
+        self._members = [known.pop(url, None) or self.pool.channel(url, retry=False) for url in dict.fromkeys(urls)]
+        if self.current not in self._members:
+            self.current = random.choice(self._members)
+        for url, channel in known.items():
+            if channel not in self.channels:
+                self.pool.unpin(url)
 
     async def status(self, channel: PooledChannel, timeout: float, *, needs_leader: bool = False) -> pb.StatusResponse:
         """Ask one member about itself, once."""
@@ -129,6 +161,16 @@ class Failover:
         return await channel.unary_unary(
             STATUS.path, pb.EmptyRequest(), STATUS.response, timeout=timeout, metadata=metadata
         )
+
+
+def _share(members: int) -> float:
+    return ATTEMPT_SHARE if members > 1 else 1.0
+
+
+async def _addresses(endpoint: Endpoint) -> list[str]:
+    """Return the URL of each address of the endpoint's name, sorted; its own URL if it has only one."""
+    found = await look_up(endpoint) if endpoint.has_host_name else []
+    return sorted(str(address.url) for address in found) if len(found) > 1 else [endpoint.url]
 
 
 async def outlast(work: Callable[[], Awaitable[R]], what: str) -> R:

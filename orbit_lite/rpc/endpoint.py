@@ -75,6 +75,15 @@ class Endpoint:
         return cls(None, None, path=rest)
 
     @property
+    def has_host_name(self) -> bool:
+        """Whether `host` must be looked up, because it is no IP address."""
+        try:
+            ipaddress.ip_address((self.host or "::").partition("%")[0])
+        except ValueError:
+            return True
+        return False
+
+    @property
     def url(self) -> str:
         """Canonical text form."""
         if self.path is not None:

@@ -5,17 +5,22 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
+import socket
 from collections import Counter
 from pathlib import Path
+from typing import Any
 from unittest import mock
 
 import pytest
+from grpclib.const import Cardinality, Handler
 
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.etcd import Etcd, LeaseExpired, failover
 from orbit_lite.etcd.cursor import has_watch_fixes
 from orbit_lite.etcd.failover import outlast
+from orbit_lite.etcd.methods import PUT
+from orbit_lite.rpc import Server, Unavailable
 from orbit_lite.testing.etcd import LocalEtcd
 
 
@@ -64,6 +69,33 @@ async def test_a_hanging_member_is_left_and_a_write_to_it_is_not_repeated(cluste
             await put(etcd, "b")
             assert (await reading).key == "b"
             assert await etcd.get("unknown", timeout=30) is None
+
+
+async def test_a_client_finds_another_member_behind_the_same_name(
+    server: LocalEtcd, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Leaderless:
+        async def put(self, call: object) -> None:
+            raise Unavailable("etcdserver: no leader")
+
+        def __mapping__(self) -> dict[str, Handler]:
+            return {PUT.path: Handler(self.put, Cardinality.UNARY_UNARY, bytes, bytes)}
+
+    port, look_up = int(server.endpoints[0].rpartition(":")[2]), socket.getaddrinfo
+
+    def members(host: str, *rest: Any, **options: Any) -> list[Any]:
+        hosts = ["127.0.0.2", "127.0.0.1"] if host == "etcd.test" else [host]
+        return [found for one in hosts for found in look_up(one, *rest, **options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", members)
+    async with Server([Leaderless()]) as first:
+        try:
+            await first.start("127.0.0.2", port)
+        except OrbitError:
+            pytest.skip("this system has only one loopback address")
+        async with Etcd(f"etcd://etcd.test:{port}", timeout=5) as etcd:
+            await etcd.put("a", "")
+            assert first.stats.errors
 
 
 async def test_the_status_tells_if_the_endpoints_are_not_one_cluster(server: LocalEtcd, tmp_path: Path) -> None:

@@ -25,7 +25,7 @@ from orbit_lite.rpc.client.balance.backend import Locality
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.endpoint import Endpoint
 
-__all__ = ["Address", "Resolver", "Source", "TargetLike", "locality_of", "sources_of"]
+__all__ = ["Address", "Resolver", "Source", "TargetLike", "locality_of", "look_up", "sources_of"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
@@ -73,7 +73,7 @@ class Source:
         if not isinstance(given, Address):
             self.name, self._resolver = str(getattr(given, "__name__", "resolver")), given
         elif (text := str(given.url)).startswith("dns:") and not text[4:].isdigit():  # a host may be called "dns"
-            self.name, self._resolver = text, partial(_look_up, self._endpoint(_dns_name(text)), given.zone)
+            self.name, self._resolver = text, partial(look_up, self._endpoint(_dns_name(text)), given.zone)
         else:
             self.name = self._endpoint(given.url).url
             self._take([given])
@@ -143,7 +143,8 @@ def _dns_name(text: str) -> str:
     return name if ":" in name.rpartition("]")[2] else f"{name}:443"
 
 
-async def _look_up(named: Endpoint, zone: str | None) -> list[Address]:
+async def look_up(named: Endpoint, zone: str | None = None) -> list[Address]:
+    """Return an endpoint for each address of a name. Raises OSError."""
     found = await asyncio.get_running_loop().getaddrinfo(named.host, named.port, type=socket.SOCK_STREAM)
     hosts = (str(address[0]) for *_, address in found)
     return [
