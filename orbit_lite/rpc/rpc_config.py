@@ -59,7 +59,7 @@ class TransportConfig(Config):
 
     request_timeout: float = seconds(30.0, 0.001)
     """Time limit of a unary call, all attempts included, if the caller sets none. Actor calls use `invocation_timeout`
-    instead."""
+    instead, and Raft's requests have 10 s."""
 
     keep_alive_interval: float | None = seconds(30.0, SHORTEST_KEEP_ALIVE, none="off")
     """Silence after which a PING tests a connection with open calls; None = never. At least 10 s, since servers close

@@ -21,6 +21,7 @@ HELP: Mapping[str, str] = {
     "orbit_transport_errors_total": "Calls to an endpoint that failed.",
     "orbit_transport_latency_ms": "Moving average of the latency of successful calls to an endpoint.",
     "orbit_pool_waiting_calls": "Calls that wait for a connection to an endpoint, or for its concurrency limit.",
+    "orbit_pool_reserved_connections": "Open connections to an endpoint that only Raft uses.",
     "orbit_pool_dials_total": "Attempts to connect to an endpoint.",
     "orbit_pool_dial_failures_total": "Attempts to connect to an endpoint that failed.",
     "orbit_pool_concurrency_limit": "Unary calls that an overloaded endpoint gets at a time; absent without a limit.",

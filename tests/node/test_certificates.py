@@ -198,6 +198,26 @@ async def test_who_revokes_its_own_certificate_is_told_so_and_then_shut_out(foun
 
 
 @signs
+async def test_a_leader_sends_no_more_entries_to_a_revoked_node(founder: OrbitNode, tmp_path: Path) -> None:
+    shown = await credentials(founder, tmp_path / "ann.pem", "operator")
+    settings: dict[str, Any] = {"port": 0, "secure": True, "node_id": "stolen", "drain_timeout": 0.1}
+    async with OrbitNode(join=[await founder.invite()], data_dir=tmp_path / "2", **settings) as stolen:
+        await founder.wait_for_members(2)
+
+        def lanes() -> list[object]:
+            name = "orbit_pool_reserved_connections"
+            return [sample.labels["endpoint"] for sample in founder.samples() if sample.name == name]
+
+        assert lanes() == [stolen.url.replace("http:", "https:")]
+        async with ConnectionPool(ssl=shown) as pool:
+            assert await EnrolmentClient(pool.channel(founder.url)).revoke("stolen") == 1
+        await founder.protection.look()
+        assert lanes() == []
+        with pytest.raises(ConnectError, match="revoked"):
+            await founder.pool.reserve(stolen.url).connect()
+
+
+@signs
 async def test_calls_end_well_when_the_old_authority_goes(founder: OrbitNode, tmp_path: Path) -> None:
     operator = await credentials(founder, tmp_path / "ann.pem", "operator")
     await credentials(founder, tmp_path / "web.pem", "client")

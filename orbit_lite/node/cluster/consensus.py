@@ -92,7 +92,7 @@ class NodeConsensus:
             cluster_id=config.cluster_id,
             join=bool(config.join),
         )
-        self.transport = GrpcRaftTransport(node_id, founders, pool=self._node.pool)
+        self.transport = GrpcRaftTransport(node_id, founders, config.transport.connect_timeout, pool=self._node.pool)
         contacts = (*config.join, *config.seed_nodes.values())
         self._joining = Joining(self.consensus, self.transport, contacts, settled=self._joined)
         self._admission = Admission(self.consensus, self.transport)

@@ -85,7 +85,7 @@ class Channel:
         else:
             self.endpoint = Endpoint(host or "127.0.0.1", 50051 if port is None else port, tls=bool(ssl))
         credentials = Credentials(None if isinstance(ssl, bool) else ssl, metadata)
-        self._dialer = Dialer(self.endpoint, self.config, credentials)
+        self.dialer = Dialer(self.endpoint, self.config, credentials)
         self._connection: Connection | None = None  # the connection for new calls
         #: Number of connections made. While it stays the same, all answers come from the same peer.
         self.connections_made = 0
@@ -203,7 +203,7 @@ class Channel:
     @property
     def open_streams(self) -> int:
         """Number of calls that were sent and not left yet."""
-        return sum(len(connection.streams) for connection in self._dialer.connections)
+        return sum(len(connection.streams) for connection in self.dialer.connections)
 
     def call_ended(self, status: Status | None, stream: Stream | None, error: OrbitError | None = None) -> None:
         """Do nothing: a channel keeps no statistics."""
@@ -260,7 +260,7 @@ class Channel:
     async def _dial(self, delay: float) -> Connection:
         if delay > 0.0:
             await asyncio.sleep(delay)
-        connection = self._connection = await self._dialer.dial(self._left)
+        connection = self._connection = await self.dialer.dial(self._left)
         self.connections_made += 1
         self._is_reachable = True
         self._has_to_last = self._redial.opened(asyncio.get_running_loop().time(), random.random())
@@ -286,13 +286,13 @@ class Channel:
         self._closed = True
         if self._dialling is not None:
             self._dialling.cancel()
-        self._dialer.close("the channel was closed")
+        self.dialer.close("the channel was closed")
 
     async def wait_closed(self) -> None:
         """Wait until all connections are closed, at most about a second after `close`."""
         if self._dialling is not None:
             await asyncio.wait([self._dialling])
-        await self._dialer.wait_closed()
+        await self.dialer.wait_closed()
 
     async def __aenter__(self) -> Channel:
         return self
@@ -304,5 +304,5 @@ class Channel:
         await self.wait_closed()
 
     def __del__(self) -> None:
-        if (dialer := getattr(self, "_dialer", None)) is not None and dialer.connections:
+        if (dialer := getattr(self, "dialer", None)) is not None and dialer.connections:
             warnings.warn(f"channel to {self.endpoint} was not closed", ResourceWarning, source=self, stacklevel=1)

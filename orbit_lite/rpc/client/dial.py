@@ -7,7 +7,6 @@ Only this module opens sockets to servers. A Channel decides when to dial its on
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import logging
 import os
 import re
@@ -19,6 +18,7 @@ from typing import TypeAlias, TypeVar, cast
 from orbit_lite.errors import AuthenticationError, ConnectError
 from orbit_lite.http2.http2_config import Http2Config
 from orbit_lite.rpc.client.credentials import Credentials
+from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.endings import ConnectionEnded
@@ -91,7 +91,7 @@ class Dialer:
         if endpoint.host is None or endpoint.port is None:
             _, protocol = await loop.create_unix_connection(make, endpoint.path)
         else:
-            delay = None if _is_address(endpoint.host) else ATTEMPT_DELAY
+            delay = ATTEMPT_DELAY if endpoint.has_host_name else None
             _, protocol = await loop.create_connection(make, endpoint.host, endpoint.port, happy_eyeballs_delay=delay)
         return protocol
 
@@ -119,6 +119,12 @@ class Dialer:
         connection.close(reason)
         if not connection.has_closed:
             connection.loop.call_later(CLOSE_GRACE, connection.abort)
+
+    def give_up(self, reason: str, is_refused: Callable[[Peer], bool] = lambda _: True) -> None:
+        """Drop every connection, or those to some peers, without waiting for the peer. The next call dials again."""
+        for connection in list(self.connections):
+            if is_refused(connection.peer):
+                connection.give_up(reason)
 
     def close(self, reason: str) -> None:
         """Close all connections."""
@@ -150,11 +156,3 @@ def _settings(config: TransportConfig, keep_alive: float | None) -> ConnectionSe
         keep_alive_timeout=config.keep_alive_timeout or DEFAULT_KEEP_ALIVE_TIMEOUT,
         tcp_keepalive=config.tcp_keepalive,
     )
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host.partition("%")[0])
-    except ValueError:
-        return False
-    return True

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import Context
 from dataclasses import dataclass
@@ -220,12 +221,12 @@ class ConnectionPool:
         """
         if (known := self._endpoints.get(endpoint)) is not None:
             known.refuse_waiting(reason)
-            known.give_up(reason)
+            known.dialer.give_up(reason)
 
     def drop(self, is_refused: Callable[[Peer], bool]) -> None:
-        """Drop the connections to some peers. Their running calls fail with ConnectionLost."""
-        for known in self._endpoints.values():
-            known.give_up("the peer is not allowed any more", is_refused)
+        """Drop the connections to some peers, reserved ones too. Their running calls fail with ConnectionLost."""
+        for dialer in [owner.dialer for owner in self._endpoints.values()] + [one.dialer for one in self._reserved]:
+            dialer.give_up("the peer is not allowed any more", is_refused)
 
     async def forget(self, endpoint: str) -> None:
         """Close the connections to an endpoint and drop its statistics, unless it is balanced. Running calls fail."""
@@ -257,6 +258,8 @@ class ConnectionPool:
         """Yield the statistics as metrics, labelled by endpoint or by balanced target."""
         for known in self._endpoints.values():
             yield from known.samples()
+        for url, count in Counter(one.endpoint.url for one in self._reserved if one.is_connected).items():
+            yield Sample("orbit_pool_reserved_connections", count, {"endpoint": url})
         totals: dict[tuple[str, tuple[tuple[str, str], ...]], float] = {}  # channels may have the same target
         for group in self.groups:
             for sample in group.samples():

@@ -11,7 +11,7 @@ import contextvars
 import logging
 import random
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -23,7 +23,7 @@ from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
 from orbit_lite.rpc.client.target import Target
-from orbit_lite.rpc.context import Peer, current_deadline
+from orbit_lite.rpc.context import current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
@@ -105,7 +105,7 @@ class PoolEndpoint:
         self._dialling: set[asyncio.Task[None]] = set()
         self._last_failure = "cannot connect"
         self._is_closed = False
-        self._dialer = Dialer(endpoint, config, credentials)
+        self.dialer = Dialer(endpoint, config, credentials)
         self.target = Target(endpoint, config, credentials, interceptors=interceptors, tracing=tracing)
 
     # ------------------------------------------------------------ calls
@@ -223,7 +223,7 @@ class PoolEndpoint:
             _settle(self._line[waiter], None)
         self.assignment.granted.clear()
         for connection in self.assignment.closing:
-            self._dialer.end(connection, "the pool no longer needs it")
+            self.dialer.end(connection, "the pool no longer needs it")
         self.assignment.closing.clear()
         while not self._is_closed and (delay := self.assignment.dial_due(time.monotonic())) is not None:
             self.assignment.dialling()
@@ -239,7 +239,7 @@ class PoolEndpoint:
             await asyncio.sleep(delay)
         self._dials += 1
         try:
-            connection = await self._dialer.dial(self._left)
+            connection = await self.dialer.dial(self._left)
         except OrbitError as error:
             # Only the first failure in a row is a warning.
             level = logging.DEBUG if self.assignment.redial.failures or self.is_optional else logging.WARNING
@@ -278,12 +278,6 @@ class PoolEndpoint:
         for waiter in self.assignment.abandon():
             _settle(self._line[waiter], ConnectError(reason, peer=self.endpoint.url))
 
-    def give_up(self, reason: str, is_refused: Callable[[Peer], bool] = lambda _: True) -> None:
-        """Drop every connection, or those to some peers, without waiting for the peer. The next call dials again."""
-        for connection in list(self._dialer.connections):
-            if is_refused(connection.peer):
-                connection.give_up(reason)
-
     async def close(self) -> None:
         """Close every connection and fail the waiting calls. Further calls wait for the same end."""
         self._is_closed = True
@@ -294,8 +288,8 @@ class PoolEndpoint:
         if self._dialling:
             await asyncio.wait(self._dialling)
         self.assignment.slots.clear()
-        self._dialer.close("the pool was closed")
-        await self._dialer.wait_closed()
+        self.dialer.close("the pool was closed")
+        await self.dialer.wait_closed()
 
     def _closed_error(self) -> ConnectError:
         return ConnectError("the pool is closed", peer=self.endpoint.url, retryable=False)

@@ -142,6 +142,7 @@ class PooledChannel:
                 failures += 1
                 delay = self._endpoint.retry_delay(error, unary.method.path, failures, Deadline(caller.at))
                 if delay is None:
+                    error.at(attempt=failures if failures > 1 else None)
                     raise
             await asyncio.sleep(delay)
             if (tracing := self._endpoint.target.tracing) is not None and moment() is not None:

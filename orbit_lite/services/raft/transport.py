@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from orbit_lite.converters import (
@@ -42,7 +43,7 @@ from orbit_lite.raft import (
 )
 from orbit_lite.raft.identity import Introduction
 from orbit_lite.raft.pieces import StatePiece
-from orbit_lite.rpc import ConnectionPool, TransportConfig
+from orbit_lite.rpc import ConnectionPool
 from orbit_lite.services.raft.links import Link, Purpose, Self
 from orbit_lite.services.raft.service import MAX_RAFT_MESSAGE
 from orbit_proto.orbit import consensus, lite
@@ -59,8 +60,8 @@ class GrpcRaftTransport:
     """Sends Raft's requests to peers. Give it to `RaftConsensus.start`, which binds it; `close` it afterwards.
 
     node_addresses: URLs or host:port by node. connect_timeout, request_timeout: seconds. require_identity: accept
-    answers only from nodes that identify themselves; see `raft_services`. pool: provides the connections; None = its
-    own pool.
+    answers only from nodes that identify themselves; see `raft_services`. pool: provides the connections and their
+    other settings; None = its own pool.
     """
 
     def __init__(
@@ -76,11 +77,11 @@ class GrpcRaftTransport:
         self.node_id = node_id
         self.pool = pool or ConnectionPool()
         self._owns_pool = pool is None
-        self._config = TransportConfig(
+        self._config = replace(
+            self.pool.config,
             connect_timeout=connect_timeout,
             request_timeout=request_timeout,
             max_message_size=MAX_RAFT_MESSAGE,
-            retry_attempts=0,
         )
         self._require_identity = require_identity
         self._links = {

@@ -15,7 +15,7 @@ from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, OrbitNode
 from orbit_lite.node.admin.health import LIVENESS
 from orbit_lite.raft import NotLeader, RaftConfig
-from orbit_lite.rpc import Channel
+from orbit_lite.rpc import Channel, TransportConfig
 from orbit_lite.services import AdminClient, RaftAdminClient, RaftReport, ServingStatus
 
 
@@ -228,6 +228,15 @@ async def test_consensus_has_the_settings_of_the_configuration(tmp_path: Path) -
     config = NodeConfig(node_id=NodeId("n"), port=0, data_dir=tmp_path, new_cluster=True, consensus=raft)
     async with OrbitNode(config) as node:
         assert node.consensus.config == raft
+
+
+async def test_rafts_connections_have_the_settings_of_the_transport(tmp_path: Path) -> None:
+    transport = TransportConfig(connect_timeout=1.5, keep_alive_interval=11.0, request_timeout=0.5)
+    async with OrbitNode(port=0, data_dir=tmp_path, transport=transport) as node:
+        assert node._cluster.raft is not None
+        config = node._cluster.raft.transport._config
+    assert (config.connect_timeout, config.keep_alive_interval) == (1.5, 11.0)
+    assert config.request_timeout == 10.0  # a limit for users' calls must not end the transfer of a snapshot
 
 
 async def test_a_second_process_is_kept_out_of_the_store(tmp_path: Path) -> None:

@@ -499,6 +499,19 @@ async def test_a_reserved_connection_carries_no_other_calls_and_ends_with_the_po
         ends.pool.reserve(ends.url)
 
 
+async def test_a_pool_reports_its_reserved_connections_and_drops_those_of_refused_peers(loop: Any) -> None:
+    ends = await loop(echo)
+    lanes = [ends.pool.reserve(ends.url) for _ in range(3)]
+    for lane in lanes[:2]:
+        await lane.connect()
+    assert [(one.name, one.value) for one in ends.pool.samples()] == [("orbit_pool_reserved_connections", 2)]
+    ends.pool.drop(lambda peer: False)
+    assert lanes[0].is_connected
+    ends.pool.drop(lambda peer: True)
+    assert not any(lane.is_connected for lane in lanes)
+    assert list(ends.pool.samples()) == []
+
+
 async def test_a_cancelled_call_is_no_error_of_the_endpoint_and_frees_its_place(loop: Any) -> None:
     async def hang(stream: Any) -> None:
         await stream.recv_message()

@@ -64,7 +64,7 @@ async def test_the_next_connection_is_a_short_handshake(server: Server, authorit
     for _ in range(3):
         async with Channel.from_url(address(server), ssl=credentials) as channel:
             assert await echo(channel, "x") == "x"
-            (connection,) = channel._dialer.connections
+            (connection,) = channel.dialer.connections
             transport = connection.outbox.transport
             assert transport is not None
             reused.append(transport.get_extra_info("ssl_object").session_reused)
