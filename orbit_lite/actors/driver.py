@@ -13,7 +13,7 @@ import dataclasses
 import logging
 import random
 from collections import Counter
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Coroutine, Iterator, Sequence
 from contextlib import aclosing
 from functools import cached_property, partial
 from time import monotonic
@@ -96,7 +96,8 @@ class ActorSystem:
     registry: types hosted here; more may be registered at any time. invoker: calls other nodes. directory: says where
     each actor lives. records: keep the state of durable actors; None: this node hosts none, and runs no transactions.
     coordinators: reaches the transactions of other nodes; None: there are no other nodes. backoff: between the attempts
-    of a call to another node; None: no retries.
+    of a call to another node; None: no retries. idempotent: the methods, as `/Type/method`, that are retried even if
+    they may have run.
 
     `start` begins the sweep for idle actors, `drain` and `close` end the system; or use `async with`.
     """
@@ -112,12 +113,14 @@ class ActorSystem:
         coordinators: OtherCoordinators | None = None,
         config: ActorConfig | None = None,
         backoff: Backoff | None = FAILOVER,
+        idempotent: Container[str] = (),
     ) -> None:
         self.node_id = node_id
         self.registry = registry
         self.config = config or ActorConfig()
         self._invoker = invoker
         self._backoff = backoff
+        self._idempotent = idempotent
         self._tenancy = Tenancy(node_id, directory)
         self._in_flight = InFlight(self.config.call_memory_bytes)
         self._transactions = (
@@ -409,18 +412,22 @@ class ActorSystem:
     ) -> OrbitError | None:
         """Wait until the cluster may have found another home for an actor whose node did not answer the call.
 
-        doubt: the first error after which the call may have run; then only a durable actor accepts a retry. Returns it.
-        Raises the error if another attempt is useless.
+        doubt: the first error after which the call may have run; then only a durable actor or an idempotent method
+        gets a retry. Returns it. Raises the error if another attempt is useless.
         """
         if self._backoff is None:
             raise error
         now = asyncio.get_running_loop().time()
         if doubt is None and error.executed is not Executed.NO:
-            doubt, call.attempt = error, Attempt.IF_DURABLE
+            is_idempotent = f"/{call.reference.addressable_type}/{call.method}" in self._idempotent
+            doubt, call.attempt = error, Attempt.AGAIN if is_idempotent else Attempt.IF_DURABLE
             call.deadline = min(call.deadline, now + ANSWERS_KEPT / 2)
         pause = self._backoff.after(failures + 1, random.random())
         keeps_state = self._keeps_state(call)
-        is_over = failures >= _RETRIES and not keeps_state if doubt is None else keeps_state is False
+        if doubt is None:
+            is_over = failures >= _RETRIES and not keeps_state
+        else:
+            is_over = call.attempt is Attempt.IF_DURABLE and keeps_state is False
         is_useless = is_over or isinstance(error, OverloadedError | DeadlockError)
         is_shed = isinstance(error, LoadShed) and error.executed is Executed.NO  # the concurrency limit paces retries
         if not error.retryable or (is_useless and not is_shed) or now + pause >= call.deadline:
@@ -491,7 +498,7 @@ class ActorSystem:
             transaction=request.transaction,
             call_id=next(self._ids),
         )
-        failures = 0
+        failures, retries = 0, 0 if self._backoff is None else 1
         while True:
             try:
                 left = deadline - asyncio.get_running_loop().time()
@@ -500,7 +507,7 @@ class ActorSystem:
                 failures += 1
                 pause = _PAUSE.after(failures, random.random())
                 # Retry only once: the transaction holds other actors meanwhile. It reruns after releasing them.
-                may_return = error.retryable and error.executed is Executed.NO and failures <= 1
+                may_return = error.retryable and error.executed is Executed.NO and failures <= retries
                 if not may_return or isinstance(error, OverloadedError | DeadlockError | TransactionAborted):
                     raise
                 if asyncio.get_running_loop().time() + pause >= deadline:

@@ -148,11 +148,11 @@ class Failover:
         if self.pool.is_closed:
             return
         known = {channel.endpoint.url: channel for channel in (*self.channels, *self._members)}
-        self._members = [known.pop(url, None) or self.pool.channel(url, retry=False) for url in dict.fromkeys(urls)]
+        self._members = [known.get(url) or self.pool.channel(url, retry=False) for url in dict.fromkeys(urls)]
         if self.current not in self._members:
             self.current = random.choice(self._members)
         for url, channel in known.items():
-            if channel not in self.channels:
+            if channel not in self.channels and channel not in self._members:
                 self.pool.unpin(url)
 
     async def status(self, channel: PooledChannel, timeout: float, *, needs_leader: bool = False) -> pb.StatusResponse:

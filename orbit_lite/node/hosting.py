@@ -81,6 +81,7 @@ class Hosting:
             coordinators=TransactionPeers(self.peers, pool),
             config=config.actor_system.per_shard(count),
             backoff=pool.policy.failover,
+            idempotent=config.retry.idempotent_methods,
         )
         self._config = config
         self._pool = pool

@@ -105,11 +105,12 @@ class RetryConfig(Config):
     """Tokens that each success returns: 0.1 allows one retry per ten calls in the long run."""
 
     idempotent_methods: frozenset[str] = names()
-    """Methods (`/package.Service/Method`) that are retried even if the server may have executed them already."""
+    """Methods that are retried even if they may have run already: `/package.Service/Method`, or `/Type/method` of an
+    actor."""
 
     hedging_delay: float | None = seconds(None, 0.0, 3600.0, none="off")
-    """Time without a reply after which a balanced channel sends an idempotent unary call to a second endpoint; None =
-    never."""
+    """Time without a reply after which a balanced channel or a client sends an idempotent unary call to a second
+    endpoint; None = never."""
 
     retryable_codes: frozenset[Status] = statuses(
         frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.RESOURCE_EXHAUSTED})
@@ -120,7 +121,7 @@ class RetryConfig(Config):
         for method in self.idempotent_methods:
             if not method.startswith("/"):
                 raise ConfigurationError(
-                    f"idempotent_methods={shown(method)}: must be written as /package.Service/Method"
+                    f"idempotent_methods={shown(method)}: must be written as /package.Service/Method or /Type/method"
                 )
         if Status.OK in self.retryable_codes:
             raise ConfigurationError("retryable_codes='OK': must be statuses of failures")

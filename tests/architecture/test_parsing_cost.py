@@ -297,7 +297,7 @@ def prepare(size: int) -> transactions.TransactionMessageProto:
 
 def snapshot(size: int) -> bytes:
     machine = DirectoryMachine()
-    document = json.loads(machine.snapshot())
+    document = json.loads(b"".join(machine.snapshot()))
     register = {"node": "(default:n)", "url": "", "port": 1, "types": ["T"], "max": None, "tags": {}}
     register |= {"status": "active", "incarnation": 1, "revision": 1, "lease_ms": 1000, "expires_ms": 1}
     document["nodes"] = [register]

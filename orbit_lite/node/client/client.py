@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
 from contextlib import aclosing
@@ -23,25 +22,25 @@ from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, Json, 
 from orbit_lite.node.client.homes import Way
 from orbit_lite.node.client.nodes import Failover, Nodes
 from orbit_lite.node.tracing import in_span, in_transaction_span
-from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, PooledChannel, TransportConfig
+from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, PooledChannel, RetryConfig, TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security.bookmarks import local_node
 from orbit_lite.security.clusters import credentials_of, nearby
 from orbit_lite.security.renewal import FileRenewal
-from orbit_lite.services.actors.peer import INVOKE
+from orbit_lite.services.actors.peer import STREAM
 from orbit_lite.services.actors.sharded_peer import ShardedPeer
 from orbit_lite.services.actors.shards import Probes
 from orbit_lite.services.transactions.attendance import Attendance, ClientRun, Coordinator
 from orbit_lite.telemetry.tracing import Tracing
 
 if TYPE_CHECKING:
+    from orbit_lite.node.client.idempotent import Idempotent
     from orbit_lite.rpc.client.balance.group import EndpointGroup
     from orbit_lite.rpc.client.balance.resolve import TargetLike
+    from orbit_lite.rpc.client.balance.rules import ServiceConfig
 
 __all__ = ["OrbitClient"]
-
-_log = logging.getLogger("orbit_lite.node.client")
 
 _Result = TypeVar("_Result")
 
@@ -68,10 +67,16 @@ def _entrances(
         return pool.credentials.member(only).url
     from orbit_lite.rpc.client.balance.group import EndpointGroup  # noqa: PLC0415  # a single node needs none of it
 
-    group = EndpointGroup(target, pool, service_config=service_config)
-    if group.config.of_method(INVOKE).hedging is not None:
-        _log.warning("OrbitClient ignores hedgingPolicy: an actor has one home, so no other node could answer sooner")
-    return group
+    return EndpointGroup(target, pool, service_config=service_config)
+
+
+def _idempotent(retry: RetryConfig, config: ServiceConfig | None) -> Idempotent | None:
+    """Return the methods that may run twice; None if there are none."""
+    if not retry.idempotent_methods and (config is None or not config.methods):
+        return None
+    from orbit_lite.node.client.idempotent import Idempotent  # noqa: PLC0415  # most clients need none of it
+
+    return Idempotent(retry, config)
 
 
 class OrbitClient(ActorAccess):
@@ -91,6 +96,9 @@ class OrbitClient(ActorAccess):
     - connection_timeout: seconds for a dial, and until calls fail because none of several nodes can be reached.
     - wrap_arguments: send `{"value", "type_name"}` objects to Orbit-RS nodes, as their actors expect; False: bare
       values.
+    - config: all settings of the transport. It takes precedence over `connection_timeout` for dials.
+    - retry: the delays between attempts, and the methods that may run twice, as `/Type/method`. The client retries
+      those even if they may have run, and hedges them through another node after `hedging_delay`.
     - trace_ratio: fraction of calls that start a trace, from 0 to 1; None = no traces, even if the program has one.
 
     Use as an async context manager, or call `close`.
@@ -108,6 +116,7 @@ class OrbitClient(ActorAccess):
         request_timeout: float = 30.0,
         wrap_arguments: bool = True,
         config: TransportConfig | None = None,
+        retry: RetryConfig | None = None,
         policy: str = "least_request",
         zone: str | None = None,
         service_config: str | Mapping[str, Any] | None = None,
@@ -139,6 +148,7 @@ class OrbitClient(ActorAccess):
         shown = None if token is None else {"authorization": f"Bearer {token}"}
         self._pool = ConnectionPool(
             transport,
+            retry=retry,
             pool=PoolConfig(policy=policy),
             breaker=breaker,
             zone=zone,
@@ -154,6 +164,7 @@ class OrbitClient(ActorAccess):
         self._nodes = Nodes(entrances, self._pool, self._peer, connection_timeout)
         longest = None if self._nodes.rules is None else self._nodes.rules.timeout
         self._call_timeout, self._longest = longest or request_timeout, longest or inf
+        self._idempotent = _idempotent(self._pool.policy.config, self._nodes.config)
         self._ids = call_ids()
         self._attendance = Attendance(self._pool)
 
@@ -167,12 +178,41 @@ class OrbitClient(ActorAccess):
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> Coroutine[Any, Any, Json]:
         """Call a method and wait for its result. Raises OrbitError, whose `executed` says if the call may have run."""
-        work = self._invoke(reference, method, args, timeout)
+        if self._idempotent is None:
+            work = self._invoke(reference, method, args, timeout)
+        else:
+            work = self._invoke_by_rules(self._idempotent, reference, method, args, timeout)
         return work if self._tracing is None or not self._tracing.wants() else in_span(reference, method, work)
 
-    async def _invoke(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], timeout: float | None
+    async def _invoke_by_rules(
+        self,
+        idempotent: Idempotent,
+        reference: AddressableReference,
+        method: str,
+        args: Sequence[Json],
+        timeout: float | None,
     ) -> Json:
+        path, run = f"/{reference.addressable_type}/{method}", current_run.get()
+        if not idempotent.has(path) or (run is not None and run.owner is self and not run.is_over):
+            return await self._invoke(reference, method, args, timeout)
+        deadline = monotonic() + (self._call_timeout if timeout is None else min(timeout, self._longest))
+        taken: set[Way[ShardedPeer]] = set()
+
+        async def attempt(_: int) -> Json:
+            way = await self._nodes.another(reference, deadline, taken)
+            return await self._invoke(reference, method, args, max(0.0, deadline - monotonic()), way)
+
+        return await idempotent.run(path, attempt, deadline)
+
+    async def _invoke(
+        self,
+        reference: AddressableReference,
+        method: str,
+        args: Sequence[Json],
+        timeout: float | None,
+        first: Way[ShardedPeer] | None = None,
+    ) -> Json:
+        """Make a call, and retry it. first: the node to ask first, given only for a call that may run twice."""
         run = current_run.get()
         if run is not None and run.owner is self and not run.is_over:
             return await run.invoke(reference, method, args, timeout=timeout)
@@ -181,7 +221,7 @@ class OrbitClient(ActorAccess):
         began, failover = monotonic(), None
         left = self._call_timeout if timeout is None else min(timeout, self._longest)
         deadline = began + left
-        if (way := self._nodes.known(reference, began)) is None:
+        if (way := first or self._nodes.known(reference, began)) is None:
             way = await self._nodes.pick(deadline)
             left = deadline - monotonic()
         while True:
@@ -190,7 +230,7 @@ class OrbitClient(ActorAccess):
                 break
             except OrbitError as error:
                 if doubt is None and error.executed is not Executed.NO:
-                    doubt, call = error, with_attempt(call, Attempt.IF_DURABLE)
+                    doubt, call = error, with_attempt(call, Attempt.IF_DURABLE if first is None else Attempt.AGAIN)
                     deadline = min(deadline, monotonic() + ANSWERS_KEPT / 2)
                 failover = failover or Failover(self._nodes, reference, began)
                 way = await failover.after(way, error, deadline, doubt)
@@ -208,7 +248,8 @@ class OrbitClient(ActorAccess):
         call = write_call(reference, method, render_arguments(args))
         sent = monotonic()
         failover = Failover(self._nodes, reference, sent)
-        deadline = sent + (self._request_timeout if timeout is None else timeout)
+        longest = None if self._nodes.config is None else self._nodes.config.of_method(STREAM).timeout
+        deadline = sent + ((longest or self._request_timeout) if timeout is None else min(timeout, longest or inf))
         way = self._nodes.known(reference, sent) or await self._nodes.pick(deadline)
         has_begun = False
         while True:

@@ -37,7 +37,7 @@ from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServi
 if TYPE_CHECKING:
     from orbit_lite.rpc.client.balance.group import EndpointGroup
     from orbit_lite.rpc.client.balance.member import Member
-    from orbit_lite.rpc.client.balance.rules import MethodRules
+    from orbit_lite.rpc.client.balance.rules import MethodRules, ServiceConfig
 
 __all__ = ["Failover", "Nodes"]
 
@@ -71,13 +71,15 @@ class Nodes:
         self._ways: dict[Member, Way[ShardedPeer]] = {}
         self._tasks = Tasks()
         self.only: Way[ShardedPeer] | None = None
-        #: The service config's rules for calls of actors; None = there are none.
+        #: The service config, and its rules for calls of actors; None = there is none.
+        self.config: ServiceConfig | None = None
         self.rules: MethodRules | None = None
         if isinstance(entrances, str):
             channel = pool.channel(entrances, retry=False)
             self.only, self.name = Way(channel.endpoint, self._peer(channel)), channel.endpoint.url
         else:
             self._group, self.name = entrances, entrances.name
+            self.config = entrances.config
             self.rules = entrances.config.of_method(INVOKE)
             entrances.on_removed = self._removed
 
@@ -100,6 +102,14 @@ class Nodes:
             except TimeoutError as error:
                 raise ConnectError(group.problems()) from error
         return self._ways.get(member) or self._add(member)
+
+    async def another(self, key: Hashable, deadline: float, taken: set[Way[ShardedPeer]]) -> Way[ShardedPeer]:
+        """Return the node for an attempt, if possible not one that other attempts have `taken`, and add it to those."""
+        way = self.known(key, monotonic())
+        if way is None or way in taken:
+            way = self.only or await self.pick(deadline, taken)
+        taken.add(way)
+        return way
 
     def avoid(self, way: Way[ShardedPeer], seconds: float) -> None:
         """Prefer other nodes for at least this long."""
@@ -165,7 +175,7 @@ class Nodes:
         self.unlearn(home)
 
     def unlearn(self, way: Way[ShardedPeer]) -> None:
-        """Forget a learned node until an entrance names it again. Nodes that are replaced would else pile up."""
+        """Forget a learned node until an entrance names it again. Otherwise replaced nodes would pile up."""
         for url in [url for url, home in self.homes.learned.items() if home is way]:
             del self.homes.learned[url]
             self.homes.forget(way)

@@ -31,6 +31,7 @@ from orbit_lite.rpc import (
     BreakerConfig,
     Deadline,
     Metadata,
+    RetryConfig,
     Server,
     TransportConfig,
     Unavailable,
@@ -43,7 +44,8 @@ from orbit_lite.services.actors.shards import ShardsService
 class Node:
     """Answers every call with its name, raises `error`, or passes calls on to `home`.
 
-    is_durable: whether its actors remember the calls that they answered. ids: those of its calls.
+    is_durable: whether its actors remember the calls that they answered. ids: those of its calls. hangs: how many of
+    the next calls get no answer.
     """
 
     server: Server
@@ -53,6 +55,8 @@ class Node:
         self.calls = 0
         self.ids: list[str] = []
         self.is_durable = False
+        self.hangs = 0
+        self.was_left = asyncio.Event()
         self.error: OrbitError | None = None
         self.home: Node | None = None
         self.url = ""
@@ -79,6 +83,12 @@ class Node:
     ) -> JsonText:
         self.calls += 1
         self.ids.append(request.call_id)
+        if self.hangs:
+            self.hangs -= 1
+            try:
+                await asyncio.Event().wait()
+            finally:
+                self.was_left.set()
         if self.error is not None:
             raise self.error
         if request.attempt is Attempt.IF_DURABLE and not self.is_durable:
@@ -378,9 +388,69 @@ async def test_the_service_config_limits_the_size_of_messages(start: Any, field:
     assert (raised.value.executed is Executed.NO) == (not calls)
 
 
-async def test_a_hedging_policy_causes_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    await OrbitClient("127.0.0.1:1", service_config=for_actors(hedgingPolicy={"maxAttempts": 2})).close()
-    assert "ignores hedgingPolicy" in caplog.text
+async def test_the_service_config_limits_the_time_of_streams(start: Any) -> None:
+    node = await start("n1")
+    node.hangs = 1
+    async with OrbitClient(node.url, service_config=for_actors(timeout="0.1s"), request_timeout=3600) as client:
+        with pytest.raises(TimeoutError):
+            await anext(client.actor("Account", "a").stream("all"))
+
+
+GET = frozenset({"/Account/get"})
+HEDGED = {"maxAttempts": 2, "hedgingDelay": "0.01s"}
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"retry": RetryConfig(idempotent_methods=GET, hedging_delay=0.01)},
+        {"retry": RetryConfig(idempotent_methods=GET), "service_config": for_actors(hedgingPolicy=HEDGED)},
+        {"service_config": {"methodConfig": [{"name": [{"service": "Account"}], "hedgingPolicy": HEDGED}]}},
+    ],
+)
+async def test_an_idempotent_call_is_hedged_through_another_node(start: Any, settings: dict[str, Any]) -> None:
+    slow, quick = await start("slow"), await start("quick")
+    async with OrbitClient([slow.url, quick.url], policy="round_robin", **settings) as client:
+        while not slow.calls or not quick.calls:  # both are connected then
+            await client.actor("Other", "a").invoke("get")
+        slow.hangs = 100
+        while slow.hangs == 100:
+            assert await call(client) == "quick"
+        await slow.was_left.wait()
+
+
+@pytest.mark.parametrize("name", [{}, {"service": "orbit.lite.Actors"}])
+async def test_a_hedging_policy_for_all_calls_makes_no_actor_run_a_call_twice(
+    start: Any, caplog: pytest.LogCaptureFixture, name: dict[str, str]
+) -> None:
+    node = await start("n1")
+    node.hangs = 1
+    config = {"methodConfig": [{"name": [name], "hedgingPolicy": HEDGED}]}
+    async with OrbitClient(node.url, service_config=config) as client:
+        with pytest.raises(TimeoutError):
+            await call(client, timeout=0.2)
+    assert node.calls <= 1
+    assert "applies only to RetryConfig.idempotent_methods" in caplog.text
+
+
+@pytest.mark.parametrize("kind", ["client", "node"])
+async def test_only_an_idempotent_call_runs_again_at_an_actor_without_state(start: Any, kind: str) -> None:
+    class Fragile(Node):
+        async def handle(self, request: InvocationRequest, **options: Any) -> JsonText:
+            is_first = request.attempt is Attempt.FIRST
+            self.error = LeaseExpired("it ran, perhaps", executed=Executed.MAYBE) if is_first else None
+            return await super().handle(request, **options)
+
+    home, retry = Fragile("home"), RetryConfig(idempotent_methods=GET)
+    async with Server(home.services) as server:
+        await server.start("127.0.0.1", 0)
+        url = f"http://127.0.0.1:{server.port}"
+        settings: dict[str, Any] = {"placement": {"Account": home.node_id}, "seed_nodes": {home.node_id: url}}
+        caller = OrbitClient(url, retry=retry) if kind == "client" else OrbitNode(port=0, retry=retry, **settings)
+        async with caller:
+            assert await caller.actor("Account", "a").invoke("get") == "home"
+            with pytest.raises(LeaseExpired):
+                await caller.actor("Account", "a").invoke("put")
 
 
 async def test_the_pool_forgets_the_ports_of_replaced_shards_and_nodes(

@@ -96,6 +96,10 @@ class Hedges:
         self.next_at = now + self._rule.delay if begins and self._left else inf
         return begins
 
+    def succeeded(self) -> None:
+        """Note that an attempt has returned the result."""
+        self._budget.succeeded()
+
     def survives(self, error: OrbitError, now: float) -> bool:
         """Note a failed attempt. Return False if its error ends the whole call."""
         pushback = pushback_of(error)

@@ -119,9 +119,8 @@ class BalancedChannel:
         config, own, budget = self._group.config, self._policy.config, self._budget
         rules = config.of_method(path)
         is_idempotent = path in own.idempotent_methods or rules.hedging is not None
-        if rules.retry is None and rules.hedging is None and is_idempotent and own.hedging_delay is not None:
-            # One hedge at most: when all endpoints are slow, each further one adds the whole load again.
-            rules = rules._replace(hedging=Hedging(2, own.hedging_delay, own.retryable_codes))
+        if rules.retry is None and rules.hedging is None and is_idempotent:
+            rules = rules._replace(hedging=Hedging.of(own))
         if (rules.retry or rules.hedging) and config.throttling is None:
             budget = RetryBudget(own, (0.0, 0.0))  # as in gRPC, only retryThrottling limits these
         if len(self._plans) >= _PLANS:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, TypeVar
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.rpc.client.balance.attempts import Hedges, Retries
 from orbit_lite.rpc.client.balance.group import EndpointGroup
+from orbit_lite.rpc.client.balance.hedging import hedge
 from orbit_lite.rpc.client.balance.member import Member
 from orbit_lite.rpc.client.balance.rules import Hedging, MethodRules
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
@@ -111,58 +112,26 @@ class Course:
             log.info("%s; next attempt in %.3f s", error, delay, extra={"code": error.orb_code})
         return delay
 
-    def _complete(self, error: OrbitError) -> OrbitError:
+    def _complete(self, error: OrbitError) -> None:
         """Make an attempt's error describe the whole call: an earlier attempt may have run."""
         if error.executed is not Executed.NO:
             self._may_have_run = True
         elif self._may_have_run:
             error.executed = Executed.MAYBE
-        return error.at(method=self.plan.path, attempt=len(self._tried) if len(self._tried) > 1 else None)
+        error.at(method=self.plan.path, attempt=len(self._tried) if len(self._tried) > 1 else None)
 
     async def hedge(self, rule: Hedging, attempt: Callable[[PooledChannel], Awaitable[T]]) -> T:
-        """Work like `run`, but begin further attempts while earlier ones run. The first result cancels the others."""
+        """Work like `run`, but begin further attempts while earlier ones run."""
 
-        async def once() -> T:
+        async def once(number: int) -> T:
+            self.plan.group.counts["hedges"] += number > 0
             return await attempt(await self.pick())
 
-        hedges = Hedges(rule, self.plan.budget)
-        running: set[asyncio.Task[T]] = set()
         try:
-            hedges.begin(monotonic())
-            running.add(asyncio.create_task(once()))
-            while True:
-                pause = hedges.next_at - monotonic() if hedges.next_at < self.deadline else None
-                done, _ = await asyncio.wait(running, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
-                if done:
-                    task = min(done, key=lambda one: one.exception() is not None)
-                    running.remove(task)
-                    if not isinstance(error := task.exception(), OrbitError):
-                        self.plan.budget.succeeded()
-                        return task.result()
-                    begins = await self._after_hedge(hedges, error, has_others=bool(running))
-                else:
-                    begins = hedges.begin(monotonic())
-                if begins:
-                    self.plan.group.counts["hedges"] += 1
-                    running.add(asyncio.create_task(once()))
-        finally:
-            for task in running:
-                task.cancel()
-            await asyncio.gather(*running, return_exceptions=True)
-
-    async def _after_hedge(self, hedges: Hedges, error: OrbitError, *, has_others: bool) -> bool:
-        """Return whether another attempt begins after one has failed. Raises its error if that ends the call."""
-        if not hedges.survives(error, monotonic()):
-            self._may_have_run |= has_others
-            raise self._complete(error)
-        self._complete(error)
-        if has_others:
-            return False
-        if hedges.next_at < self.deadline:
-            await asyncio.sleep(hedges.next_at - monotonic())
-            if hedges.begin(max(hedges.next_at, monotonic())):
-                return True
-        raise error
+            return await hedge(Hedges(rule, self.plan.budget), once, self.deadline)
+        except OrbitError as error:
+            self._complete(error)
+            raise
 
     def unary(self, attempt: Callable[[PooledChannel], Awaitable[T]]) -> Coroutine[Any, Any, T]:
         """Return the result of a unary call: hedged if its rules say so, else retried."""

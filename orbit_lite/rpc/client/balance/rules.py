@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Status
+from orbit_lite.rpc.rpc_config import RetryConfig
 
 __all__ = ["Balancing", "Criterion", "Hedging", "MethodRules", "Outliers", "Retry", "ServiceConfig", "Weighting"]
 
@@ -71,6 +72,12 @@ class Hedging(NamedTuple):
     attempts: int
     delay: float
     codes: frozenset[Status]
+
+    @classmethod
+    def of(cls, config: RetryConfig) -> Hedging | None:
+        """Return the policy for idempotent methods that have none in a service config."""
+        # One hedge at most: when all endpoints are slow, each further one adds the whole load again.
+        return None if config.hedging_delay is None else cls(2, config.hedging_delay, config.retryable_codes)
 
 
 class MethodRules(NamedTuple):

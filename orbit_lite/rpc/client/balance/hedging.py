@@ -1,0 +1,59 @@
+"""Run the attempts of a hedged call side by side, when `attempts.Hedges` says so (gRFC A6)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from itertools import count
+from time import monotonic
+from typing import Any, TypeVar
+
+from orbit_lite.errors import Executed, OrbitError
+from orbit_lite.rpc.client.balance.attempts import Hedges
+
+__all__ = ["hedge"]
+
+T = TypeVar("T")
+
+
+async def hedge(hedges: Hedges, attempt: Callable[[int], Coroutine[Any, Any, T]], deadline: float) -> T:
+    """Return the first result of `attempt(0)`, `attempt(1)`, …, and cancel the others. deadline: monotonic seconds.
+
+    Raises the error that ends the call. Its `executed` is NO only if that holds for all attempts.
+    """
+    numbers, may_have_run = count(), False
+    running: set[asyncio.Task[T]] = set()
+    begins = hedges.begin(monotonic())
+    try:
+        while True:
+            if begins:
+                running.add(asyncio.create_task(attempt(next(numbers))))
+            pause = hedges.next_at - monotonic() if hedges.next_at < deadline else None
+            done, _ = await asyncio.wait(running, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
+            if not done:
+                begins = hedges.begin(monotonic())
+                continue
+            task = min(done, key=lambda one: one.exception() is not None)
+            running.remove(task)
+            if not isinstance(error := task.exception(), OrbitError):
+                hedges.succeeded()
+                return task.result()
+            may_have_run |= error.executed is not Executed.NO
+            survives = hedges.survives(error, monotonic())
+            begins = survives and not running and await _wait_for_next(hedges, deadline)
+            if not (begins or (survives and running)):
+                if error.executed is Executed.NO and (may_have_run or running):
+                    error.executed = Executed.MAYBE
+                raise error
+    finally:
+        for task in running:
+            task.cancel()
+        await asyncio.gather(*running, return_exceptions=True)
+
+
+async def _wait_for_next(hedges: Hedges, deadline: float) -> bool:
+    """Wait until the next attempt is due, and return whether it begins."""
+    if hedges.next_at >= deadline:
+        return False
+    await asyncio.sleep(hedges.next_at - monotonic())
+    return hedges.begin(max(hedges.next_at, monotonic()))
