@@ -82,17 +82,24 @@ class Caller:
         return {"run": self.run}
 
     async def run(
-        self, *, turns: int, url: str, work: str, caller: str, in_flight: int, seconds: float
+        self, *, turns: int, urls: list[str], work: str, caller: str, in_flight: int, seconds: float
     ) -> dict[str, float]:
-        """turns: call the actors of each of so many shards for an equal part of the time."""
-        if (calls := self._calls.get((url, work, caller))) is None:
-            access = OrbitClient(url) if caller == "client" else OrbitNode(port=0, seed_nodes=f"home@{url}")
-            await self._owned.enter_async_context(access)
+        """Measure calls. Several nodes share the actors as shards do.
+
+        turns: call the actors of each of so many shards for an equal part of the time.
+        """
+        if (calls := self._calls.get((urls[0], work, caller))) is None:
+            ways = [
+                OrbitClient(url) if caller == "client" else OrbitNode(port=0, seed_nodes=f"home@{url}") for url in urls
+            ]
+            for way in ways:
+                await self._owned.enter_async_context(way)
             kind, method, argument = WORKS[work]
-            actors = [access.actor(kind, f"key-{number}") for number in range(ACTORS)]
+            references = [AddressableReference.of(kind, f"key-{number}") for number in range(ACTORS)]
+            actors = [ways[shard_of(one, len(ways))].actor(kind, one.key) for one in references]
             for start in range(0, ACTORS, 200):
                 await asyncio.gather(*(one.invoke(method, 0) for one in actors[start : start + 200]))
-            calls = self._calls[url, work, caller] = {
+            calls = self._calls[urls[0], work, caller] = {
                 one.reference: partial(one.invoke, method, argument) for one in actors
             }
         groups = [[call for one, call in calls.items() if shard_of(one, turns) == turn] for turn in range(turns)]

@@ -104,6 +104,8 @@ def _shard_targets() -> Iterator[Target]:
     yield Target(f"node's CPU of an actor call, {count} shards against 1", cost, 1.05, 1.0, more=False)
     alone = against("shards", str(shards.IN_TURN[0]), str(shards.IN_TURN[1]), "server_us")
     yield Target(f"node's CPU of an actor call, {count} shards in turn against 1", alone, 1.05, 1.0, more=False)
+    apart = against("shards", many, str(shards.APART), "server_us")
+    yield Target(f"node's CPU of an actor call, {count} shards against {count} nodes", apart, 1.05, 1.0, more=False)
     speed = against("shards", str(shards.LONG[0]), str(shards.LONG[1]))
     yield Target(f"calls/s of a long method, {count} shards against 1", speed, 0.8 * count, 0.95 * count)
     share = value("shards", many, "parallel")
