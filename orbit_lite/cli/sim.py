@@ -113,7 +113,7 @@ def _measure(nodes: int, seed: int, *, as_json: bool) -> int:
     if as_json:
         print_json({"phases": [dataclasses.asdict(phase) for phase in phases]})
         return 0
-    counts = ("activations", "etcd_calls", "etcd_writes", "watched", "reports", "lookups")
+    counts = ("activations", "etcd_calls", "etcd_writes", "watched", "reports", "lookups", "placements")
     print_table(
         ["phase", ">nodes", ">leases", *(">" + name.replace("_", " ") for name in counts), ">MiB"],
         [
@@ -127,7 +127,7 @@ def _measure(nodes: int, seed: int, *, as_json: bool) -> int:
             for phase in phases
         ],
     )
-    print("\nNo actor ran on two nodes. leases: until all nodes agree. MiB: the directory of the fullest node.")
+    print("\nNo actor ran on two nodes. leases: until all nodes agree. placements, MiB: on the fullest node.")
     return 0
 
 

@@ -21,5 +21,6 @@ def test_a_fleet_agrees_within_two_leases_and_activates_actors_without_etcd() ->
     output = CliRunner().invoke(sim, ["--fleet", "10", "--json"], catch_exceptions=False).stdout
     phases = {phase["name"]: phase for phase in json.loads(output)["phases"]}
     assert all(phase["leases"] <= 2 for phase in phases.values())
+    assert phases["an owner of partitions dies"]["reports"], "its successors ask the nodes for their actors"
     assert phases["half of the nodes die"]["nodes"] == 5
     assert (phases["all actors start"]["activations"], phases["all actors start"]["etcd_writes"]) == (100, 0)

@@ -35,8 +35,8 @@ class Phase:
     """What one phase cost.
 
     seconds, leases: from its last event until all nodes agree and all partitions serve. watched: keys that etcd sent to
-    all nodes together. reports, lookups: calls between nodes. memory_bytes: members and placements on the node that has
-    the most.
+    all nodes together. reports, lookups: calls between nodes. placements: most homes of actors that one node keeps.
+    memory_bytes: members and placements on that node.
     """
 
     name: str
@@ -49,6 +49,7 @@ class Phase:
     watched: int
     reports: int
     lookups: int
+    placements: int
     memory_bytes: int
 
 
@@ -59,11 +60,12 @@ def run_fleet(nodes: int = 1_000, seed: int = 0) -> Generator[Phase, None, None]
         yield fleet.measure("cold start", partial(fleet.start, fleet.names))
         yield fleet.measure("all actors start", partial(fleet.cluster.call_all, 1))
         fleet.keep_calling()
+        owner, zone = [max(fleet.cluster.alive, key=_placements).info.id], fleet.names[::2]
         for name, event in (
-            ("one node dies", partial(fleet.kill, fleet.names[-1:])),
-            ("it joins again", partial(fleet.start, fleet.names[-1:])),
-            ("half of the nodes die", partial(fleet.kill, fleet.names[::2])),
-            ("they join again", partial(fleet.start, fleet.names[::2])),
+            ("an owner of partitions dies", partial(fleet.kill, owner)),
+            ("it joins again", partial(fleet.start, owner)),
+            ("half of the nodes die", partial(fleet.kill, zone)),
+            ("they join again", partial(fleet.start, zone)),
             ("rolling upgrade", fleet.upgrade),
             ("etcd is down for a minute", fleet.outage),
         ):
@@ -115,8 +117,9 @@ class _Fleet:
         cluster.wait(cluster.disagreement, 3)
         seconds, counts = self._world.now - began, self._counts()
         counts.subtract(before)
-        memory = _size(max(cluster.alive, key=_placements))
-        return Phase(name, len(cluster.alive), seconds, seconds / LEASE, **counts, memory_bytes=memory)
+        fullest = max(cluster.alive, key=_placements)
+        held = {"placements": _placements(fullest), "memory_bytes": _size(fullest)}
+        return Phase(name, len(cluster.alive), seconds, seconds / LEASE, **counts, **held)
 
     def _counts(self) -> Counter[str]:
         calls, etcd = self.cluster.network.calls, self.cluster.network.etcd
