@@ -79,6 +79,12 @@ class Cell:
     """One actor, which its first call activates.
 
     reference: as `ActorType.canonical` returns it. epoch: of the actor's life here; see `Homes.epoch_of`.
+
+    `DurableCell` is the only subclass. It extends these steps, and calls `_result`, `_close` and `_begin_anew`:
+
+    - of a call: `run`, `_begin`, `pass_on`
+    - of a transaction: `_held` (with `_lock_number`), `_end_transaction`, `end_life`
+    - of a life: `_activate`, `_make`, `_begin_life`, `_enter_hook`, `_end_life`; it may set `_is_dropped`
     """
 
     __slots__ = (

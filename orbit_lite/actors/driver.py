@@ -100,6 +100,9 @@ class ActorSystem:
     they may have run.
 
     `start` begins the sweep for idle actors, `drain` and `close` end the system; or use `async with`.
+
+    A node with shards has subclasses. They extend `_call` and `_hand_on`, read `_cells`, `_tenancy` and `_in_flight`,
+    and refuse calls by `_is_draining` and `_draining`.
     """
 
     def __init__(

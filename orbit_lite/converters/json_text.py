@@ -8,12 +8,11 @@ surrogates).
 from __future__ import annotations
 
 import json
-import math
-from typing import Any, NoReturn
+from typing import Any
 
 from orbit_lite.errors import ConversionError, quote
 from orbit_lite.model import Json
-from orbit_lite.model.json import parse_json
+from orbit_lite.model.json import STRICT, parse_json
 
 __all__ = ["dump_json", "load_json", "load_json_strictly"]
 
@@ -40,9 +39,7 @@ def load_json_strictly(name: str, text: str) -> Json:
 
 def _load(name: str, text: str, make_object: Any) -> Json:
     try:
-        value: Json = parse_json(
-            text, object_pairs_hook=make_object, parse_float=_finite, parse_constant=_refuse_constant
-        )
+        value: Json = parse_json(text, object_pairs_hook=make_object, **STRICT)
         if "\\u" in text:  # only an escape can add a lone surrogate
             json.dumps(value, ensure_ascii=False).encode()
     except (ValueError, RecursionError) as error:
@@ -56,17 +53,6 @@ def _reason(error: Exception) -> str:
     if isinstance(error, UnicodeEncodeError):
         return "lone surrogate"
     return str(error)
-
-
-def _finite(text: str) -> float:
-    value = float(text)
-    if not math.isfinite(value):
-        raise ValueError("number out of range of a double")
-    return value
-
-
-def _refuse_constant(text: str) -> NoReturn:
-    raise ValueError(f"{text} is not JSON")
 
 
 def _without_repetition(members: list[tuple[str, Json]]) -> dict[str, Json]:

@@ -42,6 +42,7 @@ __all__ = [
     "NodeInfoConverter",
     "NodeLeaseConverter",
     "NodeStatusConverter",
+    "node_id_in",
 ]
 
 
@@ -200,3 +201,8 @@ def _check_lease(node_id: NodeId, lease: NodeLease | None) -> None:
     if lease is not None and lease.node_id != node_id:
         problem = f"contradictory: {quote(str(lease.node_id))} in the information on {quote(str(node_id))}"
         raise ConversionError("lease.node_id", problem)
+
+
+def node_id_in(state: Fields, name: str) -> NodeId:
+    """Return the node id in a field of text. Raises ConversionError."""
+    return NodeIdConverter.from_text(text(state, name), name)

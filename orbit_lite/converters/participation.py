@@ -5,9 +5,8 @@ from __future__ import annotations
 from functools import lru_cache
 
 from orbit_lite.converters.actors import read_call, with_forwards, write_call
-from orbit_lite.converters.nodes import NodeIdConverter
+from orbit_lite.converters.nodes import NodeIdConverter, node_id_in
 from orbit_lite.converters.presence import (
-    Fields,
     build,
     domain,
     each,
@@ -24,7 +23,6 @@ from orbit_lite.model import (
     Change,
     Held,
     InvocationRequest,
-    NodeId,
     Outcome,
     Tentative,
     Trail,
@@ -45,10 +43,6 @@ __all__ = [
 
 #: Most characters of a transaction's id.
 MAX_ID = 255
-
-
-def _node_id(state: Fields, name: str) -> NodeId:
-    return NodeIdConverter.from_text(text(state, name), name)
 
 
 class TransactionContextConverter:
@@ -74,7 +68,7 @@ class TransactionContextConverter:
             uint64(state, "since"),
             text(state, "id", MAX_ID),
             uint64(state, "begun"),
-            _node_id(state, "coordinator"),
+            node_id_in(state, "coordinator"),
             uint64(state, "number"),
         )
 
@@ -121,7 +115,7 @@ class HeldConverter:
     def from_proto(proto: lite.Held) -> Held:
         state = fields(proto)
         change = optional(state, "change", _change)
-        return Held(_node_id(state, "home"), uint64(state, "lock"), change, uint64(state, "turn"))
+        return Held(node_id_in(state, "home"), uint64(state, "lock"), change, uint64(state, "turn"))
 
 
 def _change(proto: lite.RecordChange) -> Change:
@@ -175,7 +169,7 @@ def _wait(proto: lite.ActorWait) -> Wait:
     return Wait(
         domain("actor", actor_from_text, text(state, "actor")),
         proto.since,
-        _node_id(state, "node_id"),
+        node_id_in(state, "node_id"),
         uint64(state, "number"),
         optional(state, "transaction", TransactionContextConverter.from_proto),
     )

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from orbit_lite.converters.commands import RaftCommandConverter
-from orbit_lite.converters.nodes import NodeIdConverter
-from orbit_lite.converters.presence import Fields, build, each, fields, flag, inside, int64, text, uint64
-from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LogEntry, NodeId, VoteRequest, VoteResponse
+from orbit_lite.converters.nodes import NodeIdConverter, node_id_in
+from orbit_lite.converters.presence import build, each, fields, flag, inside, int64, text, uint64
+from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LogEntry, VoteRequest, VoteResponse
 from orbit_proto.orbit.consensus import (
     AppendEntriesRequestProto,
     AppendEntriesResponseProto,
@@ -21,10 +21,6 @@ __all__ = [
     "VoteRequestConverter",
     "VoteResponseConverter",
 ]
-
-
-def _node_id(state: Fields, name: str) -> NodeId:
-    return NodeIdConverter.from_text(text(state, name), name)
 
 
 class VoteRequestConverter:
@@ -45,7 +41,7 @@ class VoteRequestConverter:
         state = fields(proto)
         return VoteRequest(
             uint64(state, "term"),
-            _node_id(state, "candidate_id"),
+            node_id_in(state, "candidate_id"),
             uint64(state, "last_log_index"),
             uint64(state, "last_log_term"),
         )
@@ -66,7 +62,7 @@ class VoteResponseConverter:
     @staticmethod
     def from_proto(proto: VoteResponseProto) -> VoteResponse:
         state = fields(proto)
-        voter = _node_id(state, "voter_id")
+        voter = node_id_in(state, "voter_id")
         return VoteResponse(uint64(state, "term"), flag(state, "vote_granted"), voter)
 
 
@@ -114,7 +110,7 @@ class AppendEntriesRequestConverter:
         state = fields(proto)
         return AppendEntriesRequest(
             uint64(state, "term"),
-            _node_id(state, "leader_id"),
+            node_id_in(state, "leader_id"),
             uint64(state, "prev_log_index"),
             uint64(state, "prev_log_term"),
             each(state, "entries", LogEntryConverter.from_proto),
@@ -141,6 +137,6 @@ class AppendEntriesResponseConverter:
         return AppendEntriesResponse(
             uint64(state, "term"),
             flag(state, "success"),
-            _node_id(state, "follower_id"),
+            node_id_in(state, "follower_id"),
             uint64(state, "last_log_index"),
         )

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from orbit_lite.converters.commands import RaftCommandConverter
-from orbit_lite.converters.nodes import NodeIdConverter
+from orbit_lite.converters.nodes import NodeIdConverter, node_id_in
 from orbit_lite.converters.presence import (
-    Fields,
     build,
     domain,
     fields,
@@ -52,10 +51,6 @@ __all__ = [
 ]
 
 
-def _node_id(state: Fields, name: str) -> NodeId:
-    return NodeIdConverter.from_text(text(state, name), name)
-
-
 class IntroductionConverter:
     """Introduction ⇄ IdentifyResponse."""
 
@@ -99,7 +94,7 @@ def _ballot_fields(proto: lite.BallotRequest) -> tuple[int, NodeId, int, int]:
     state = fields(proto)
     return (
         uint64(state, "term"),
-        _node_id(state, "candidate_id"),
+        node_id_in(state, "candidate_id"),
         uint64(state, "last_log_index"),
         uint64(state, "last_log_term"),
     )
@@ -112,7 +107,7 @@ def _ballot_response(value: PreVoteResponse | VoteResponse) -> lite.BallotRespon
 
 def _granted_fields(proto: lite.BallotResponse) -> tuple[int, bool, NodeId]:
     state = fields(proto)
-    return uint64(state, "term"), flag(state, "vote_granted"), _node_id(state, "voter_id")
+    return uint64(state, "term"), flag(state, "vote_granted"), node_id_in(state, "voter_id")
 
 
 class PreVoteRequestConverter:
@@ -204,7 +199,7 @@ class InstallSnapshotRequestConverter:
         state = fields(proto)
         return InstallSnapshotRequest(
             uint64(state, "term"),
-            _node_id(state, "leader_id"),
+            node_id_in(state, "leader_id"),
             required(state, "meta", SnapshotMetaConverter.from_proto),
             uint64(state, "offset"),
             octets(state, "data"),
@@ -222,7 +217,7 @@ class InstallSnapshotResponseConverter:
     @staticmethod
     def from_proto(proto: lite.InstallSnapshotResponse) -> InstallSnapshotResponse:
         state = fields(proto)
-        follower = _node_id(state, "follower_id")
+        follower = node_id_in(state, "follower_id")
         return InstallSnapshotResponse(uint64(state, "term"), follower, uint64(state, "next_offset"))
 
 
@@ -236,7 +231,7 @@ class TimeoutNowRequestConverter:
     @staticmethod
     def from_proto(proto: lite.TimeoutNowRequest) -> TimeoutNowRequest:
         state = fields(proto)
-        return TimeoutNowRequest(uint64(state, "term"), _node_id(state, "leader_id"))
+        return TimeoutNowRequest(uint64(state, "term"), node_id_in(state, "leader_id"))
 
 
 class TimeoutNowResponseConverter:
@@ -249,7 +244,7 @@ class TimeoutNowResponseConverter:
     @staticmethod
     def from_proto(proto: lite.TimeoutNowResponse) -> TimeoutNowResponse:
         state = fields(proto)
-        return TimeoutNowResponse(uint64(state, "term"), _node_id(state, "follower_id"))
+        return TimeoutNowResponse(uint64(state, "term"), node_id_in(state, "follower_id"))
 
 
 class ReadIndexRequestConverter:
@@ -262,7 +257,7 @@ class ReadIndexRequestConverter:
     @staticmethod
     def from_proto(proto: lite.ReadIndexRequest) -> ReadIndexRequest:
         state = fields(proto)
-        return ReadIndexRequest(uint64(state, "term"), _node_id(state, "follower_id"))
+        return ReadIndexRequest(uint64(state, "term"), node_id_in(state, "follower_id"))
 
 
 class ReadIndexResponseConverter:

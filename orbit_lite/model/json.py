@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 import math
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from json import encoder
 from typing import Any, NoReturn
 
-__all__ = ["parse_json", "parse_strictly", "write_json"]
+__all__ = ["STRICT", "parse_json", "parse_strictly", "write_json"]
 
 
 def parse_json(text: str | bytes, **options: Any) -> Any:
@@ -63,8 +63,10 @@ def _refuse_constant(text: str) -> NoReturn:
     raise ValueError(f"{text} is not JSON")
 
 
+#: Options of `json.loads` that refuse the numbers that serde_json refuses.
+STRICT: Mapping[str, Any] = {"parse_float": _finite, "parse_constant": _refuse_constant}
 #: Shared, because `json.loads` creates a decoder for each call with options.
-_DECODER = json.JSONDecoder(parse_float=_finite, parse_constant=_refuse_constant)
+_DECODER = json.JSONDecoder(**STRICT)
 _scan: Callable[[str, int], tuple[Any, int]] = _DECODER.scan_once  # type: ignore[attr-defined]  # not in typeshed
 
 

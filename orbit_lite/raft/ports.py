@@ -233,7 +233,7 @@ class AskingTransport(Protocol):
         ...
 
     def heard_from(self, target: NodeId) -> Introduction | None:
-        """Return what the node said when it was identified last, however long ago. None: it never was."""
+        """Return the node's last introduction, however old, or None."""
         ...
 
     async def ask_around(self) -> Sequence[Introduction]:

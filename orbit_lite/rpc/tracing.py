@@ -35,7 +35,7 @@ _SERVER_ERRORS = frozenset(
 
 
 class Served(Protocol):
-    """A ServerCall. status: how it ended; None if the caller has left."""
+    """The part of a ServerCall that a span needs. status: how it ended; None if the caller has left."""
 
     @property
     def method(self) -> Method: ...

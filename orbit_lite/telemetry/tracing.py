@@ -128,7 +128,7 @@ def untraced() -> Iterator[None]:
 def joint(name: str, moments: Sequence[Moment]) -> AbstractContextManager[Any]:
     """Run the block in a span that several traces share: a child in the first one, with links to the others.
 
-    Without any moment, just run it.
+    If `moments` is empty, run the block without a span.
     """
     if not moments:
         return _NOTHING

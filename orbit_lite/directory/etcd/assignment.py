@@ -37,7 +37,10 @@ def assign(view: View, unix_time: float) -> tuple[Owner, ...]:
 
 
 def _candidates(view: View) -> list[int]:
-    """Return the lives that may own partitions, the youngest first: a rolling upgrade has passed those already."""
+    """Return the members that may own partitions, each by its `life`.
+
+    The youngest come first, because a rolling upgrade has restarted them already.
+    """
     members = sorted(view.live.values(), key=lambda member: member.seniority, reverse=True)
     active = [member for member in members if member.info.status is NodeStatus.ACTIVE]
     hosts = [member for member in active if member.info.capabilities.addressable_types]

@@ -117,7 +117,7 @@ class Registration:
             except OrbitError as error:
                 self.problem, failures = error, failures + 1
                 if failures == _PATIENCE:
-                    _log.warning("the registration was not renewed, and is tried again and again: %s", error)
+                    _log.warning("the registration was not renewed; the node keeps trying: %s", error)
                 following = loop.time() + pause / 10
             with contextlib.suppress(builtins.TimeoutError):
                 async with asyncio.timeout_at(following):

@@ -17,7 +17,7 @@ from orbit_lite.node.admin.chronicle import Event
 from orbit_lite.services import NodeActivity
 from orbit_lite.telemetry.activity import KEPT_SECONDS, ActiveMethod, ActiveSecond, percentile, together
 
-__all__ = ["ClusterState", "Member", "overview", "short_name", "state_of"]
+__all__ = ["ClusterState", "WatchedMember", "overview", "short_name", "state_of"]
 
 _MOST_METHODS = 12
 _MOST_ROWS = 8
@@ -29,7 +29,7 @@ _LONGEST_PROBLEM = 300
 
 
 @dataclass(slots=True)
-class Member:
+class WatchedMember:
     """What the watching node knows about one member.
 
     seconds: by Unix time of the watching node. last: end of the last of them, by the member's own clock. activity: its
@@ -52,7 +52,7 @@ class ClusterState:
 
     cluster_id: str
     now: float
-    members: Sequence[Member]
+    members: Sequence[WatchedMember]
     voters: frozenset[NodeId] | None = None
     leader: NodeId | None = None
     term: int = 0
@@ -100,7 +100,7 @@ def state_of(view: NodeView) -> str:
     return "up" if view.node.status is NodeStatus.ACTIVE else "draining"
 
 
-def _node(member: Member, state: ClusterState, span: range) -> Json:
+def _node(member: WatchedMember, state: ClusterState, span: range) -> Json:
     view, activity = member.view, member.activity
     condition = "down" if member.is_silent else state_of(view)
     problems = () if activity is None or member.is_silent else activity.problems
@@ -164,7 +164,7 @@ def _load(histories: Sequence[Mapping[int, ActiveSecond]], span: range) -> Json:
     return {"calls": calls, "errors": errors, "median": median, "slow": slow}
 
 
-def _types(members: Sequence[Member]) -> list[Json]:
+def _types(members: Sequence[WatchedMember]) -> list[Json]:
     """Return the active actors by type and node, the most frequent types first."""
     found: dict[str, dict[str, Json]] = {}
     totals = Counter[str]()

@@ -16,7 +16,7 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model import Directory, NodeInfo
 from orbit_lite.node.admin.actions import perform
 from orbit_lite.node.admin.chronicle import Standing
-from orbit_lite.node.admin.overview import ClusterState, Member, short_name, state_of
+from orbit_lite.node.admin.overview import ClusterState, WatchedMember, short_name, state_of
 from orbit_lite.node.admin.recent import Recent
 from orbit_lite.node.admin.watch import ClusterWatch
 from orbit_lite.node.listening import listen, listen_near
@@ -211,7 +211,7 @@ class Visibility:
             problems=problems,
         )
 
-    async def _state(self, now: float, members: Sequence[Member]) -> ClusterState:
+    async def _state(self, now: float, members: Sequence[WatchedMember]) -> ClusterState:
         node, has_log = self._node, self._node.config.raft
         state = ClusterState(
             cluster_id=node.config.cluster_id, now=now, members=members, events=self.recent.chronicle.events

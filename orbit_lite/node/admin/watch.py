@@ -12,7 +12,7 @@ from typing import Protocol
 from orbit_lite.errors import ClusterError, NetworkError, OrbitError, TimeoutError
 from orbit_lite.model import Directory, NodeId, NodeView
 from orbit_lite.node.admin.chronicle import Event
-from orbit_lite.node.admin.overview import ClusterState, Member, overview, short_name
+from orbit_lite.node.admin.overview import ClusterState, WatchedMember, overview, short_name
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.services import ActivityClient, NodeActivity
 from orbit_lite.telemetry.activity import KEPT_SECONDS
@@ -43,10 +43,12 @@ class Watched(Protocol):
 class ClusterWatch:
     """state: returns what the node knows itself, together with these members."""
 
-    def __init__(self, node: Watched, state: Callable[[float, Sequence[Member]], Awaitable[ClusterState]]) -> None:
+    def __init__(
+        self, node: Watched, state: Callable[[float, Sequence[WatchedMember]], Awaitable[ClusterState]]
+    ) -> None:
         self._node = node
         self._state = state
-        self._members: dict[NodeId, Member] = {}
+        self._members: dict[NodeId, WatchedMember] = {}
         self._number = 0
         self._looked = 0.0  # by the monotonic clock
         self._latest = ""
@@ -110,14 +112,14 @@ class ClusterWatch:
         self._looked = time.monotonic()
         return interval
 
-    def _member(self, view: NodeView) -> Member:
+    def _member(self, view: NodeView) -> WatchedMember:
         known = self._members.get(view.node.id)
         if known is None:
-            return Member(view)
+            return WatchedMember(view)
         known.view = view
         return known
 
-    async def _ask(self, member: Member, timeout: float) -> None:
+    async def _ask(self, member: WatchedMember, timeout: float) -> None:
         """Fetch the member's activity since the last poll, and align it with this node's clock."""
         try:
             if member.view.is_self:

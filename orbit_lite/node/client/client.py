@@ -31,7 +31,7 @@ from orbit_lite.security.renewal import FileRenewal
 from orbit_lite.services.actors.peer import STREAM
 from orbit_lite.services.actors.sharded_peer import ShardedPeer
 from orbit_lite.services.actors.shards import Probes
-from orbit_lite.services.transactions.attendance import Attendance, ClientRun, Coordinator
+from orbit_lite.services.transactions.attendance import Attendance, ClientRun, CoordinatingNode
 from orbit_lite.telemetry.tracing import Tracing
 
 if TYPE_CHECKING:
@@ -309,7 +309,7 @@ class OrbitClient(ActorAccess):
     async def _begin(self, run: ClientRun, url: str, timeout: float) -> Outcome:
         return await run.begin(await self._attendance.find(url, timeout))
 
-    async def coordinator(self, key: Hashable, deadline: float) -> tuple[Coordinator, Callable[[str, str], None]]:
+    async def coordinator(self, key: Hashable, deadline: float) -> tuple[CoordinatingNode, Callable[[str, str], None]]:
         """Return a node that coordinates transactions; see `attendance.Client`."""
         found, way = await self._ask_any(self._attendance.find, deadline, key)
         return found, partial(self._nodes.passed_on, key, way)

@@ -30,7 +30,7 @@ from orbit_lite.security.entries import Revoke, encode
 from orbit_lite.security.registrar import INVITED
 from orbit_lite.services import GrpcRaftTransport, raft_services
 from orbit_lite.services.raft.admin import RaftAdminService
-from orbit_lite.services.raft.admission import Admission, AdmissionService
+from orbit_lite.services.raft.admission import AdmissionService, JoinHandler
 from orbit_lite.storage import SqliteLogStore, restore_machines
 from orbit_lite.transactions import DECISIONS, DecisionMachine
 
@@ -95,7 +95,7 @@ class NodeConsensus:
         self.transport = GrpcRaftTransport(node_id, founders, config.transport.connect_timeout, pool=self._node.pool)
         contacts = (*config.join, *config.seed_nodes.values())
         self._joining = Joining(self.consensus, self.transport, contacts, settled=self._joined)
-        self._admission = Admission(self.consensus, self.transport)
+        self._admission = JoinHandler(self.consensus, self.transport)
         self._voters = Voters(self.consensus, may_vote=self._may_vote)
         self.consensus.on_failed(self._failed)
         self.part = Part(

@@ -27,7 +27,7 @@ _LONGEST_TICK = 1.0
 
 
 def directories_of(machine: DirectoryMachine) -> list[tuple[NodeId, str | None]]:
-    """Return the running members, each with its `DIRECTORY_TAG`; None: it uses this directory."""
+    """Return the running members, each with its `DIRECTORY_TAG`. Members that use this directory have none."""
     running = (record.info for record in machine.nodes.values() if record.info.status is not NodeStatus.STOPPED)
     return [(info.id, info.capabilities.tags.get(DIRECTORY_TAG)) for info in running]
 

@@ -30,7 +30,7 @@ _RELEASED_AT_ONCE: Final = 64
 
 
 class Proxy:
-    """shard: the one that it serves, of `count`. silence: most seconds that the shard may run actors after a `tick`."""
+    """Serves one `shard` of `count`. silence: seconds for which the shard may run actors after a `tick`."""
 
     def __init__(self, shard: NodeId, count: int, directory: Directory, records: Records, *, silence: float) -> None:
         self._node_id, self._index = split_shard(shard)

@@ -36,7 +36,7 @@ from orbit_lite.errors import ConfigurationError, ConnectError, Executed
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.credentials import Credentials
-from orbit_lite.rpc.client.handover import PATIENCE, Inbox, Outbox
+from orbit_lite.rpc.client.handover import PATIENCE, FromThread, ToThread
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.rpc_config import TransportConfig
@@ -179,7 +179,7 @@ class BlockingChannel:
         self, loop: asyncio.AbstractEventLoop, begin: Callable[..., Coroutine[Any, Any, R]], requests: Iterable[object]
     ) -> R:
         """Send a request stream for one reply. Iterate it here, so that its errors and Ctrl-C reach the caller."""
-        inbox: Inbox[object] = Inbox(loop)
+        inbox: FromThread[object] = FromThread(loop)
         future = self._loop.submit(lambda: begin(inbox))
         future.add_done_callback(lambda _: inbox.close())
         try:
@@ -198,8 +198,8 @@ class BlockingChannel:
         request: object,
         watched: _Watched,
     ) -> Replies[R]:
-        outbox: Outbox[R] = Outbox(loop)
-        inbox: Inbox[object] | None = Inbox(loop) if isinstance(request, Iterable) else None
+        outbox: ToThread[R] = ToThread(loop)
+        inbox: FromThread[object] | None = FromThread(loop) if isinstance(request, Iterable) else None
         future = self._loop.submit(lambda: _pump(begin(request if inbox is None else inbox), outbox, watched))
 
         def done(future: concurrent.futures.Future[None]) -> None:
@@ -275,7 +275,7 @@ class Replies(Iterator[R], Generic[R]):
     Iteration raises the call's error. `close`, leaving a `with` block or dropping the iterator cancels the call.
     """
 
-    def __init__(self, outbox: Outbox[R], future: concurrent.futures.Future[None], watched: _Watched) -> None:
+    def __init__(self, outbox: ToThread[R], future: concurrent.futures.Future[None], watched: _Watched) -> None:
         self._outbox = outbox
         self._future = future
         self._watched = watched
@@ -337,7 +337,7 @@ class _Watched:
         return self.call
 
 
-async def _pump(replies: AsyncGenerator[R, None], outbox: Outbox[R], watched: _Watched) -> None:
+async def _pump(replies: AsyncGenerator[R, None], outbox: ToThread[R], watched: _Watched) -> None:
     """Read a call's replies until it ends. Cancelling this cancels the call at once.
 
     Closing the generator is not enough: it holds an inner one of betterproto's, which only the garbage collector
@@ -442,7 +442,7 @@ def _result(future: concurrent.futures.Future[R]) -> R:
         del future  # breaks the cycle between a failed future and its error
 
 
-def _feed(requests: Iterable[object], inbox: Inbox[object]) -> None:
+def _feed(requests: Iterable[object], inbox: FromThread[object]) -> None:
     """Hand requests over until there are no more, or the call has ended."""
     for request in requests:
         if not inbox.put(request):
@@ -452,8 +452,8 @@ def _feed(requests: Iterable[object], inbox: Inbox[object]) -> None:
 
 def _feed_beside(
     requests: Iterable[object],
-    inbox: Inbox[object],
-    outbox: Outbox[Any],
+    inbox: FromThread[object],
+    outbox: ToThread[Any],
     future: concurrent.futures.Future[None],
 ) -> None:
     """Do the same as `_feed` in a thread of the call. If the iterable raises, the call fails with that error."""

@@ -15,7 +15,7 @@ from typing import Generic, TypeVar, cast
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc.link.endings import forget_frames
 
-__all__ = ["PATIENCE", "Inbox", "Outbox"]
+__all__ = ["PATIENCE", "FromThread", "ToThread"]
 
 T = TypeVar("T")
 
@@ -25,7 +25,7 @@ CAPACITY = 8
 PATIENCE = 0.2 if os.name == "nt" else None
 
 
-class Outbox(Generic[T]):
+class ToThread(Generic[T]):
     """Passes items from the loop to a thread: `await put(…)`, then `get()`. Any thread may `finish` and `close` it."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -90,7 +90,7 @@ class Outbox(Generic[T]):
             self.finish()
 
 
-class Inbox(Generic[T]):
+class FromThread(Generic[T]):
     """Passes items from a thread to the loop: `put(…)`, then `async for`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -127,7 +127,7 @@ class Inbox(Generic[T]):
                 self._changed.notify_all()
                 _tell(self._loop, self._ready.set)
 
-    def __aiter__(self) -> Inbox[T]:
+    def __aiter__(self) -> FromThread[T]:
         return self
 
     async def __anext__(self) -> T:

@@ -566,7 +566,7 @@ class Connection(asyncio.BufferedProtocol):
         self._places.offer()
 
     def _free_places(self) -> int:
-        """Return how many streams may be opened now; no limit once the connection has left, so that no call waits."""
+        """Return how many streams may be opened now. A connection that takes no more calls lets none wait."""
         if self.has_left:
             return LAST_STREAM_ID
         return 0 if self.outbox.is_paused else self.h2.free_streams

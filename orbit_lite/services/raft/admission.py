@@ -23,7 +23,7 @@ from orbit_lite.services.raft.links import CALL_BACK, ask_once, who_is_at
 from orbit_lite.services.raft.transport import GrpcRaftTransport
 from orbit_proto.orbit import lite
 
-__all__ = ["Admission", "AdmissionService", "Claim", "Verdict", "ask_to_join"]
+__all__ = ["AdmissionService", "Claim", "JoinHandler", "Verdict", "ask_to_join"]
 
 #: Limit on concurrent requests from one host, since each calls an address that anybody may have named. The limit is per
 #: host, so that one host cannot keep others from joining.
@@ -62,7 +62,7 @@ class Verdict:
     leader_address: str = ""
 
 
-class Admission:
+class JoinHandler:
     """Answers `Join` on every member; only the leader adds nodes."""
 
     def __init__(self, consensus: RaftConsensus, transport: GrpcRaftTransport) -> None:
@@ -248,9 +248,9 @@ class Admission:
 
 
 class AdmissionService(lite.RaftMembershipBase):
-    """`Admission` over gRPC."""
+    """`JoinHandler` over gRPC."""
 
-    def __init__(self, admission: Admission) -> None:
+    def __init__(self, admission: JoinHandler) -> None:
         self._admission = admission
 
     async def join(self, join_request: lite.JoinRequest) -> lite.JoinResponse:

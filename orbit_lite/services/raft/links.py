@@ -35,7 +35,7 @@ from orbit_lite.rpc import Cardinality, Channel, ConnectionPool, Metadata, Peer,
 from orbit_lite.services.raft.service import IDENTIFY
 from orbit_proto.orbit import lite
 
-__all__ = ["CALL_BACK", "Lane", "Link", "Purpose", "Self", "ask_once", "who_is_at"]
+__all__ = ["CALL_BACK", "Lane", "PeerLink", "Purpose", "Self", "ask_once", "who_is_at"]
 
 _log = logging.getLogger("orbit_lite.services")
 
@@ -98,7 +98,7 @@ class Lane:
         return self.identified_on == self.channel.connections_made > 0
 
 
-class Link:
+class PeerLink:
     """One peer at one address."""
 
     def __init__(self, node_id: NodeId, address: str, pool: ConnectionPool, config: TransportConfig) -> None:

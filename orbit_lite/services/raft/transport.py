@@ -44,7 +44,7 @@ from orbit_lite.raft import (
 from orbit_lite.raft.identity import Introduction
 from orbit_lite.raft.pieces import StatePiece
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services.raft.links import Link, Purpose, Self
+from orbit_lite.services.raft.links import PeerLink, Purpose, Self
 from orbit_lite.services.raft.service import MAX_RAFT_MESSAGE
 from orbit_proto.orbit import consensus, lite
 
@@ -85,7 +85,7 @@ class GrpcRaftTransport:
         )
         self._require_identity = require_identity
         self._links = {
-            node: Link(node, address, self.pool, self._config)
+            node: PeerLink(node, address, self.pool, self._config)
             for node, address in node_addresses.items()
             if node != node_id
         }
@@ -115,7 +115,7 @@ class GrpcRaftTransport:
         if link is not None:
             self._links.pop(node_id).close()
         if address:
-            self._links[node_id] = Link(node_id, address, self.pool, self._config)
+            self._links[node_id] = PeerLink(node_id, address, self.pool, self._config)
 
     def addresses(self) -> dict[NodeId, str]:
         """Return the addresses of the peers."""
@@ -136,7 +136,7 @@ class GrpcRaftTransport:
     async def ask_around(self) -> Sequence[Introduction]:
         """Ask all nodes with a known address to identify themselves, concurrently. Return the answers received."""
 
-        async def ask(link: Link) -> Introduction | None:
+        async def ask(link: PeerLink) -> Introduction | None:
             try:
                 return await link.introduction()
             except OrbitError:
@@ -158,7 +158,7 @@ class GrpcRaftTransport:
         link, us = self._way_to(target)
         return await link.call(us, path, request, reply_type, purpose)
 
-    def _way_to(self, target: NodeId) -> tuple[Link, Self | None]:
+    def _way_to(self, target: NodeId) -> tuple[PeerLink, Self | None]:
         """Return the target's link, and the sending node."""
         if self._require_identity and self._node is None:
             raise ConfigurationError("the transport has no node: start a RaftConsensus with it, or `bind` it")

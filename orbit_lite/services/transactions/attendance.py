@@ -33,7 +33,7 @@ from orbit_lite.model import AddressableReference, Json, Outcome
 from orbit_lite.rpc import Channel, Method, PooledChannel
 from orbit_proto.orbit import lite
 
-__all__ = ["Attendance", "ClientRun", "Coordinator"]
+__all__ = ["Attendance", "ClientRun", "CoordinatingNode"]
 
 _log = logging.getLogger("orbit_lite.services.attendance")
 
@@ -48,7 +48,7 @@ class ChannelSource(Protocol):
     def channel(self, endpoint: str, *, retry: bool = True) -> Channel | PooledChannel: ...
 
 
-class Coordinator:
+class CoordinatingNode:
     """A node that knows that this client is alive. client: the client's name there. now: the node's clock."""
 
     def __init__(self, attendance: Attendance, url: str, stub: lite.TransactionsStub, client: int, now: int) -> None:
@@ -82,14 +82,14 @@ class Attendance:
 
     def __init__(self, pool: ChannelSource) -> None:
         self._pool = pool
-        self._found: dict[str, asyncio.Future[Coordinator]] = {}
+        self._found: dict[str, asyncio.Future[CoordinatingNode]] = {}
         self._calls: dict[str, asyncio.Task[None]] = {}
         self._tasks = Tasks()
 
     def __len__(self) -> int:
         return len(self._found)
 
-    async def find(self, url: str, timeout: float) -> Coordinator:
+    async def find(self, url: str, timeout: float) -> CoordinatingNode:
         """Return the node at this address as a coordinator. Raises OrbitError: then nothing has begun."""
         found = self._found.get(url)
         if found is None:
@@ -101,7 +101,7 @@ class Attendance:
                 raise TimeoutError(f"{url} did not answer in {timeout:.1f} s", executed=Executed.NO)
         return found.result()
 
-    async def _attend(self, url: str, found: asyncio.Future[Coordinator]) -> None:
+    async def _attend(self, url: str, found: asyncio.Future[CoordinatingNode]) -> None:
         problem: OrbitError = ConnectError(f"{url} has left", executed=Executed.NO)
         channel = self._pool.channel(url, retry=False)
         try:
@@ -110,7 +110,9 @@ class Attendance:
                 async for reply in call:
                     if not found.done():
                         state, stub = fields(reply), lite.TransactionsStub(channel)
-                        found.set_result(Coordinator(self, url, stub, uint64(state, "client"), uint64(state, "now")))
+                        found.set_result(
+                            CoordinatingNode(self, url, stub, uint64(state, "client"), uint64(state, "now"))
+                        )
         except OrbitError as error:
             problem = error
             problem.executed = Executed.NO
@@ -148,7 +150,7 @@ class Attendance:
 class Client(Protocol):
     """The client whose function runs. Its calls of actors belong to the transaction."""
 
-    async def coordinator(self, key: Hashable, deadline: float) -> tuple[Coordinator, Callable[[str, str], None]]:
+    async def coordinator(self, key: Hashable, deadline: float) -> tuple[CoordinatingNode, Callable[[str, str], None]]:
         """Return a coordinator: the home of the actor `key`, if it is known. Raises OrbitError.
 
         Call the function with the id and URL of the home if the coordinator names another one.
@@ -175,11 +177,11 @@ class ClientRun:
         self._is_named = transaction is not None
         self._deadline = deadline
         self._flaw = ""
-        self._node: Coordinator | None = None  # from the beginning until the end
+        self._node: CoordinatingNode | None = None  # from the beginning until the end
         self._number = 0
         self._beginning: asyncio.Lock | None = asyncio.Lock()  # None: the attempt has begun
 
-    async def begin(self, node: Coordinator) -> Outcome:
+    async def begin(self, node: CoordinatingNode) -> Outcome:
         """Begin before the first call. Return the transaction's outcome: if it has committed, nothing has begun.
 
         Raises OrbitError: then ask another node.
@@ -195,7 +197,7 @@ class ClientRun:
         self._beginning = None
         return OutcomeConverter.from_proto(reply)
 
-    def _use(self, node: Coordinator) -> None:
+    def _use(self, node: CoordinatingNode) -> None:
         self._node, self._number = node, next(node.numbers)
         self.since = self.since or node.now()
 

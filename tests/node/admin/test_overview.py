@@ -7,7 +7,7 @@ from typing import Any
 
 from orbit_lite.model import AddressableReference, Key, LaterCall, NodeId, NodeInfo, NodeStatus, NodeView, RecordedCall
 from orbit_lite.node.admin.chronicle import Event
-from orbit_lite.node.admin.overview import ClusterState, Member, overview
+from orbit_lite.node.admin.overview import ClusterState, WatchedMember, overview
 from orbit_lite.services import NodeActivity
 from orbit_lite.telemetry.activity import KEPT_SECONDS, ActiveMethod, ActiveSecond
 
@@ -16,13 +16,15 @@ LAST = 999_999
 ONE, TWO = NodeId("one"), NodeId("two", "shop")
 
 
-def member(node_id: NodeId, *, silent: bool = False, status: NodeStatus = NodeStatus.ACTIVE, **told: Any) -> Member:
+def member(
+    node_id: NodeId, *, silent: bool = False, status: NodeStatus = NodeStatus.ACTIVE, **told: Any
+) -> WatchedMember:
     view = NodeView(node=NodeInfo(node_id, "http://a:1", 1, status=status), reachable=True, is_self=node_id == ONE)
     seconds = {LAST: ActiveSecond(LAST, 1, {1_000: 3, 50_000: 1})}
-    return Member(view, seconds, activity=NodeActivity(now=NOW, **told), is_silent=silent)
+    return WatchedMember(view, seconds, activity=NodeActivity(now=NOW, **told), is_silent=silent)
 
 
-def shown(*members: Member, **more: Any) -> dict[str, Any]:
+def shown(*members: WatchedMember, **more: Any) -> dict[str, Any]:
     """Return the overview after a journey as JSON."""
     state = ClusterState(cluster_id="default", now=NOW, members=members, **more)
     document: dict[str, Any] = json.loads(json.dumps(overview(state)))

@@ -11,7 +11,7 @@ import pytest
 
 from orbit_lite.directory import AnnouncedDirectory
 from orbit_lite.model import Directory, NodeId, NodeInfo
-from orbit_lite.node.admin.overview import ClusterState, Member
+from orbit_lite.node.admin.overview import ClusterState, WatchedMember
 from orbit_lite.node.admin.watch import ClusterWatch
 from orbit_lite.rpc import ConnectionPool, Server
 from orbit_lite.services import GrpcHealthService, HealthState, NodeActivity
@@ -38,7 +38,7 @@ class Watching:
         return NodeActivity(now=now, seconds=(ActiveSecond(int(now)),) if now > after else ())
 
 
-async def state(now: float, members: Sequence[Member]) -> ClusterState:
+async def state(now: float, members: Sequence[WatchedMember]) -> ClusterState:
     return ClusterState(cluster_id="default", now=now, members=members)
 
 

@@ -24,7 +24,7 @@ from orbit_lite.raft import (
 from orbit_lite.raft.identity import store_name
 from orbit_lite.services import GrpcRaftTransport, start_raft_server
 from orbit_lite.services.raft import admission as raft_admission
-from orbit_lite.services.raft.admission import Admission, AdmissionService, Claim, Verdict, ask_to_join
+from orbit_lite.services.raft.admission import AdmissionService, Claim, JoinHandler, Verdict, ask_to_join
 from orbit_lite.services.raft.links import who_is_at
 from orbit_lite.storage import MemoryLogStore
 
@@ -47,7 +47,7 @@ class Node:
         store = Store(f"store of {name}")
         self.consensus = RaftConsensus(self.node_id, founders, CONFIG, store=store, **options)  # type: ignore[arg-type]
         self.transport = GrpcRaftTransport(self.node_id, {})
-        self.admission = Admission(self.consensus, self.transport)
+        self.admission = JoinHandler(self.consensus, self.transport)
         self._stack = stack
         self.url = ""
 

@@ -10,7 +10,7 @@ from orbit_lite.rpc.client.balance.rules import Weighting
 from orbit_lite.rpc.client.breaker import Breaker
 from orbit_lite.rpc.rpc_config import BreakerConfig
 
-__all__ = ["Backend", "Link", "Locality"]
+__all__ = ["Backend", "Locality", "SharedEndpoint"]
 
 #: An endpoint is slow if its latency is this many times that of another.
 SLOW = 5.0
@@ -30,7 +30,7 @@ class Locality(enum.IntEnum):
     OTHER = 2
 
 
-class Link(Protocol):
+class SharedEndpoint(Protocol):
     """The pool's side of an endpoint, which all channels share."""
 
     @property
@@ -43,7 +43,7 @@ class Link(Protocol):
 class Backend:
     """One endpoint of a balancer."""
 
-    def __init__(self, link: Link, config: BreakerConfig) -> None:
+    def __init__(self, link: SharedEndpoint, config: BreakerConfig) -> None:
         self.link = link
         self.locality = Locality.OTHER
         #: Whether it is connected and, if health is checked, serving.
