@@ -1,7 +1,8 @@
 """Calls of actors: a client, the node that it asks, and the actors' home are three processes.
 
-An actor's method adds a number. The client is an OrbitClient, which calls the actors' home directly once it knows it,
-or a plain gRPC client, which cannot do so. If Ray can be imported, we measure one of its actors, too.
+An actor's method adds a number. In one case it first waits for a turn of the event loop. The client is an OrbitClient,
+which calls the actors' home directly once it knows it, or a plain gRPC client, which cannot do so. If Ray can be
+imported, we measure one of its actors, too.
 """
 
 from __future__ import annotations
@@ -10,17 +11,31 @@ import importlib.util
 import sys
 from collections.abc import Iterator
 from functools import partial
+from typing import NamedTuple
 
 from benchmarks.processes import Contender, Process, available, halves
 from benchmarks.run import OURS, Run, Step
 
 SCENARIO, RAY = "actors", "ray"
-#: Case, the node that is asked, whether the client follows, calls in flight, and the nodes on the client's processor.
+
+
+class Case(NamedTuple):
+    """asked: the node that the client calls. follows: it then calls the home. beside: nodes on its processor."""
+
+    text: str
+    asked: str = "home"
+    follows: bool = True
+    in_flight: int = 16
+    beside: tuple[str, ...] = ()
+    method: str = "add"
+
+
 CASES = (
-    ("at the node that is asked, 16 in flight", "home", True, 16, ()),
-    ("at the node that is asked, 1 in flight", "home", True, 1, ()),
-    ("after the first call to another node, 16 in flight", "desk", True, 16, ("desk",)),
-    ("forwarded every time, 16 in flight", "desk", False, 16, ("home",)),
+    Case("at the node that is asked, 16 in flight"),
+    Case("at the node that is asked, 1 in flight", in_flight=1),
+    Case("a method that waits, 16 in flight", method="wait_and_add"),
+    Case("after the first call to another node, 16 in flight", "desk", beside=("desk",)),
+    Case("forwarded every time, 16 in flight", "desk", follows=False, beside=("home",)),
 )
 
 
@@ -35,8 +50,11 @@ def actors(run: Run) -> Iterator[Step]:
     yield "actors: start", partial(state.start, run, contenders)
     for case in CASES:
         for repeat, contender in run.interleaved(contenders):
-            if contender.kind != RAY or case[1] == "home":
-                yield f"actors: {case[0]}, {contender.name}", partial(state.measure, run, contender, case, repeat == 0)
+            if contender.kind != RAY or case.asked == "home":
+                yield (
+                    f"actors: {case.text}, {contender.name}",
+                    partial(state.measure, run, contender, case, repeat == 0),
+                )
     yield "actors: end", state.end
 
 
@@ -64,10 +82,8 @@ class State:
         self._processes[contender, role] = process
         return process
 
-    def measure(
-        self, run: Run, contender: Contender, case: tuple[str, str, bool, int, tuple[str, ...]], is_first: bool
-    ) -> None:
-        name, (text, asked, follows, in_flight, beside_client) = contender.name, case
+    def measure(self, run: Run, contender: Contender, case: Case, is_first: bool) -> None:
+        name, (text, asked, follows, in_flight, beside_client, method) = contender.name, case
         client = self._processes[name, "client"]
         nodes = [self._processes[name, node] for node in ("home", "desk") if (name, node) in self._processes]
         if nodes:
@@ -75,7 +91,9 @@ class State:
             client.place(of_client)
             for node in ("home", "desk"):
                 self._processes[name, node].place(of_client if node in beside_client else of_nodes)
-            client.ask("connect", port=self._ports[name, asked], follows=follows)
+            client.ask("connect", port=self._ports[name, asked], follows=follows, method=method)
+        else:
+            client.ask("choose", method=method)
         if is_first:
             client.ask("run", in_flight=in_flight, seconds=run.warm_up(contender))
         before = sum(node.ask("usage")["cpu"] for node in nodes)

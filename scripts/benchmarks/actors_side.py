@@ -34,6 +34,10 @@ class Counter:
         self.count += number
         return self.count
 
+    async def wait_and_add(self, number: int) -> int:
+        await asyncio.sleep(0)
+        return await self.add(number)
+
 
 class Node:
     """A node; all actors live on the one that is called HOME."""
@@ -56,28 +60,28 @@ class Client:
     def commands(self) -> dict[str, Command]:
         return {"connect": self.connect, "run": self.run, "close": self.close, "usage": usage}
 
-    async def connect(self, port: int, follows: bool) -> None:
+    async def connect(self, port: int, follows: bool, method: str = "add") -> None:
         """Connect to a node. follows: the client calls the actors' home directly once it knows it."""
         self.owner: OrbitClient | Channel
         if follows:
             client = self.owner = OrbitClient(f"http://{HOST}:{port}")
-            self.callers = [self.adder(client.actor("Counter", key)) for key in KEYS]
+            self.callers = [self.adder(client.actor("Counter", key), method) for key in KEYS]
         else:
             channel = self.owner = Channel(HOST, port)
-            self.callers = [self.plain(lite.ActorsStub(channel), key) for key in KEYS]
+            self.callers = [self.plain(lite.ActorsStub(channel), key, method) for key in KEYS]
         for caller in self.callers * 2:
             await caller()
             await asyncio.sleep(0.05)
 
-    def adder(self, counter: Any) -> Callable[[], Awaitable[object]]:
+    def adder(self, counter: Any, method: str) -> Callable[[], Awaitable[object]]:
         async def add() -> None:
-            works.check(await counter.invoke("add", 1))
+            works.check(await counter.invoke(method, 1))
 
         return add
 
-    def plain(self, stub: lite.ActorsStub, key: str) -> Callable[[], Awaitable[object]]:
+    def plain(self, stub: lite.ActorsStub, key: str, method: str) -> Callable[[], Awaitable[object]]:
         async def add() -> None:
-            request = lite.InvokeRequest(type="Counter", key=key, method="add", arguments="[1]")
+            request = lite.InvokeRequest(type="Counter", key=key, method=method, arguments="[1]")
             works.check(int((await stub.invoke(request)).value))
 
         return add
@@ -99,23 +103,30 @@ class RayCounter:
         self.count += number
         return self.count
 
+    async def wait_and_add(self, number: int) -> int:
+        await asyncio.sleep(0)
+        return await self.add(number)
+
 
 class RayClient:
     """Calls one actor of Ray."""
 
     def commands(self) -> dict[str, Command]:
-        return {"connect": self.connect, "run": self.run, "close": self.close, "usage": usage}
+        return {"connect": self.connect, "choose": self.choose, "run": self.run, "close": self.close, "usage": usage}
 
     async def connect(self) -> None:
         self.ray = importlib.import_module("ray")
         self.ray.init(num_cpus=os.cpu_count(), include_dashboard=False, log_to_driver=False, logging_level="ERROR")
         self.counter = self.ray.remote(RayCounter).remote()
 
+    async def choose(self, method: str) -> None:
+        self.method = getattr(self.counter, method)
+
     async def run(self, in_flight: int, seconds: float) -> dict[str, float]:
         return await load.closed_loop([self.add], in_flight, seconds)
 
     async def add(self) -> None:
-        works.check(await self.counter.add.remote(1))
+        works.check(await self.method.remote(1))
 
     async def close(self) -> None:
         self.ray.shutdown()
