@@ -53,8 +53,9 @@ class Failover:
     def __init__(self, config: EtcdConfig, ssl: TlsLike | None, timeout: float) -> None:
         self.timeout = timeout
         self.login = Login(config)
+        may_be_several = len(config.endpoints) > 1 or config.endpoints[0].has_host_name
         transport = TransportConfig(
-            connect_timeout=min(5.0, timeout * _share(len(config.endpoints))),
+            connect_timeout=min(5.0, timeout * _share(may_be_several)),
             keep_alive_interval=10.0,
             keep_alive_timeout=5.0,
         )
@@ -93,7 +94,7 @@ class Failover:
         end = now + (self.timeout if timeout is None else timeout)
         if (outer := current_deadline()) is not None:
             end = min(end, outer.at)
-        patience = (end - now) * _share(len(self._members))
+        patience = (end - now) * _share(len(self._members) > 1)
         failures, logins, may_have_run = 0, 0, False
         answer: OrbitError | None = None
         while True:
@@ -137,14 +138,10 @@ class Failover:
             log.debug("trying etcd at %s next: %s", self.current.endpoint, error)
 
     async def _look_up(self, timeout: float) -> None:
-        """Replace each name that has several addresses by those. If a lookup fails, the members stay as they are."""
+        """Replace each name by its addresses."""
         self._departures = 0
-        try:
-            async with asyncio.timeout(timeout):
-                urls = [url for channel in self.channels for url in await _addresses(channel.endpoint)]
-        except OSError as error:  # so is the timeout
-            log.debug("cannot look up the members of etcd: %r", error)
-            return
+        found = await asyncio.gather(*(self._addresses(channel.endpoint, timeout) for channel in self.channels))
+        urls = [url for addresses in found for url in addresses]
         if self.pool.is_closed:
             return
         known = {channel.endpoint.url: channel for channel in (*self.channels, *self._members)}
@@ -155,6 +152,19 @@ class Failover:
             if channel not in self.channels and channel not in self._members:
                 self.pool.unpin(url)
 
+    async def _addresses(self, endpoint: Endpoint, timeout: float) -> list[str]:
+        """Return the URL of each address of an endpoint. If the lookup fails, return those that are in use."""
+        try:
+            async with asyncio.timeout(timeout):
+                found = await look_up(endpoint) if endpoint.has_host_name else []
+        except OSError as error:  # so is the timeout
+            log.debug("cannot look up %s: %r", endpoint, error)
+            known = (member.endpoint for member in self._members)
+            urls = [one.url for one in known if (one.name, one.port) == (endpoint.host, endpoint.port)]
+        else:
+            urls = sorted(str(address.url) for address in found)
+        return urls or [endpoint.url]
+
     async def status(self, channel: PooledChannel, timeout: float, *, needs_leader: bool = False) -> pb.StatusResponse:
         """Ask one member about itself, once."""
         metadata = self.login.metadata if needs_leader else self.login.leaderless
@@ -163,14 +173,8 @@ class Failover:
         )
 
 
-def _share(members: int) -> float:
-    return ATTEMPT_SHARE if members > 1 else 1.0
-
-
-async def _addresses(endpoint: Endpoint) -> list[str]:
-    """Return the URL of each address of the endpoint's name, sorted; its own URL if it has only one."""
-    found = await look_up(endpoint) if endpoint.has_host_name else []
-    return sorted(str(address.url) for address in found) if len(found) > 1 else [endpoint.url]
+def _share(has_others: bool) -> float:
+    return ATTEMPT_SHARE if has_others else 1.0
 
 
 async def outlast(work: Callable[[], Awaitable[R]], what: str) -> R:

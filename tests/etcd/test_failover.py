@@ -71,8 +71,9 @@ async def test_a_hanging_member_is_left_and_a_write_to_it_is_not_repeated(cluste
             assert await etcd.get("unknown", timeout=30) is None
 
 
+@pytest.mark.parametrize("later", [["127.0.0.2", "127.0.0.1"], ["127.0.0.1"]], ids=["both", "the name has moved"])
 async def test_a_client_finds_another_member_behind_the_same_name(
-    server: LocalEtcd, monkeypatch: pytest.MonkeyPatch
+    server: LocalEtcd, monkeypatch: pytest.MonkeyPatch, later: list[str]
 ) -> None:
     class Leaderless:
         async def put(self, call: object) -> None:
@@ -84,7 +85,9 @@ async def test_a_client_finds_another_member_behind_the_same_name(
     port, look_up = int(server.endpoints[0].rpartition(":")[2]), socket.getaddrinfo
 
     def members(host: str, *rest: Any, **options: Any) -> list[Any]:
-        hosts = ["127.0.0.2", "127.0.0.1"] if host == "etcd.test" else [host]
+        if host == "gone.test":
+            raise socket.gaierror("no such name")
+        hosts = [host] if host != "etcd.test" else later if first.stats.errors else ["127.0.0.2"]
         return [found for one in hosts for found in look_up(one, *rest, **options)]
 
     monkeypatch.setattr(socket, "getaddrinfo", members)
@@ -93,7 +96,7 @@ async def test_a_client_finds_another_member_behind_the_same_name(
             await first.start("127.0.0.2", port)
         except OrbitError:
             pytest.skip("this system has only one loopback address")
-        async with Etcd(f"etcd://etcd.test:{port}", timeout=5) as etcd:
+        async with Etcd(f"etcd://etcd.test:{port},gone.test", timeout=10) as etcd:
             await etcd.put("a", "")
             assert first.stats.errors
 
