@@ -34,7 +34,7 @@ class AtOnce:
 
     def __init__(self, owner: object, stats: CallStats) -> None:
         self._stats = stats
-        # Stands for each call, in the mailbox and in the tasks that a method leaves behind. For those it has ended.
+        # Stands for each call in the mailbox. It is marked as ended, so tasks that a method starts belong to no call.
         self._call = ActorCall(owner, AddressableReference.of("at once"), "")
         self._call.end()
 

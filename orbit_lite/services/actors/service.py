@@ -73,20 +73,24 @@ class ActorsService(lite.ActorsBase):
 
     async def invoke(self, data: bytes) -> bytes:  # type: ignore[override]  # `__mapping__` says that messages stay bytes
         """Return the InvokeResponse to an InvokeRequest. Raises the call's error, as the caller gets it."""
+        timeout = _time_left()
+        is_usual = not self.is_draining and (timeout is None or timeout > 0.0)
         try:
-            # Fast path: a short call that any client may make.
-            if not self.is_draining and (short := read_short(data)) is not None:
+            if is_usual and (short := read_short(data)) is not None:  # fast path
                 reference, method, arguments, call_id, forwards = short
                 if self._allow is not None:
                     self._allow(reference.addressable_type, method)
                 if (result := self._handler.run_at_once(reference, method, arguments)) is not None:
                     return write_result(result)
-                timeout, pass_on = _time_left(), partial(self._pass_on, data)
-                if not forwards and (answer := self._handler.pass_on_at_once(*short[:3], timeout, pass_on)) is not None:
-                    return cast(bytes, await answer)
+                pass_on = partial(self._pass_on, data)
+                if not forwards:
+                    answer = self._handler.pass_on_at_once(reference, method, arguments, timeout, pass_on)
+                    if answer is not None:
+                        return cast(bytes, await answer)
                 request = InvocationRequest(reference, method, arguments, call_id=call_id)
             else:
-                (request, forwards), timeout, pass_on = self._read(data), _time_left(), partial(self._pass_on, data)
+                request, forwards = self._read(data)
+                pass_on = partial(self._pass_on, data)
             value = await self._handler.handle(
                 request, source=self._source(), attempts=forwards, timeout=timeout, pass_on=pass_on
             )

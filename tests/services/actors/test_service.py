@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import codec
-from orbit_lite.converters.actors import read_result
+from orbit_lite.converters.actors import read_result, write_call
 from orbit_lite.errors import (
     AddressableNotFound,
     AuthenticationError,
@@ -20,8 +20,17 @@ from orbit_lite.errors import (
     OrbitError,
     Status,
 )
-from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassOn, Sink
-from orbit_lite.rpc import Channel, DeadlineExceeded, Metadata, Unavailable, Unimplemented, current_call
+from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId, PassOn, Sink
+from orbit_lite.rpc import (
+    Channel,
+    Deadline,
+    DeadlineExceeded,
+    Metadata,
+    Unavailable,
+    Unimplemented,
+    current_call,
+    deadline_scope,
+)
 from orbit_lite.services import ActorsService
 from orbit_lite.services.actors.peer import ActorPeer
 from orbit_proto.orbit import lite
@@ -171,6 +180,14 @@ async def test_calls_that_only_nodes_may_make_never_begin_at_once(connect: Any, 
     for _ in range(3):
         with pytest.raises(OrbitError, match="only nodes"):
             await lite.ActorsStub(channel).invoke(request)
+
+
+async def test_a_call_whose_deadline_has_passed_does_not_begin_at_once() -> None:
+    host = Eager()
+    service, request = ActorsService(HERE, host, host), write_call(AddressableReference.of("Here", "a"), "echo", "[]")
+    await service.invoke(request)  # the service remembers the names
+    with deadline_scope(Deadline.after(-1.0)):
+        assert read_result(await service.invoke(request))[0] == "[]"
 
 
 async def test_an_error_names_the_actor_s_method(channel: Channel) -> None:
