@@ -202,7 +202,7 @@ class OrbitClient(ActorAccess):
             way = await self._nodes.another(reference, deadline, taken)
             return await self._invoke(reference, method, args, max(0.0, deadline - monotonic()), way)
 
-        return await idempotent.run(path, attempt, deadline)
+        return await idempotent.run(path, attempt, deadline, self._nodes.count(reference))
 
     async def _invoke(
         self,

@@ -1,7 +1,7 @@
-"""The methods of actors that a client may run twice: it retries them after any failure, and may hedge them.
+"""The methods of actors that a client may run twice: it retries them even if they may have run, and may hedge them.
 
-The user names each as `/Type/method`, like a method of a gRPC service. A rule for all of `orbit.lite.Actors` does not
-count, because it would make every actor run calls twice.
+The user names each as `/Type/method`, like a method of a gRPC service. A rule for a whole service or type does not
+count, because it would let methods that change an actor run twice.
 """
 
 from __future__ import annotations
@@ -30,23 +30,29 @@ class Idempotent:
     def __init__(self, retry: RetryConfig, config: ServiceConfig | None) -> None:
         config = config or ServiceConfig()
         self._listed = retry.idempotent_methods
-        self._config = config._replace(methods={name: rules for name, rules in config.methods.items() if name})
-        for_all = config.of_method(INVOKE).hedging
-        self._usual = for_all or Hedging.of(retry)
         self._budget = RetryBudget(retry, config.throttling)
-        if for_all is not None and not self._listed:
+        self._usual = config.of_method(INVOKE).hedging or Hedging.of(retry)
+        hedged = {name: rules.hedging for name, rules in config.methods.items() if rules.hedging is not None}
+        self._named = {name: rule for name, rule in hedged.items() if name.rpartition("/")[2] and name != INVOKE}
+        if hedged and not self._named and not self._listed:
             _log.warning(
-                "the hedgingPolicy for all actor calls applies only to RetryConfig.idempotent_methods, and there are "
-                'none. List them, or name the actor type in the service config: {"service": "Account", "method": "get"}'
+                "OrbitClient hedges only methods of actors that you name. List them in RetryConfig.idempotent_methods, "
+                'or give each a hedgingPolicy: {"service": "Account", "method": "balance"}'
             )
 
     def has(self, path: str) -> bool:
         """Return whether the method `/Type/method` may run twice."""
-        return path in self._listed or self._config.of_method(path).hedging is not None
+        return path in self._listed or path in self._named
 
     def run(
-        self, path: str, attempt: Callable[[int], Coroutine[Any, Any, T]], deadline: float
+        self, path: str, attempt: Callable[[int], Coroutine[Any, Any, T]], deadline: float, nodes: int
     ) -> Coroutine[Any, Any, T]:
-        """Return the result of such a method: of `attempt(0)`, or of a later attempt if the method is hedged."""
-        rule = self._config.of_method(path).hedging or self._usual
-        return attempt(0) if rule is None else hedge(Hedges(rule, self._budget), attempt, deadline)
+        """Return the result of `attempt(0)`, or of a later attempt if the method is hedged.
+
+        nodes: how many could take the call. Each gets one attempt at most.
+        """
+        rule = self._named.get(path) or self._usual
+        if rule is None or nodes < 2:
+            return attempt(0)
+        hedges = Hedges(rule._replace(attempts=min(rule.attempts, nodes)), self._budget, attempts_retry=True)
+        return hedge(hedges, attempt, deadline)

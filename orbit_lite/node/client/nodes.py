@@ -103,6 +103,12 @@ class Nodes:
                 raise ConnectError(group.problems()) from error
         return self._ways.get(member) or self._add(member)
 
+    def count(self, key: Hashable) -> int:
+        """Return how many nodes could take a call of the actor `key` now."""
+        home = self.known(key, monotonic())
+        entrances = len(self._group.members) if self.only is None else 1
+        return entrances + (home is not None and not home.is_entrance)
+
     async def another(self, key: Hashable, deadline: float, taken: set[Way[ShardedPeer]]) -> Way[ShardedPeer]:
         """Return the node for an attempt, if possible not one that other attempts have `taken`, and add it to those."""
         way = self.known(key, monotonic())

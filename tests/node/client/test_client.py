@@ -22,6 +22,7 @@ from orbit_lite.errors import (
     LeaseExpired,
     LoadShed,
     OrbitError,
+    OverloadedError,
     Status,
 )
 from orbit_lite.model import Attempt, InvocationRequest, JsonText, NodeId
@@ -397,6 +398,7 @@ async def test_the_service_config_limits_the_time_of_streams(start: Any) -> None
 
 
 GET = frozenset({"/Account/get"})
+NAMED = {"service": "Account", "method": "get"}
 HEDGED = {"maxAttempts": 2, "hedgingDelay": "0.01s"}
 
 
@@ -405,7 +407,7 @@ HEDGED = {"maxAttempts": 2, "hedgingDelay": "0.01s"}
     [
         {"retry": RetryConfig(idempotent_methods=GET, hedging_delay=0.01)},
         {"retry": RetryConfig(idempotent_methods=GET), "service_config": for_actors(hedgingPolicy=HEDGED)},
-        {"service_config": {"methodConfig": [{"name": [{"service": "Account"}], "hedgingPolicy": HEDGED}]}},
+        {"service_config": {"methodConfig": [{"name": [NAMED], "hedgingPolicy": HEDGED}]}},
     ],
 )
 async def test_an_idempotent_call_is_hedged_through_another_node(start: Any, settings: dict[str, Any]) -> None:
@@ -419,18 +421,49 @@ async def test_an_idempotent_call_is_hedged_through_another_node(start: Any, set
         await slow.was_left.wait()
 
 
-@pytest.mark.parametrize("name", [{}, {"service": "orbit.lite.Actors"}])
-async def test_a_hedging_policy_for_all_calls_makes_no_actor_run_a_call_twice(
+@pytest.mark.parametrize("name", [{}, {"service": "orbit.lite.Actors"}, {"service": "Account"}])
+async def test_a_hedging_policy_that_names_no_method_makes_no_actor_run_a_call_twice(
     start: Any, caplog: pytest.LogCaptureFixture, name: dict[str, str]
 ) -> None:
-    node = await start("n1")
-    node.hangs = 1
-    config = {"methodConfig": [{"name": [name], "hedgingPolicy": HEDGED}]}
-    async with OrbitClient(node.url, service_config=config) as client:
-        with pytest.raises(TimeoutError):
-            await call(client, timeout=0.2)
-    assert node.calls <= 1
-    assert "applies only to RetryConfig.idempotent_methods" in caplog.text
+    nodes, config = (
+        [await start("n1"), await start("n2")],
+        {"methodConfig": [{"name": [name], "hedgingPolicy": HEDGED}]},
+    )
+    async with OrbitClient(
+        [node.url for node in nodes], service_config=config, config=TransportConfig(retry_attempts=0)
+    ) as client:
+        assert await hanging_calls(client, nodes) == 1
+    assert "hedges only" in caplog.text
+
+
+async def hanging_calls(client: OrbitClient, nodes: list[Node]) -> int:
+    """Make a call that no node answers. Return how many attempts have reached the nodes."""
+    while not all(node.calls for node in nodes):
+        await client.actor("Other", "a").invoke("get")
+    for node in nodes:
+        node.hangs = 100
+    with pytest.raises(TimeoutError):
+        await call(client, timeout=0.5)
+    return sum(100 - node.hangs for node in nodes)
+
+
+@pytest.mark.parametrize("count", [1, 2])
+async def test_a_client_hedges_a_call_only_if_it_has_another_node(start: Any, count: int) -> None:
+    nodes = [await start(f"n{number}") for number in range(count)]
+    retry, config = RetryConfig(idempotent_methods=GET, hedging_delay=0.01), TransportConfig(retry_attempts=0)
+    async with OrbitClient([node.url for node in nodes], retry=retry, config=config) as client:
+        assert await hanging_calls(client, nodes) == count
+
+
+async def test_hedging_adds_no_attempts_for_an_overloaded_actor(start: Any) -> None:
+    nodes = [await start("n1"), await start("n2")]
+    for node in nodes:
+        node.error = OverloadedError("its mailbox is full")
+    retry = RetryConfig(idempotent_methods=GET, hedging_delay=60.0)
+    async with OrbitClient([node.url for node in nodes], retry=retry) as client:
+        with pytest.raises(OverloadedError):
+            await call(client)
+    assert sum(node.calls for node in nodes) == 1
 
 
 @pytest.mark.parametrize("kind", ["client", "node"])

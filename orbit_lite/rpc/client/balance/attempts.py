@@ -76,13 +76,14 @@ class Retries:
 
 
 class Hedges:
-    """The attempts of one hedged call."""
+    """The attempts of one hedged call. attempts_retry: each retries by itself, so none begins after one has failed."""
 
-    def __init__(self, rule: Hedging, budget: RetryBudget) -> None:
+    def __init__(self, rule: Hedging, budget: RetryBudget, *, attempts_retry: bool = False) -> None:
         #: When the next attempt is due; inf = never.
         self.next_at = -inf
         self._rule = rule
         self._budget = budget
+        self._attempts_retry = attempts_retry
         self._left = rule.attempts
         self._refusals = 0
         self._is_free = True  # whether the next attempt needs no budget
@@ -111,7 +112,7 @@ class Hedges:
             if error.code not in self._rule.codes or _is_hopeless(error):
                 return False
             self._budget.failed()
-        if pushback is not None and pushback < 0.0:
+        if self._attempts_retry or (pushback is not None and pushback < 0.0):
             self._left, self._refusals = 0, _FREE_REFUSALS
         self.next_at = now + (pushback or 0.0) if self._left else inf
         return True
