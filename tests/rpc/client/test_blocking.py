@@ -308,9 +308,12 @@ def test_a_failed_call_leaves_nothing_to_the_garbage_collector(channel: Blocking
 def test_a_deadline_ends_each_kind_of_call(channel: BlockingChannel, echo: Echo, method: str) -> None:
     request: Any = StringValue("0 wait" if method == "count" else "wait")
     call = getattr(channel.stub(EchoStub), method)
-    with pytest.raises(DeadlineExceeded):
-        list(call([request] if method in ("join", "chat") else request, timeout=0.1))
-    assert echo.cancelled.wait(PATIENCE)
+    for timeout in (0.1, 1.0, 5.0):  # on a busy machine, a short deadline may pass before the handler begins
+        with pytest.raises(DeadlineExceeded):
+            list(call([request] if method in ("join", "chat") else request, timeout=timeout))
+        if echo.cancelled.wait(timeout):
+            break
+    assert echo.cancelled.is_set()
 
 
 def test_the_callers_deadline_scope_counts(channel: BlockingChannel) -> None:

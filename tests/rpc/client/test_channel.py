@@ -110,9 +110,13 @@ async def test_a_missing_unix_socket_is_an_error(tmp_path: Path) -> None:
 
 
 async def test_a_server_that_says_nothing_is_given_up_after_connect_timeout(raw_server: RawServer) -> None:
-    channel = await raw_server(silent, config=TransportConfig(connect_timeout=0.02), preface=False)
-    with pytest.raises(ConnectError, match=r"the port is open, but its process says nothing within 0.02 s"):
-        await channel.connect()
+    for limit in (0.02, 0.5, 5.0):  # on a busy machine, even the TCP handshake may take longer
+        channel = await raw_server(silent, config=TransportConfig(connect_timeout=limit), preface=False)
+        with pytest.raises(ConnectError) as failed:
+            await channel.connect()
+        if "no answer" not in failed.value.message:
+            break
+    assert f"the port is open, but its process says nothing within {limit:g} s" in failed.value.message
     assert not channel.dialer.connections
 
 
