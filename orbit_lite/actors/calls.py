@@ -21,7 +21,7 @@ from zlib import crc32
 from orbit_lite.actors.mailbox import Call
 from orbit_lite.actors.registry import refusal
 from orbit_lite.errors import DrainingError, Executed, OrbitError, Status, TimeoutError, quote
-from orbit_lite.model import Attempt, Json, JsonText, NodeId
+from orbit_lite.model import AddressableReference, Attempt, Json, JsonText, NodeId
 
 __all__ = ["RUNNING", "SEEKING", "ActorCall", "Stage", "call_ids", "current_call"]
 
@@ -49,6 +49,7 @@ class Stage(enum.Enum):
 #: For speed: see `mailbox.IDLE`.
 SEEKING: Final = Stage.SEEKING
 RUNNING: Final = Stage.RUNNING
+_FIRST: Final = Attempt.FIRST
 _BEGUN = (Stage.RUNNING, Stage.SAVING)
 
 
@@ -59,30 +60,55 @@ class ActorCall(Call):
     hold: waits until the state that the method found is durable, before a call that it makes may leave.
     """
 
-    # Most calls use few of these.
-    stage = Stage.SEEKING
-    loop: asyncio.AbstractEventLoop | None = None
-    """The running loop, if known: looking it up costs a system call."""
-    turn: asyncio.Future[OrbitError | None] | None = None
-    task: asyncio.Task[Any] | None = None
-    ending: OrbitError | None = None
-    refused: BaseException | None = None
-    """The error with which the caller refused a value of the method."""
-    caller: ActorCall | None = None
-    id = ""
-    attempt = Attempt.FIRST
-    hold: Callable[[ActorCall], Awaitable[None]] | None = None
-    has_counted = False
-    """Whether a transaction of the method has committed."""
-    since: int | None = None
-    """The start time of the transaction that the method runs."""
-    away: NodeId | None = None
-    """The node to which the call was sent."""
-    waits_since = 0.0
-    deadline = math.inf
-    arguments: JsonText | tuple[Json, ...] = ()
-    _nested: Counter[int] | None = None
-    _cancels = 0
+    # Set every attribute in `__init__`. If calls add them in different orders, PyPy's JIT fails, and retries forever.
+    __slots__ = (
+        "_cancels",
+        "_nested",
+        "arguments",
+        "attempt",
+        "away",
+        "caller",
+        "deadline",
+        "ending",
+        "has_counted",
+        "hold",
+        "id",
+        "loop",
+        "refused",
+        "since",
+        "stage",
+        "task",
+        "turn",
+        "waits_since",
+    )
+
+    def __init__(
+        self, owner: object, reference: AddressableReference, method: str, parent: Call | None = None, size: int = 0
+    ) -> None:
+        Call.__init__(self, owner, reference, method, parent, size)
+        self.stage: Stage = SEEKING
+        #: The running loop, if known: looking it up costs a system call.
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.turn: asyncio.Future[OrbitError | None] | None = None
+        self.task: asyncio.Task[Any] | None = None
+        self.ending: OrbitError | None = None
+        #: The error with which the caller refused a value of the method.
+        self.refused: BaseException | None = None
+        self.caller: ActorCall | None = None
+        self.id = ""
+        self.attempt: Attempt = _FIRST
+        self.hold: Callable[[ActorCall], Awaitable[None]] | None = None
+        #: Whether a transaction of the method has committed.
+        self.has_counted = False
+        #: The start time of the transaction that the method runs.
+        self.since: int | None = None
+        #: The node to which the call was sent.
+        self.away: NodeId | None = None
+        self.waits_since = 0.0
+        self.deadline = math.inf
+        self.arguments: JsonText | tuple[Json, ...] = ()
+        self._nested: Counter[int] | None = None
+        self._cancels = 0
 
     def identify(self) -> str:
         """Return the call's id; empty if it has none and nobody can repeat the call that it is part of.

@@ -96,22 +96,6 @@ class ServedMethod:
 class ServerCall(Generic[Q, R]):
     """The call that a handler gets. All methods raise Cancelled once it has ended; the handler should then return."""
 
-    #: Set by handlers that owe their caller nothing at the moment: if the caller leaves now, the call has not failed.
-    may_be_left = False
-    #: The task of the handler until it ends, and whether it has taken its first step.
-    task: asyncio.Task[None] | None = None
-    has_begun = False
-    #: When to call `expire`, see `Expiry`.
-    expires: float | None = None
-    #: The caller's identity. A guard sets it if the peer's certificate has none.
-    identity: Caller | None = None
-    _reply: bytes | None = None
-    _may_send_now = False  # whether the stream is open and no task is in the middle of a message
-    _ready: Sequence[bytes] | deque[bytes] = ()  # complete messages that the handler has not received yet
-
-    _has_initial_metadata = False
-    _context: CallContext | None = None
-
     def __init__(
         self,
         stream: Stream,
@@ -120,6 +104,7 @@ class ServerCall(Generic[Q, R]):
         on_abandoned: Callable[[ServerCall[Any, Any]], object],
     ) -> None:
         """on_abandoned: called when the peer cancels or its connection is lost."""
+        # Set every attribute here: if calls add them in different orders, PyPy's JIT fails, and retries forever.
         self.method = served.method
         #: Metadata that the caller sent with the request.
         self.metadata = head.metadata
@@ -129,7 +114,20 @@ class ServerCall(Generic[Q, R]):
         self.is_abandoned = False
         #: Whether the handler has returned. The call's deadline does not apply to tasks that it left behind.
         self.has_ended = False
-        self._head_sent = False
+        #: A handler sets this while it owes its caller nothing: if the caller leaves then, the call has not failed.
+        self.may_be_left = False
+        #: The task of the handler until it ends, and whether it has taken its first step.
+        self.task: asyncio.Task[None] | None = None
+        self.has_begun = False
+        #: When to call `expire`, see `Expiry`.
+        self.expires: float | None = None
+        #: The caller's identity. A guard sets it if the peer's certificate has none.
+        self.identity: Caller | None = None
+        self._reply: bytes | None = None
+        self._may_send_now = False  # whether the stream is open and no task is in the middle of a message
+        self._ready: Sequence[bytes] | deque[bytes] = ()  # complete messages that the handler has not received yet
+        self._context: CallContext | None = None
+        self._has_initial_metadata = self._head_sent = False
         self._received = self._sent = 0
         #: First headers of the response, and its trailers for OK. Longer if the handler has added metadata.
         self._opening: Headers = RESPONSE_HEAD
