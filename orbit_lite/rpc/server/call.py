@@ -96,6 +96,39 @@ class ServedMethod:
 class ServerCall(Generic[Q, R]):
     """The call that a handler gets. All methods raise Cancelled once it has ended; the handler should then return."""
 
+    # `__dict__` is for the cached properties, which only streams need.
+    __slots__ = (
+        "__dict__",
+        "__weakref__",
+        "_closing",
+        "_context",
+        "_frame",
+        "_has_initial_metadata",
+        "_head",
+        "_head_sent",
+        "_may_send_now",
+        "_on_abandoned",
+        "_opening",
+        "_ready",
+        "_received",
+        "_reply",
+        "_sent",
+        "_served",
+        "deadline",
+        "expires",
+        "has_begun",
+        "has_ended",
+        "identity",
+        "is_abandoned",
+        "may_be_left",
+        "metadata",
+        "method",
+        "started",
+        "status",
+        "stream",
+        "task",
+    )
+
     def __init__(
         self,
         stream: Stream,
