@@ -199,6 +199,7 @@ class Network:
         await cluster.hang_if_dead(self._me)
         await asyncio.sleep(cluster.latency())
         if node_id in cluster.dead:
+            cluster.refused += 1
             raise ConnectError(f"{node_id} is dead")
         there = asyncio.get_running_loop().create_task(work(cluster.systems[node_id]), context=contextvars.Context())
         try:
@@ -265,16 +266,24 @@ class Network:
 class Cluster:
     """The nodes, by id. log: shared. seed: of all that is random. entry, message: mean seconds that each takes.
 
-    client: the last node, which hosts no actors. dead: nodes that neither send nor answer.
+    client: the last node, which hosts no actors. dead: nodes that neither send nor answer. options: of each system.
     """
 
     def __init__(
-        self, *classes: type, nodes: int = 3, seed: int = 0, entry: float = 0.002, message: float = 0.001
+        self,
+        *classes: type,
+        nodes: int = 3,
+        seed: int = 0,
+        entry: float = 0.002,
+        message: float = 0.001,
+        **options: Any,
     ) -> None:
+        self._options = options
         self.random = random.Random(seed)
         self.log = Log(lambda: self.random.uniform(0, 2 * entry))
         self._message = message
         self.dead: set[NodeId] = set()
+        self.refused = 0  # messages to dead nodes
         self._hanging: set[asyncio.Future[None]] = set()
         self.ids = [NodeId(f"node-{number}") for number in range(nodes)]
         self.client = NodeId("client")
@@ -295,6 +304,7 @@ class Cluster:
             records=NodeRecords(self, node_id),
             coordinators=network,
             config=ActorConfig(invocation_timeout=30.0),
+            **self._options,
         )
 
     async def restart(self, node_id: NodeId) -> None:

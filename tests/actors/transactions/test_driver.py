@@ -15,7 +15,8 @@ import pytest
 
 from orbit_lite.actors import ActorContext, ActorSystem, actor
 from orbit_lite.actors.proxy import proxy_to
-from orbit_lite.errors import DrainingError, InvocationFailed
+from orbit_lite.backoff import FAILOVER, Backoff
+from orbit_lite.errors import ConnectError, DrainingError, InvocationFailed
 from orbit_lite.model import AddressableReference, Json
 
 if TYPE_CHECKING:
@@ -356,3 +357,21 @@ async def test_a_method_that_runs_during_a_drain_may_begin_a_transaction(cluster
     may_go_on.set()
     assert await sending == 5
     assert (await draining).cancelled == 0
+
+
+@pytest.mark.parametrize(("backoff", "attempts"), [(FAILOVER, 2), (None, 1)])
+async def test_a_call_that_did_not_run_is_retried_once_unless_retries_are_off(
+    cluster: Cluster, backoff: Backoff | None, attempts: int
+) -> None:
+    world = cluster(Account, nodes=1, backoff=backoff)
+    world.dead.update(world.ids)
+    client = world.systems[world.client]
+
+    async def deposit() -> None:
+        with pytest.raises(ConnectError):
+            await client.ref("Account", "alice").invoke("add", 1)
+        raise LookupError(world.refused)  # ends the transaction without a rerun
+
+    with pytest.raises(LookupError) as caught:
+        await client.run_transaction(deposit, [])
+    assert caught.value.args == (attempts,)

@@ -470,6 +470,16 @@ async def test_a_unary_call_that_certainly_did_not_run_is_retried(loop: Any) -> 
     assert seen == 4
 
 
+async def test_the_error_of_a_retried_unary_call_names_its_last_attempt(loop: Any) -> None:
+    async def refuse(stream: Any) -> None:
+        raise Unavailable("busy", metadata={"orbit-executed": "no"})
+
+    ends = await loop(refuse)
+    with pytest.raises(Unavailable) as caught:
+        await ends.pool.channel(ends.url).unary_unary("/test.Echo/Call", StringValue("x"), StringValue)
+    assert caught.value.attempt == 4
+
+
 async def test_a_unary_call_that_may_have_run_is_not_retried(loop: Any) -> None:
     seen = 0
 
