@@ -1,7 +1,9 @@
 """Fast path: run a call in one step, if its actor is idle here and its method has no `await`.
 
-Nothing else happens on this node during such a step. So the call needs no `ActorCall`, no in-flight slot and no timer.
-`ActorSystem.handle` takes all other calls. tests/actors/test_at_once.py compares both paths.
+Nothing else happens on this node during such a step. So all such calls share one `ActorCall`, and none needs an
+in-flight slot or a timer. `ActorSystem.handle` takes all other calls.
+
+tests/actors/test_at_once.py compares both paths.
 """
 
 from __future__ import annotations

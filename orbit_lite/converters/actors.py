@@ -118,9 +118,9 @@ def read_call(data: bytes) -> tuple[InvocationRequest, int]:
 def read_short(data: bytes) -> tuple[AddressableReference, str, bytes, str, int] | None:
     """Return the call as `read_call` does: actor, method, arguments, id, and how often it was passed on.
 
-    Fast path: return None unless this is a short message of `write_call` whose actor and method are cached, and no call
-    that only nodes may make. The end of the names is guessed from lengths of one byte. A wrong guess is harmless: it
-    matches no cached names.
+    Fast path: it reads short messages of `write_call` whose actor and method are cached. It returns None for all
+    others, and for calls that only nodes may make. The end of the names is guessed from lengths of one byte. A wrong
+    guess is harmless: it matches no cached names.
     """
     try:
         at = 2 + data[1]

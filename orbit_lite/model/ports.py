@@ -163,9 +163,9 @@ class PassingHandler(Protocol):
     def pass_on_at_once(
         self, reference: AddressableReference, method: str, arguments: JsonText, timeout: float | None, pass_on: PassOn
     ) -> Awaitable[JsonText] | None:
-        """Fast path: forward an invocation for the first time. Await the result of `pass_on` at once.
+        """Fast path: forward an invocation for the first time, through `pass_on`.
 
-        None: it did not start, so use `handle`.
+        The caller must await the result before it awaits anything else. None: nothing has started, so use `handle`.
         """
         ...
 

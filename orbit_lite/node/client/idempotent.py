@@ -49,7 +49,7 @@ class Idempotent:
     ) -> Coroutine[Any, Any, T]:
         """Return the result of `attempt(0)`, or of a later attempt if the method is hedged.
 
-        nodes: how many could take the call. Each gets one attempt at most.
+        nodes: how many could take the call. It limits the number of attempts.
         """
         rule = self._named.get(path) or self._usual
         if rule is None or nodes < 2:

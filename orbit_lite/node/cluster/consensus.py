@@ -95,7 +95,7 @@ class NodeConsensus:
         self.transport = GrpcRaftTransport(node_id, founders, config.transport.connect_timeout, pool=self._node.pool)
         contacts = (*config.join, *config.seed_nodes.values())
         self._joining = Joining(self.consensus, self.transport, contacts, settled=self._joined)
-        self._admission = JoinHandler(self.consensus, self.transport)
+        self._joins = JoinHandler(self.consensus, self.transport)
         self._voters = Voters(self.consensus, may_vote=self._may_vote)
         self.consensus.on_failed(self._failed)
         self.part = Part(
@@ -120,11 +120,11 @@ class NodeConsensus:
             self.consensus,
             allow_remote=self._config.allow_remote_drain,
             backup=partial(backup, self.consensus, self._machines),
-            add=self._admission.add,
+            add=self._joins.add,
             removed=self._lock_out,
             addresses=self.transport.addresses,
         )
-        return [*raft_services(self.consensus, voters_only={CERTIFICATES}), AdmissionService(self._admission), admin]
+        return [*raft_services(self.consensus, voters_only={CERTIFICATES}), AdmissionService(self._joins), admin]
 
     def _may_vote(self, node_id: NodeId) -> bool:
         """Return whether a node was invited as a voter, if the cluster has certificates."""

@@ -35,6 +35,7 @@ _BY_ID: Final = {table: table.select() for table in (RECORDS, TRANSACTIONS, CALL
 _CALLS_OF, _CALL_NAMED = CALLS.select("actor_id"), CALLS.select("name_id")
 _CALLS: Final = f"SELECT {', '.join(CALLS.columns)} FROM $schema.calls"
 _PARKED: Final = f"{_CALLS} WHERE at_ms = 0 ORDER BY at_ms, id LIMIT :a"
+#: `at_ms > 0` lets the plan use the partial index `calls_due`.
 _DUE: Final = f"{_CALLS} WHERE at_ms > 0 AND (at_ms, id) > (:a::BIGINT, :b::BIGINT) ORDER BY at_ms, id LIMIT 16"
 _NAMES: Final = "SELECT actor FROM $schema.records WHERE id >= :a AND id < :b AND version > 0 ORDER BY id LIMIT :c"
 #: Larger than any index, and than the number of any recorded call.

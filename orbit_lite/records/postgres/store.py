@@ -52,6 +52,7 @@ _CONFIRM: Final = "UPDATE $schema.journals SET span = span WHERE id = :id RETURN
 #: A lease covers one due time of a call, `leased_for`. So it ends when the call is postponed or repeats.
 _LEASE_MS: Final = 10_000
 #: It returns only numbers: a server that cannot send a long reply to a frozen node would keep its locks.
+#: Each `at_ms > 0` lets the plan use the partial index `calls_due`; a parameter alone does not.
 _TAKE: Final = f"""
 WITH chosen AS (
     SELECT id FROM $schema.calls
