@@ -7,8 +7,8 @@ The class need not be registered where it is only called.
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import aclosing, contextmanager
+from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
+from contextlib import aclosing
 from functools import wraps
 from typing import Any, NoReturn
 
@@ -112,26 +112,27 @@ def _by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) 
     return bound.args[1:]
 
 
-@contextmanager
-def _original(errors: Sequence[type[Exception]]) -> Iterator[None]:
+def _raise_original(failed: InvocationFailed, errors: Sequence[type[Exception]]) -> None:
     """Raise the exception that the method raised, if its class registers it."""
-    try:
-        yield
-    except InvocationFailed as failed:
-        if (raised := read_exception(failed.raised, errors)) is None:
-            raise
+    if (raised := read_exception(failed.raised, errors)) is not None:
         raise raised from failed
 
 
 async def _read(method: Method, work: Coroutine[Any, Any, Json], errors: Sequence[type[Exception]]) -> Any:
-    with _original(errors):
+    try:
         return method.read_result(await work)
+    except InvocationFailed as failed:
+        _raise_original(failed, errors)
+        raise
 
 
 async def _read_each(
     method: Method, values: AsyncGenerator[Json, None], errors: Sequence[type[Exception]]
 ) -> AsyncGenerator[Any, None]:
-    with _original(errors):
+    try:
         async with aclosing(values):
             async for value in values:
                 yield method.read_result(value)
+    except InvocationFailed as failed:
+        _raise_original(failed, errors)
+        raise
