@@ -2,7 +2,7 @@
 
 An actor's method adds a number. In one case it first waits for a turn of the event loop. The client is an OrbitClient,
 which calls the actors' home directly once it knows it, or a plain gRPC client, which cannot do so. If Ray can be
-imported, we measure one of its actors, too.
+imported, we measure one of its actors beside each case, as a yardstick for the machine. Ray never forwards a call.
 """
 
 from __future__ import annotations
@@ -50,11 +50,7 @@ def actors(run: Run) -> Iterator[Step]:
     yield "actors: start", partial(state.start, run, contenders)
     for case in CASES:
         for repeat, contender in run.interleaved(contenders):
-            if contender.kind != RAY or case.asked == "home":
-                yield (
-                    f"actors: {case.text}, {contender.name}",
-                    partial(state.measure, run, contender, case, repeat == 0),
-                )
+            yield f"actors: {case.text}, {contender.name}", partial(state.measure, run, contender, case, repeat == 0)
     yield "actors: end", state.end
 
 

@@ -173,10 +173,11 @@ def targets(pypy: str) -> Iterator[Target]:
         ("forwarded every time", "forwarded every time, 16 in flight", 8, 15),
     ):
         yield Target(f"actor calls, 16 in flight, {text}", thousands("actors", case), least, goal, unit="thousand/s")
+        # The machine on which these targets were set made 1,000 calls of Ray a second.
+        beside = times("actors", case, theirs="ray")
+        yield Target(f"actor calls, 16 in flight, {text}, against Ray", beside, least, goal)
     alone = value("actors", "at the node that is asked, 1 in flight", "p50_us")
     yield Target("actor call, 1 in flight, p50", alone, 300, 200, more=False, unit="µs")
-    beside = times("actors", "at the node that is asked, 16 in flight", theirs="ray")
-    yield Target("actor calls, 16 in flight, against Ray", beside, 20, 35)
     yield from directory_targets()
     yield from durable_targets()
     yield from _shard_targets()
