@@ -35,8 +35,8 @@ MAX_DEPTH = 120
 #: Python writes no integer of more than 4300 digits (sys.set_int_max_str_digits).
 MAX_INTEGER_BITS = 14_000
 
-#: Integers below this are written without checking their size.
-_SMALL = 1 << 64
+#: Integers between these are written without checking their size.
+_LOW, _HIGH = -(1 << 64), 1 << 64
 
 #: Types whose values need no copy.
 _SCALARS = frozenset({str, int, float, bool, type(None)})
@@ -111,7 +111,7 @@ def render_json(value: object, name: str) -> str:
 
     Raises SerializationError when it is not a JSON value; the message begins with `name`.
     """
-    if type(value) is int and -_SMALL < value < _SMALL:
+    if type(value) is int and _LOW < value < _HIGH:
         return repr(value)
     texts = _simple_texts((value,))
     return write_json(json_copy(value, name)) if texts is None else texts[0]
@@ -121,7 +121,7 @@ def _simple_texts(values: Sequence[object]) -> list[str] | None:
     """Return the texts of values if all are of the simplest kinds; None: `json_copy` has to check them."""
     texts = []
     for value in values:
-        if type(value) is int and -_SMALL < value < _SMALL:
+        if type(value) is int and _LOW < value < _HIGH:
             texts.append(repr(value))
         elif type(value) is str and value.isascii():
             texts.append(encode_basestring(value))

@@ -8,7 +8,10 @@ tests/actors/test_at_once.py compares both paths.
 
 from __future__ import annotations
 
+import types
+from collections.abc import Generator
 from time import monotonic
+from typing import Any
 
 from orbit_lite.actors.arguments import render_json
 from orbit_lite.actors.calls import ActorCall, current_call
@@ -71,21 +74,20 @@ class AtOnce:
         call, stats = self._call, self._stats.method(method.label)
         mailbox.admit(call)
         cell.around.places.idle.pop(cell, None)
+        results: list[object] = []
         token = _set_call(call)
         try:
             try:
-                method.function(cell.instance, *arguments).send(None)
-            except StopIteration as done:
-                result = done.value
+                next(_run(method.function(cell.instance, *arguments), results), None)
             except (KeyboardInterrupt, GeneratorExit):
                 raise
             except BaseException as error:
                 raise method_failed(cell.actor_type, cell.reference, name, error) from error
-            else:
+            if not results:
                 raise InternalError(f"{method.label} waits, although its code has no `await`")
             if cell.epoch and not cell.may_run():
                 raise lease_over(cell.around.node_id, cell.reference, name, Executed.MAYBE)
-            value = method.write_result(result, render_json)
+            value = method.write_result(results[0], render_json)
         except BaseException as error:
             stats.failed(failure_kind(error), monotonic() - began)
             raise
@@ -95,3 +97,9 @@ class AtOnce:
             cell.pass_on(call)
         stats.latency.record(monotonic() - began)
         return value
+
+
+@types.coroutine
+def _run(method: Any, results: list[object]) -> Generator[Any, Any, None]:
+    """Append the coroutine's result. For speed: with `send` it would come in a StopIteration, which costs more."""
+    results.append((yield from method))

@@ -27,7 +27,7 @@ from orbit_lite.actors.calls import ActorCall, Stage, call_ids, current_call
 from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.durable_cell import DurableCell
 from orbit_lite.actors.failures import failure_kind
-from orbit_lite.actors.in_flight import InFlight
+from orbit_lite.actors.in_flight import InFlight, Passing
 from orbit_lite.actors.population import Population
 from orbit_lite.actors.ports import OtherNodes
 from orbit_lite.actors.reference import ActorRef
@@ -101,8 +101,8 @@ class ActorSystem:
 
     `start` begins the sweep for idle actors, `drain` and `close` end the system; or use `async with`.
 
-    A node with shards has subclasses. They extend `_call` and `_hand_on`, read `_cells`, `_tenancy` and `_in_flight`,
-    and refuse calls by `_is_draining` and `_draining`.
+    A node with shards has subclasses. They extend `_call` and `_note_forward`, read `_cells`, `_tenancy` and
+    `_in_flight`, and refuse calls by `_is_draining` and `_draining`.
     """
 
     def __init__(
@@ -319,30 +319,32 @@ class ActorSystem:
         return self._at_once.run(cell, method, arguments)
 
     def pass_on_at_once(
-        self, reference: AddressableReference, method: str, arguments: JsonText, timeout: float | None, pass_on: PassOn
+        self, reference: AddressableReference, method: str, call_id: str, timeout: float | None, pass_on: PassOn
     ) -> Awaitable[JsonText] | None:
         """Forward a call whose actor is known to live elsewhere; see `PassingHandler`."""
         if not FAST or self._is_draining or self._gate is not None or current_call.get() is not None:
             return None
         if reference in self._cells or (home := self._seeker.other_home(reference)) is None:
             return None
-        began = monotonic()
-        try:
-            call = self._call(None, reference, method, arguments, timeout)
-        except OrbitError:  # `handle` raises it again, and counts it
+        if (call := self._in_flight.pass_on(call_id, home)) is None:
             return None
-        return self._leave(call, pass_on(home, 1, self._hand_on(call, home)), began)
+        self._note_forward(reference, method, home)
+        limit = self._time_limit(reference.addressable_type) if timeout is None else timeout
+        return self._leave(call, reference, method, pass_on(home, 1, limit))
 
-    async def _leave(self, call: ActorCall, answer: Awaitable[JsonText], began: float) -> JsonText:
+    async def _leave(
+        self, call: Passing, reference: AddressableReference, method: str, answer: Awaitable[JsonText]
+    ) -> JsonText:
         """Wait for the answer to a forwarded call."""
+        began = monotonic()
         try:
             return await answer
         except BaseException as error:
             if failure := failure_kind(error, is_away=True):
-                self._count(call.reference.addressable_type, call.method, failure, began)
+                self._count(reference.addressable_type, method, failure, began)
             raise
         finally:
-            self._in_flight.remove(call)
+            self._in_flight.passed(call)
 
     def _count(self, addressable_type: str, method: str, failure: str, began: float) -> None:
         """Count a call that was served. failure: the error's code, or nothing."""
@@ -448,9 +450,12 @@ class ActorSystem:
     def _hand_on(self, call: ActorCall, node_id: NodeId) -> float:
         """Hand the call to another node. Return the seconds that it has left."""
         self._in_flight.hand_over(call, node_id)
-        if _log.isEnabledFor(logging.DEBUG):
-            _log.debug("> %s to %s", call, node_id, extra={"node": str(node_id)})
+        self._note_forward(call.reference, call.method, node_id)
         return call.deadline - self._loop.time()
+
+    def _note_forward(self, reference: AddressableReference, method: str, node_id: NodeId) -> None:
+        if _log.isEnabledFor(logging.DEBUG):
+            _log.debug("> %s.%s to %s", quote(str(reference)), quote(method), node_id, extra={"node": str(node_id)})
 
     def _draining(self) -> DrainingError:
         return DrainingError(f"node {self.node_id} is shutting down and takes no new calls")

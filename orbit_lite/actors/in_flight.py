@@ -15,12 +15,24 @@ from orbit_lite.actors.calls import SEEKING, ActorCall
 from orbit_lite.errors import OverloadedError
 from orbit_lite.model import NodeId
 
-__all__ = ["InFlight"]
+__all__ = ["InFlight", "Passing"]
 
 #: Approximate bytes that a call takes besides its arguments.
 CALL_SIZE = 2_048
 #: Seconds between two scans of the deadlines, per call in flight: so scans take at most a tenth of the time.
 _LOOK = 1e-6
+
+
+class Passing:
+    """A short call that only passes through this node, on the fast path. away: where it went."""
+
+    __slots__ = ("away", "id")
+
+    parent = transaction = None
+
+    def __init__(self, id: str, away: NodeId) -> None:
+        self.id = id
+        self.away = away
 
 
 class InFlight:
@@ -37,7 +49,7 @@ class InFlight:
         self._held = 0
         # Dicts, not sets, so that every run of a simulation iterates in the same order.
         self._calls: dict[ActorCall, None] = {}
-        self._away: dict[ActorCall, None] = {}
+        self._away: dict[ActorCall | Passing, None] = {}
         self._next_look = math.inf
         self._timer: asyncio.TimerHandle | None = None
         self._quiet: asyncio.Future[None] | None = None
@@ -66,7 +78,7 @@ class InFlight:
         self._held += size
         call.size += size
 
-    def all_calls(self) -> list[ActorCall]:
+    def all_calls(self) -> list[ActorCall | Passing]:
         """Return the calls that run or wait here, and those that were forwarded to other nodes."""
         return [*self._calls, *self._away]
 
@@ -77,6 +89,20 @@ class InFlight:
         call.away = node_id
         if self._quiet is not None:
             self._settle()
+
+    def pass_on(self, id: str, node_id: NodeId) -> Passing | None:
+        """Do the same as `add` and `hand_over`; `passed` must follow. Return None where `add` would raise."""
+        if self._memory - self._held < 2 * CALL_SIZE:
+            return None
+        self._held += CALL_SIZE
+        call = Passing(id, node_id)
+        self._away[call] = None
+        return call
+
+    def passed(self, call: Passing) -> None:
+        """Forget a call of `pass_on`."""
+        self._held -= CALL_SIZE
+        del self._away[call]
 
     def take_back(self, call: ActorCall) -> None:
         """Track a call again, because another node did not run it or because its deadline has changed."""

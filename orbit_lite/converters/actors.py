@@ -34,12 +34,12 @@ from orbit_lite.model import (
 from orbit_proto.orbit.lite import ActorHome, InvokeRequest, InvokeResponse
 
 __all__ = [
+    "home_field",
     "read_call",
     "read_result",
     "read_short",
     "with_attempt",
     "with_forwards",
-    "with_home",
     "write_call",
     "write_result",
 ]
@@ -53,6 +53,8 @@ _RECORDED = ord("@")
 _SHORT_ARGUMENTS, _SHORT_CALL_ID, _SHORT_VALUE = (
     tuple(tag.decode() + chr(size) for size in range(128)) for tag in (_ARGUMENTS, _CALL_ID, _VALUE)
 )
+#: The same for a response that is only a short value, by the length of the whole.
+_SHORT_RESPONSE = (None, None, *(head.encode() for head in _SHORT_VALUE))
 _KEYS: dict[str, type[StringKey | Int64Key | Int32Key]] = {
     "key": StringKey,
     "number": Int64Key,
@@ -169,9 +171,10 @@ def write_result(value: JsonText) -> bytes:
     return _field(_VALUE, value)
 
 
-def with_home(response: bytes, node_id: NodeId, url: str) -> bytes:
-    """Return the InvokeResponse with the actor's home, which replaces any that it had."""
-    return response + _home(node_id, url)
+@lru_cache(_REMEMBERED)
+def home_field(node_id: NodeId, url: str) -> bytes:
+    """Return what names the actor's home at the end of an InvokeResponse. It replaces any home that is named before."""
+    return codec.encode(InvokeResponse(home=ActorHome(str(node_id), url)))
 
 
 def read_result(data: bytes) -> tuple[str, tuple[str, str] | None]:
@@ -179,18 +182,11 @@ def read_result(data: bytes) -> tuple[str, tuple[str, str] | None]:
 
     Raises SerializationError.
     """
-    if FAST and 0 <= (size := len(data) - 2) < 128 and data.isascii():
-        value = data.decode().removeprefix(_SHORT_VALUE[size])
-        if len(value) == size:  # a short value, and nothing else
-            return value, None
+    if FAST and len(data) < 130 and data[:2] == _SHORT_RESPONSE[len(data)] and data.isascii():
+        return data[2:].decode(), None  # a short value, and nothing else
     state = raw_state(_read_response(data))
     home = state.get("home")
     return state.get("value", ""), None if home is None else (home.node_id, home.url)
-
-
-@lru_cache(_REMEMBERED)
-def _home(node_id: NodeId, url: str) -> bytes:
-    return codec.encode(InvokeResponse(home=ActorHome(str(node_id), url)))
 
 
 @lru_cache(_REMEMBERED)

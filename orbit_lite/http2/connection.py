@@ -31,6 +31,7 @@ LAST_STREAM_ID = (1 << 31) - 1
 
 #: Most streams to remember that we reset and that may still receive frames.
 _REMEMBERED = 4096
+_LAST_HEADERS = END_HEADERS | END_STREAM
 
 
 class Connection:
@@ -212,17 +213,17 @@ class Connection:
             or (number := self._next_id) > LAST_STREAM_ID
         ):
             return None
-        encoder, opening = self.encoder, self._opening
-        if opening is None or opening.fields is not fields or opening.lexicon is not encoder.lexicon:
-            opening = self._opening = ReadyBlock(encoder, fields, before_data=True)
+        opening, out = self._opening, self.out
+        if opening is None or opening.fields is not fields or opening.lexicon is not self.encoder.lexicon:
+            opening = self._opening = ReadyBlock(self.encoder, fields, before_data=True)
         self._next_id = number + 2
         stream = self.streams[number] = Stream(number, peer.initial_window_size, self.stream_window)
         if opening.write is not None:
-            self.out += opening.write(opening.word, END_HEADERS, number, opening.block, size << 8, END_STREAM, number)
+            out += opening.write(opening.word, END_HEADERS, number, opening.block, size << 8, END_STREAM, number)
         else:
             self._send_block(number, opening.block, 0)
-            self.out += HEAD.pack(size << 8, END_STREAM, number)
-        self.out += data
+            out += HEAD.pack(size << 8, END_STREAM, number)
+        out += data
         self._frames_sent += 1
         self.send_window -= size
         stream.can_send = False
@@ -287,18 +288,18 @@ class Connection:
             return False
         stream.send_window -= size
         self.send_window -= size
-        encoder, opening, closing, number = self.encoder, self._opening, self._closing, stream.id
-        if opening is None or opening.fields is not head or opening.lexicon is not encoder.lexicon:
-            opening = self._opening = ReadyBlock(encoder, head, before_data=True)
-        if closing is None or closing.fields is not tail or closing.lexicon is not encoder.lexicon:
-            closing = self._closing = ReadyBlock(encoder, tail, before_data=False)
+        opening, closing, number, out = self._opening, self._closing, stream.id, self.out
+        if opening is None or opening.fields is not head or opening.lexicon is not self.encoder.lexicon:
+            opening = self._opening = ReadyBlock(self.encoder, head, before_data=True)
+        if closing is None or closing.fields is not tail or closing.lexicon is not self.encoder.lexicon:
+            closing = self._closing = ReadyBlock(self.encoder, tail, before_data=False)
         if opening.write is not None and closing.write is not None:
-            self.out += opening.write(opening.word, END_HEADERS, number, opening.block, size << 8, 0, number)
-            self.out += data
-            self.out += closing.write(closing.word, END_HEADERS | END_STREAM, number, closing.block)
+            out += opening.write(opening.word, END_HEADERS, number, opening.block, size << 8, 0, number)
+            out += data
+            out += closing.write(closing.word, _LAST_HEADERS, number, closing.block)
         else:
             self._send_block(number, opening.block, 0)
-            self.out += HEAD.pack(size << 8, 0, number) + data
+            out += HEAD.pack(size << 8, 0, number) + data
             self._send_block(number, closing.block, END_STREAM)
         self._frames_sent += 1
         stream.can_send = False

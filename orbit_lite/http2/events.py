@@ -16,11 +16,15 @@ __all__ = [
     "HeadersReceived",
     "PingAcknowledged",
     "RequestReceived",
-    "ResponseReceived",
+    "RequestsReceived",
+    "ResponsesReceived",
+    "Run",
     "SettingsReceived",
     "StreamReset",
     "WindowOpened",
 ]
+
+Run: TypeAlias = list[tuple[Stream, bytes]]
 
 # Plain classes with slots, since each call creates two or three: frozen dataclasses would take three times as long.
 
@@ -39,7 +43,7 @@ class HeadersReceived:
 class RequestReceived(HeadersReceived):
     """The header block of a request, which opens a stream, with the DATA that arrived in the same read.
 
-    size: as in DataReceived; 0 for a small complete request, whose DATA is back in the windows already.
+    size: as in DataReceived.
     """
 
     __slots__ = ("data", "size")
@@ -52,15 +56,27 @@ class RequestReceived(HeadersReceived):
         self.size = 0
 
 
-class ResponseReceived:
-    """A response that arrived as header block, one DATA frame and trailers. The windows have its DATA back already."""
+class RequestsReceived:
+    """A run of small, complete requests with the same header block: the stream and the DATA of each.
 
-    __slots__ = ("data", "head", "stream", "tail")
+    The windows have that DATA back already.
+    """
 
-    def __init__(self, stream: Stream, head: HeaderBlock, data: bytes, tail: HeaderBlock) -> None:
-        self.stream = stream
+    __slots__ = ("head", "run")
+
+    def __init__(self, head: HeaderBlock, run: Run) -> None:
         self.head = head
-        self.data = data
+        self.run = run
+
+
+class ResponsesReceived:
+    """The same for responses, which also have the same trailers."""
+
+    __slots__ = ("head", "run", "tail")
+
+    def __init__(self, head: HeaderBlock, run: Run, tail: HeaderBlock) -> None:
+        self.head = head
+        self.run = run
         self.tail = tail
 
 
@@ -139,7 +155,8 @@ Event: TypeAlias = (
     HeadersReceived
     | DataReceived
     | RequestReceived
-    | ResponseReceived
+    | RequestsReceived
+    | ResponsesReceived
     | StreamReset
     | WindowOpened
     | SettingsReceived

@@ -17,7 +17,7 @@ from typing import Any
 
 from orbit_lite.fast import FAST
 from orbit_lite.http2.connection import LAST_STREAM_ID, Connection
-from orbit_lite.http2.events import Event, RequestReceived, ResponseReceived
+from orbit_lite.http2.events import Event, RequestsReceived, ResponsesReceived, Run
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.frames import DATA, END_HEADERS, END_STREAM, HEAD, HEADERS
 from orbit_lite.http2.streams import Stream
@@ -44,6 +44,12 @@ def _opening_reader(block_size: int) -> Callable[[bytes, int], tuple[Any, ...]]:
     return Struct(f">5sI{block_size}sBHHI").unpack_from
 
 
+@lru_cache(256)
+def _closing_reader(block_size: int) -> Callable[[bytes, int], tuple[Any, ...]]:
+    """Return a function that reads only a HEADERS frame."""
+    return Struct(f">5sI{block_size}s").unpack_from
+
+
 def read_requests(
     h2: Connection, recall: Recall, events: list[Event], data: bytes, *, begin: int, end: int, until: int, most: int
 ) -> int:
@@ -53,10 +59,11 @@ def read_requests(
     if head is None or head.plain != "request" or h2.goaway_sent is not None:
         return begin
     read, first, step = _opening_reader(len(first_block)), data[begin : begin + 5], end - begin + 9
-    at, size, count, window, streams = begin, len(data), 0, h2.receive_window, h2.streams
+    at, size, window, streams = begin, len(data), h2.receive_window, h2.streams
     its_window, our_window = h2.peer.initial_window_size, h2.stream_window
     largest, first_id = min(_WHOLE, our_window), h2.highest_inbound + 1 | 1
     most = min(most, h2.config.max_concurrent_streams - h2.held)
+    run: Run = []
     for expected in range(first_id, min(first_id + 2 * most, LAST_STREAM_ID + 1), 2):
         if (start := at + step) >= size or at >= until:
             break
@@ -64,16 +71,16 @@ def read_requests(
         stop = start + length
         if opening != first or block != first_block or kind != _LAST_DATA or high or stop > size:
             break
-        if stream_id != expected or its_stream != expected or not 0 < length <= largest or length > window:
+        if stream_id != expected or its_stream != expected or not length or length > largest or length > window:
             break
         stream = streams[stream_id] = Stream(stream_id, its_window, our_window)
         stream.got_head = True
         stream.can_receive = False
-        events.append(RequestReceived(stream, head, data[start:stop], True))
+        run.append((stream, data[start:stop]))
         at = stop
-        count += 1
         window -= length
-    if count:
+    if count := len(run):
+        events.append(RequestsReceived(head, run))
         h2.highest_inbound = first_id + 2 * (count - 1)
         h2.held += count
         _settle(h2, at - begin - 9 * count, window)
@@ -85,36 +92,44 @@ def read_responses(
 ) -> int:
     """Read plain, complete responses."""
     first_block = data[begin + 9 : end]
-    head = recall(first_block)
-    if head is None or head.plain != "response":
+    head, size = recall(first_block), len(data)
+    if head is None or head.plain != "response" or end + 9 > size:
+        return begin
+    closing = end + 9 + (_read_head(data, end)[0] >> 8)
+    if closing + 9 > size:
+        return begin
+    word, flags, _ = _read_head(data, closing)
+    if word & 0xFF != HEADERS or flags != _LAST_HEADERS or (rest := 9 + (word >> 8)) > size - closing:
+        return begin
+    last_block = data[closing + 9 : closing + rest]
+    tail = recall(last_block)
+    if tail is None or tail.plain != "trailers":
         return begin
     read, first, step = _opening_reader(len(first_block)), data[begin : begin + 5], end - begin + 9
-    at, size, count, window, streams = begin, len(data), 0, h2.receive_window, h2.streams
+    read_last, last = _closing_reader(len(last_block)), data[closing : closing + 5]
+    at, window, streams, size = begin, h2.receive_window, h2.streams, size - rest
+    largest = min(_WHOLE, h2.stream_window)
+    run: Run = []
     while (start := at + step) < size and at < until:
         opening, stream_id, block, high, length, kind, its_stream = read(data, at)
         stop = start + length
-        trailers = stop + 9
-        if opening != first or block != first_block or kind != _DATA or high or not length or trailers > size:
+        if opening != first or block != first_block or kind != _DATA or high or stop > size:
             break
         stream = streams.get(stream_id)
         if stream is None or its_stream != stream_id or stream.got_head or stream.can_send:
             break
-        if length > _WHOLE or length > window or length > stream.receive_window:
+        if not length or length > largest or length > window:
             break
-        word, flags, its_stream = _read_head(data, stop)
-        last = trailers + (word >> 8)
-        if word & 0xFF != HEADERS or flags != _LAST_HEADERS or its_stream != stream_id or last > size:
-            break
-        tail = recall(data[trailers:last])
-        if tail is None or tail.plain != "trailers":
+        opening, its_stream, block = read_last(data, stop)
+        if opening != last or its_stream != stream_id or block != last_block:
             break
         stream.can_receive = False
         del streams[stream_id]
-        events.append(ResponseReceived(stream, head, data[start:stop], tail))
-        at = last
-        count += 1
+        run.append((stream, data[start:stop]))
+        at = stop + rest
         window -= length
-    if count:
+    if count := len(run):
+        events.append(ResponsesReceived(head, run, tail))
         h2.budgets.finished += count
         _settle(h2, at - begin - 9 * count, window)
     return at

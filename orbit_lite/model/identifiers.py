@@ -91,6 +91,13 @@ class NodeId:
     def __str__(self) -> str:
         return f"({self.namespace}:{self.key})"
 
+    # For speed: those of the dataclass make tuples, and each forwarded call looks its node up several times.
+    def __hash__(self) -> int:
+        return hash(self.key)
+
+    def __eq__(self, other: object) -> bool:
+        return type(other) is NodeId and self.key == other.key and self.namespace == other.namespace
+
 
 #: Results are cached, because the messages of a cluster name the same few nodes. Longer texts are not, so that a peer
 #: cannot fill the memory.

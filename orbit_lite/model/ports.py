@@ -161,9 +161,9 @@ class PassingHandler(Protocol):
         ...
 
     def pass_on_at_once(
-        self, reference: AddressableReference, method: str, arguments: JsonText, timeout: float | None, pass_on: PassOn
+        self, reference: AddressableReference, method: str, call_id: str, timeout: float | None, pass_on: PassOn
     ) -> Awaitable[JsonText] | None:
-        """Fast path: forward an invocation for the first time, through `pass_on`.
+        """Fast path: forward a short invocation for the first time, through `pass_on`.
 
         The caller must await the result before it awaits anything else. None: nothing has started, so use `handle`.
         """

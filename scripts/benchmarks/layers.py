@@ -162,7 +162,7 @@ def exchange(write: Callable[[Any], Any], read: Callable[[Any], Any], sent: Any,
 def http2(messages: Messages, seconds: float) -> Cost:
     """Measure two ends of a connection with nothing between them: whole requests and whole replies."""
     from orbit_lite.http2 import Connection, FrameReader, Http2Config  # noqa: PLC0415
-    from orbit_lite.http2.events import DataReceived, RequestReceived  # noqa: PLC0415
+    from orbit_lite.http2.events import DataReceived, RequestReceived, RequestsReceived  # noqa: PLC0415
     from orbit_lite.rpc.wire.framing import frame_message  # noqa: PLC0415
 
     client, server = (Connection(Http2Config(), client=is_client, now=0.0) for is_client in (True, False))
@@ -181,8 +181,12 @@ def http2(messages: Messages, seconds: float) -> Cost:
         output = client.take_output()
         sent = now()
         for event in from_client.receive(bytes(output), 0.0):
+            if isinstance(event, RequestsReceived):
+                for stream, _ in event.run:
+                    server.reply(stream, response, reply, tail)
+                    server.release(stream)
             # A request whose block is not remembered yet comes in two parts.
-            if isinstance(event, RequestReceived | DataReceived) and event.ends:
+            elif isinstance(event, RequestReceived | DataReceived) and event.ends:
                 server.reply(event.stream, response, reply, tail)
                 server.release(event.stream)
         output = server.take_output()

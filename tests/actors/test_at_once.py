@@ -206,10 +206,13 @@ ANSWERS = ["5", "late", "refused", "broken"]
 """What the other node does with a call."""
 
 
-def other_node(answer: str) -> PassOn:
+def other_node(system: ActorSystem, answer: str) -> PassOn:
     async def pass_on(node_id: NodeId, attempts: int, timeout: float) -> str:
         assert (node_id, attempts) == (OTHER, 1)
         assert timeout == pytest.approx(5.0)
+        # The search for a deadlock follows the call through this node.
+        assert [(call.id, call.away) for call in system.circles._calls_of("call-1")] == [("call-1", OTHER)]
+        await asyncio.sleep(0)
         if answer == "late":
             await asyncio.sleep(timeout)
             raise TimeoutError("too late")
@@ -227,11 +230,11 @@ async def passed_on(system: ActorSystem, way: str, answers: list[str]) -> list[o
     told: list[object] = []
     for answer in answers:
         if way == "at once":
-            begun = system.pass_on_at_once(ONE, "note", b"[1]", 5.0, other_node(answer))
+            begun = system.pass_on_at_once(ONE, "note", "call-1", 5.0, other_node(system, answer))
             assert begun is not None
         else:
-            call = InvocationRequest(ONE, "note", b"[1]")
-            begun = system.handle(call, source=None, timeout=5.0, pass_on=other_node(answer))
+            call = InvocationRequest(ONE, "note", b"[1]", call_id="call-1")
+            begun = system.handle(call, source=None, timeout=5.0, pass_on=other_node(system, answer))
         try:
             told.append(await begun)
         except (OrbitError, KeyError) as error:

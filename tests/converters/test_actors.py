@@ -10,11 +10,11 @@ from orbit_lite import codec
 from orbit_lite.codec.plan import plan_of
 from orbit_lite.converters import actors
 from orbit_lite.converters.actors import (
+    home_field,
     read_call,
     read_result,
     with_attempt,
     with_forwards,
-    with_home,
     write_call,
     write_result,
 )
@@ -112,7 +112,7 @@ def test_the_two_ways_to_read_a_result_agree(data: bytes) -> None:
 
 
 def test_the_last_home_in_a_result_counts() -> None:
-    data = with_home(with_home(write_result("1"), NodeId("a"), "http://a:1"), NodeId("b"), "http://b:1")
+    data = write_result("1") + home_field(NodeId("a"), "http://a:1") + home_field(NodeId("b"), "http://b:1")
     assert read_result(data) == ("1", ("(default:b)", "http://b:1"))
     assert codec.decode(InvokeResponse, data).home == ActorHome("(default:b)", "http://b:1")
 

@@ -9,9 +9,10 @@ import pytest
 from hpack import Decoder
 
 from orbit_lite.http2 import Connection, Fields, FrameReader, Http2Config
-from orbit_lite.http2.events import ConnectionFailed, DataReceived, Event, RequestReceived, ResponseReceived
+from orbit_lite.http2.events import ConnectionFailed, DataReceived, Event, RequestReceived
 from orbit_lite.http2.fields import HeaderEncoder, HeaderMemory
 from orbit_lite.http2.streams import Stream
+from tests.http2.runs import one_by_one
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
@@ -93,6 +94,7 @@ class Wire:
         events = self.reader.receive(b"".join(data), self.now)
         while self.reader.has_more:
             events = events + self.reader.receive(b"", self.now)
+        events = one_by_one(events)
         self.events += events
         self.take()
         return events
@@ -159,7 +161,7 @@ class Wire:
         return b"".join(
             event.data
             for event in events
-            if isinstance(event, DataReceived | RequestReceived | ResponseReceived) and event.stream.id == stream_id
+            if isinstance(event, DataReceived | RequestReceived) and event.stream.id == stream_id
         )
 
 

@@ -17,10 +17,10 @@ from orbit_lite.http2.events import (
     Event,
     HeadersReceived,
     RequestReceived,
-    ResponseReceived,
     StreamReset,
 )
 from orbit_lite.http2.streams import Stream
+from tests.http2.runs import one_by_one
 
 REQUEST: Fields = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), ("te", "trailers"))
 RESPONSE: Fields = ((":status", "200"),)
@@ -101,10 +101,10 @@ class BothEnds(RuleBasedStateMachine):
         end.pipe.clear()
         if data[size:]:
             end.pipe.append(data[size:])
-        for event in end.reader.receive(data[:size], 0.0):
+        for event in one_by_one(end.reader.receive(data[:size], 0.0)):
             self.handle(end, event)
         while end.reader.has_more:
-            for event in end.reader.receive(b"", 0.0):
+            for event in one_by_one(end.reader.receive(b"", 0.0)):
                 self.handle(end, event)
 
     @rule(side=st.integers(0, 1), size=st.sampled_from([1, 9, 10, 100, 20_000, 1 << 20]))
@@ -131,11 +131,6 @@ class BothEnds(RuleBasedStateMachine):
                 half.received += event.data
                 half.got_end += event.ends
                 end.unread.append(Unread(stream, event.size))
-            case ResponseReceived(stream=stream):
-                half = halves[stream.id]
-                half.got_heads += [event.head.fields, event.tail.fields]
-                half.received += event.data
-                half.got_end += 1
             case StreamReset(stream=stream):
                 assert stream.id not in end.resets
                 assert event.by_peer

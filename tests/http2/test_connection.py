@@ -25,13 +25,13 @@ from orbit_lite.http2.events import (
     HeadersReceived,
     PingAcknowledged,
     RequestReceived,
-    ResponseReceived,
     SettingsReceived,
     StreamReset,
     WindowOpened,
 )
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.streams import Stream
+from tests.http2.runs import one_by_one
 
 if TYPE_CHECKING:
     from tests.http2.conftest import Wire
@@ -48,7 +48,7 @@ def everything(reader: FrameReader, data: bytes, now: float = 0.0) -> list[Event
     events = reader.receive(data, now)
     while reader.has_more:
         events = events + reader.receive(b"", now)
-    return events
+    return one_by_one(events)
 
 
 def plain(headers: Iterable[tuple[str | bytes, str | bytes]]) -> tuple[tuple[str, str], ...]:
@@ -197,9 +197,7 @@ def assert_message(
     for event in events:
         if isinstance(event, HeadersReceived):
             blocks.append(event.block)
-        if isinstance(event, ResponseReceived):
-            blocks += [event.head, event.tail]
-        if isinstance(event, DataReceived | RequestReceived | ResponseReceived):
+        if isinstance(event, DataReceived | RequestReceived):
             content += event.data
     assert [block.fields for block in blocks] == ([head] if tail is None else [head, tail])
     assert content == data
@@ -480,10 +478,6 @@ def told(events: list[Event]) -> list[object]:
                 story.append(("headers", event.stream.id, event.block.fields, event.ends))
             case DataReceived():
                 add_data(event.stream.id, event.data, ends=event.ends)
-            case ResponseReceived():
-                story.append(("headers", event.stream.id, event.head.fields, False))
-                add_data(event.stream.id, event.data, ends=False)
-                story.append(("headers", event.stream.id, event.tail.fields, True))
             case StreamReset():
                 story.append(("reset", event.stream.id, event.code, event.by_peer))
             case GoAwayReceived():

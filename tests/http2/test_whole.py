@@ -15,11 +15,13 @@ from orbit_lite.http2.events import (
     Event,
     HeadersReceived,
     RequestReceived,
-    ResponseReceived,
+    RequestsReceived,
+    ResponsesReceived,
     StreamReset,
 )
 from orbit_lite.http2.fields import HeaderEncoder, HeaderMemory
 from orbit_lite.http2.frames import DATA, END_HEADERS, END_STREAM, HEAD, HEADERS, settings_frame
+from tests.http2.runs import one_by_one
 
 REQUEST: Fields = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"))
 RESPONSE: Fields = ((":status", "200"), ("content-type", "application/grpc"))
@@ -80,7 +82,8 @@ class Peer:
     def hear(self, data: bytes) -> None:
         events = self.reader.receive(data, 0.0)
         while events or self.reader.has_more:
-            for event in events:
+            self.whole += sum(len(one.run) for one in events if isinstance(one, RequestsReceived | ResponsesReceived))
+            for event in one_by_one(events):
                 self.take(event)
             events = self.reader.receive(b"", 0.0)
 
@@ -88,12 +91,8 @@ class Peer:
         told: list[object]
         match event:
             case RequestReceived(stream=stream, block=head, data=data, size=size, ends=ends):
-                self.whole += bool(data)
                 self.connection.consumed(stream, size)
                 told = [head.fields, data, *["end"] * ends]
-            case ResponseReceived(stream=stream, head=head, data=data, tail=tail):
-                self.whole += 1
-                told = [head.fields, data, tail.fields, "end"]
             case HeadersReceived(stream=stream, block=block, ends=ends):
                 told = [block.fields, *["end"] * ends]
             case DataReceived(stream=stream, data=data, size=size, ends=ends):
@@ -173,5 +172,5 @@ def test_a_run_of_requests_ends_at_the_limit_of_concurrent_streams() -> None:
 def test_a_long_run_of_requests_leaves_other_connections_their_turn() -> None:
     peer = Peer(client=False, streams=0)
     events = peer.reader.receive(b"".join(said([((), b"abc", True, False)] * 100, to_client=False)), 0.0)
-    assert sum(isinstance(event, RequestReceived) for event in events) == 32
+    assert sum(isinstance(event, RequestReceived) for event in one_by_one(events)) == 32
     assert peer.reader.has_more

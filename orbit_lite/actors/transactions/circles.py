@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from orbit_lite.actors.calls import ActorCall, Stage
-from orbit_lite.actors.in_flight import InFlight
+from orbit_lite.actors.in_flight import InFlight, Passing
 from orbit_lite.actors.mailbox import Mailbox
 from orbit_lite.actors.transactions.ports import OtherTrails
 from orbit_lite.errors import DeadlockError, OrbitError, quote
@@ -99,7 +99,7 @@ class Circles:
         self._spawn = spawn
         self._looks: dict[Busy, _Look] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._known: dict[object, list[ActorCall]] | None = None
+        self._known: dict[object, list[ActorCall | Passing]] | None = None
 
     # ------------------------------------------------------------ actors that may be stuck
 
@@ -168,7 +168,7 @@ class Circles:
                 return circle
         return None
 
-    def _calls_of(self, whom: ActorCall | TransactionContext | str) -> Sequence[ActorCall]:
+    def _calls_of(self, whom: ActorCall | TransactionContext | str) -> Sequence[ActorCall | Passing]:
         """Return the calls that a method awaits, or those of a transaction, or those with an id.
 
         All searches of one turn of the loop share one pass over the calls: an overloaded node has many of both.
@@ -192,7 +192,7 @@ class Circles:
                 return circle
         return None
 
-    async def _follow(self, call: ActorCall, trail: Trail) -> Trail | None:
+    async def _follow(self, call: ActorCall | Passing, trail: Trail) -> Trail | None:
         if call.away is not None:
             return None if self._others is None else await self._others.follow(call.away, call.id, trail)
         if call.stage is Stage.WAITING:

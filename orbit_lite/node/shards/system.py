@@ -56,9 +56,9 @@ class ShardActors(ActorSystem):
             raise self._draining()
         return await super().invoke(reference, method, args, timeout=timeout)
 
-    def _hand_on(self, call: ActorCall, node_id: NodeId) -> float:
+    def _note_forward(self, reference: AddressableReference, method: str, node_id: NodeId) -> None:
         self._crossed += node_of(node_id) == node_of(self.node_id)
-        return super()._hand_on(call, node_id)
+        super()._note_forward(reference, method, node_id)
 
     async def quiesce(self, timeout: float) -> int:
         """Refuse new calls, and wait at most `timeout` seconds for the others. Return how many have ended.

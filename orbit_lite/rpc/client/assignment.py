@@ -139,7 +139,6 @@ class Assignment(Generic[C]):
         ):
             return None
         slot.calls += 1
-        slot.last_used = now
         return slot
 
     def take(self, now: float) -> Slot[C] | None:

@@ -13,6 +13,8 @@ from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from functools import cached_property
+from math import inf
+from time import monotonic
 from types import TracebackType
 from typing import Generic, NoReturn, Protocol, TypeVar, cast
 
@@ -34,6 +36,7 @@ from orbit_lite.rpc.link.endings import (
     undecodable,
     was_unseen,
 )
+from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.timers import Timer
 from orbit_lite.rpc.method import Method
@@ -71,9 +74,11 @@ class Caller(Protocol):
     @property
     def target(self) -> Target: ...
 
-    def open_at_once(self, headers: Headers, data: bytes) -> Stream | None: ...
+    def open_at_once(self, headers: Headers, data: bytes, now: float, expires: float) -> Exchange | None: ...
     async def open_stream(self, headers: Callable[[], Headers], *, end: bool) -> Stream: ...
-    def call_ended(self, status: Status | None, stream: Stream | None, error: OrbitError | None = None) -> None:
+    def call_ended(
+        self, status: Status | None, stream: Stream | Exchange | None, error: OrbitError | None = None
+    ) -> None:
         """Note the end of a call. status: None = the caller left before its end. stream: None = it was not sent."""
 
 
@@ -243,14 +248,10 @@ class ClientCall(Generic[Q, R]):
         if timeout == 0.0:
             return False
         headers = self._caller.target.request_headers(self.method.path, timeout, self._metadata)
-        stream = self._caller.open_at_once(headers, framed)
-        if stream is None:
+        exchange = self._caller.open_at_once(headers, framed, monotonic(), inf)
+        if exchange is None:
             return False
-        self._stream = stream
-        self._framed = framed
-        self._sent = 1
-        self._ended = True
-        self.peer = stream.peer
+        self.take_over(exchange.stream(), framed)
         return True
 
     async def end(self) -> None:
@@ -486,7 +487,8 @@ class ClientCall(Generic[Q, R]):
         await self.recv_initial_metadata()
         try:
             while await self._next() is not None:
-                pass
+                if self._received and not self.method.server_streaming:
+                    raise Internal("the server sent more than one reply")
             self._finish()
         except _FAILURES as error:
             self._fail(error)

@@ -20,13 +20,14 @@ from orbit_lite.errors import ConnectError, OrbitError, Status
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
-from orbit_lite.rpc.client.target import Target
+from orbit_lite.rpc.client.target import Target, UnaryMethod
 from orbit_lite.rpc.client.unary import reply_of
 from orbit_lite.rpc.context import Peer, call_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
+from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.method import CardinalityLike, method_of
 from orbit_lite.rpc.rpc_config import TransportConfig
@@ -173,15 +174,29 @@ class Channel:
         elif timeout is None:
             timeout = self.config.request_timeout
         method = self.target.method(name, type(request), reply_type)
-        pairs = NOTHING if metadata is None else as_metadata(metadata)
-        if (tracing := self.target.tracing) is not None and tracing.wants():
-            return tracing.call(reply_of, self, method, request, timeout, pairs)
-        return reply_of(self, method, request, timeout, pairs)
+        return self.ask(method, request, timeout, NOTHING if metadata is None else as_metadata(metadata))
 
-    def open_at_once(self, headers: Headers, data: bytes) -> Stream | None:
-        """Open a stream and send a whole request, or return None if that would have to wait. For calls only."""
+    def ask(
+        self, method: UnaryMethod[R], request: object, timeout: float, metadata: Metadata
+    ) -> Coroutine[Any, Any, R]:
+        """Do the same as `unary_unary`, for callers that keep the result of `target.method`."""
+        if (tracing := self.target.tracing) is not None and tracing.wants():
+            return tracing.call(reply_of, self, method, request, timeout, metadata)
+        return reply_of(self, method, request, timeout, metadata)
+
+    def open_at_once(self, headers: Headers, data: bytes, now: float, expires: float) -> Exchange | None:
+        """Send a whole request, or return None if that would have to wait. For calls only."""
         connection = self._connection
-        return None if connection is None else connection.open_at_once(headers, data)
+        return (
+            None if connection is None else connection.open_at_once(headers, data, expires, self.target.max_reply_size)
+        )
+
+    def answered(self, exchange: Exchange, status: Status | None, unary: UnaryMethod[Any], started: float) -> None:
+        """Do nothing: a channel keeps no statistics. For calls only."""
+
+    def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> Channel:
+        """Return this channel, which needs no state for each call. For calls only."""
+        return self
 
     async def open_stream(self, headers: Callable[[], Headers], *, end: bool) -> Stream:
         """Open a stream; dial if necessary. For calls only. Raises ConnectError and ConnectionEnded."""
@@ -205,7 +220,9 @@ class Channel:
         """Number of calls that were sent and not left yet."""
         return sum(len(connection.streams) for connection in self.dialer.connections)
 
-    def call_ended(self, status: Status | None, stream: Stream | None, error: OrbitError | None = None) -> None:
+    def call_ended(
+        self, status: Status | None, stream: Stream | Exchange | None, error: OrbitError | None = None
+    ) -> None:
         """Do nothing: a channel keeps no statistics."""
 
     def __repr__(self) -> str:

@@ -10,9 +10,9 @@ import asyncio
 import contextvars
 import logging
 import random
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from time import monotonic
 from typing import Protocol
 
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
@@ -28,6 +28,7 @@ from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
+from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, TransportConfig
 from orbit_lite.rpc.tracing import CallTracing
@@ -61,7 +62,7 @@ class Observer(Protocol):
     """A balancer's view of an endpoint."""
 
     def call_ended(
-        self, status: Status | None, stream: Stream, error: OrbitError | None, started: float, is_unary: bool
+        self, status: Status | None, stream: Stream | Exchange, error: OrbitError | None, started: float, is_unary: bool
     ) -> None:
         """Note the end of a call that was sent. status: None = its caller left. started: monotonic seconds."""
 
@@ -118,11 +119,10 @@ class PoolEndpoint:
             calls += slot.calls
         return calls
 
-    def acquire_at_once(self, avoid: Slot[Connection] | None = None) -> Slot[Connection] | None:
+    def acquire_at_once(self, now: float) -> Slot[Connection] | None:
         """Return a connection like `acquire`, or None if the call would have to wait."""
-        if self._is_closed or self._line or avoid is not None:
+        if self._is_closed or self._line:
             return None
-        now = time.monotonic()
         slot = self.assignment.take_only(now)
         if slot is None and (slot := self.assignment.take(now)) is not None:
             self.carry_out()
@@ -138,7 +138,7 @@ class PoolEndpoint:
         """
         if self._is_closed:
             raise self._closed_error()
-        now = time.monotonic()
+        now = monotonic()
         patience = self.config.connect_timeout
         if deadline is not None:
             patience = min(patience, deadline.remaining(now))
@@ -163,7 +163,7 @@ class PoolEndpoint:
                 raise self._closed_error()
             return waiter.slot
         except BaseException:
-            self.assignment.leave(waiter, time.monotonic())
+            self.assignment.leave(waiter, monotonic())
             self.carry_out()
             raise
         finally:
@@ -171,11 +171,17 @@ class PoolEndpoint:
 
     def release(self, slot: Slot[Connection]) -> None:
         """Give back the connection of a call that has ended."""
-        if self.assignment.ended(slot, time.monotonic()):
+        if self.assignment.ended(slot, monotonic()):
             self.carry_out()
 
-    def record(self, status: Status | None, latency: float, stats: MethodStats | None) -> None:
-        """Count a call, see `Caller.call_ended`. latency: seconds. stats: of a unary method; None for streams."""
+    def ended(
+        self, slot: Slot[Connection] | None, status: Status | None, started: float, stats: MethodStats | None
+    ) -> None:
+        """Give back a call's connection, and count it; see `Caller.call_ended`. stats: None for streams."""
+        now = monotonic()
+        if slot is not None and self.assignment.ended(slot, now):
+            self.carry_out()
+        latency = now - started
         self._requests += 1
         if status is not OK:
             if status is not None:
@@ -185,7 +191,7 @@ class PoolEndpoint:
         elif stats is not None:
             stats.latency.record(latency)
             old = self.latency
-            self.latency = latency if old is None else EMA_WEIGHT * latency + (1 - EMA_WEIGHT) * old
+            self.latency = latency if old is None else old + EMA_WEIGHT * (latency - old)
             if not self._budget.is_full:
                 self._budget.succeeded()
 
@@ -225,7 +231,7 @@ class PoolEndpoint:
         for connection in self.assignment.closing:
             self.dialer.end(connection, "the pool no longer needs it")
         self.assignment.closing.clear()
-        while not self._is_closed and (delay := self.assignment.dial_due(time.monotonic())) is not None:
+        while not self._is_closed and (delay := self.assignment.dial_due(monotonic())) is not None:
             self.assignment.dialling()
             # The dial runs in its own context: neither the connection nor its dial belongs to the first caller.
             task = asyncio.get_running_loop().create_task(
@@ -249,7 +255,7 @@ class PoolEndpoint:
             log.exception("defect while dialling %s", self.endpoint.url, extra={"peer": self.endpoint.url})
             self._dial_has_failed(f"cannot connect: {type(error).__name__}", error)
         else:
-            self.assignment.opened(connection, time.monotonic(), random.random())
+            self.assignment.opened(connection, monotonic(), random.random())
             log.info("connected to %s", self.endpoint.url, extra={"peer": self.endpoint.url})
         self.carry_out()
 
@@ -260,7 +266,7 @@ class PoolEndpoint:
     def _dial_has_failed(self, problem: str, error: Exception) -> None:
         self._last_failure = problem
         self._dial_failures += 1
-        for waiter in self.assignment.dial_failed(time.monotonic(), random.random()):
+        for waiter in self.assignment.dial_failed(monotonic(), random.random()):
             # Each waiter needs its own error, to complete and raise.
             failure = ConnectError(problem, peer=self.endpoint.url)
             failure.__cause__ = error
@@ -270,7 +276,7 @@ class PoolEndpoint:
 
     def retire(self, max_idle: float) -> None:
         """Close connections that are idle for `max_idle` seconds or too old, after their calls have ended."""
-        self.assignment.retire(time.monotonic(), max_idle)
+        self.assignment.retire(monotonic(), max_idle)
         self.carry_out()
 
     def refuse_waiting(self, reason: str) -> None:
@@ -307,9 +313,7 @@ class PoolEndpoint:
             "pool_waiting_calls": len(assignment.waiting) + len(self.admission.line),
             "pool_dials_total": stats.dials,
             "pool_dial_failures_total": stats.dial_failures,
-            "breaker_state": int(
-                BreakerState.OPEN if is_unreachable else self.admission.breaker.state(time.monotonic())
-            ),
+            "breaker_state": int(BreakerState.OPEN if is_unreachable else self.admission.breaker.state(monotonic())),
         }
         if is_unreachable and self.is_optional:
             del numbers["breaker_state"], numbers["pool_waiting_calls"]

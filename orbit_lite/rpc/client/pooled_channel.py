@@ -15,11 +15,12 @@ from orbit_lite.rpc.client.assignment import Slot
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
 from orbit_lite.rpc.client.target import UnaryMethod
-from orbit_lite.rpc.client.unary import reply_of
+from orbit_lite.rpc.client.unary import Sender, reply_of
 from orbit_lite.rpc.context import call_deadline, current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.link.connection import Connection
+from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.method import CardinalityLike, method_of
 from orbit_lite.rpc.wire.errors import DeadlineExceeded
@@ -112,35 +113,39 @@ class PooledChannel:
         metadata: MetadataLike | Metadata | None = None,
     ) -> Coroutine[Any, Any, R]:
         """Return the reply of a unary call, see `Channel.unary_unary`."""
-        endpoint = self._endpoint
-        method = self.target.method(name, type(request), reply_type)
-        pairs = NOTHING if metadata is None else as_metadata(metadata)
         if deadline is not None:
             left = Deadline.of(deadline).remaining()
             timeout = left if timeout is None else min(timeout, left)
         elif timeout is None:
-            timeout = endpoint.config.request_timeout
-        started = time.monotonic()
-        stats = method.stats
-        if stats is None:
-            stats = method.stats = endpoint.calls.method(name)
-        caller = _PooledCaller(self, endpoint, started + timeout, started, stats)
+            timeout = self._endpoint.config.request_timeout
+        method = self.target.method(name, type(request), reply_type)
+        return self.ask(method, request, timeout, NOTHING if metadata is None else as_metadata(metadata))
+
+    def ask(
+        self, method: UnaryMethod[R], request: object, timeout: float, metadata: Metadata
+    ) -> Coroutine[Any, Any, R]:
+        """Return the reply of a unary call, see `Channel.ask`."""
+        if method.stats is None:
+            method.stats = self._endpoint.calls.method(method.path)
+        sender: Sender = self
+        if self._endpoint.admission.is_active:  # only a `_PooledCaller` asks it
+            sender = self.caller(None, method, now := time.monotonic(), now + timeout)
         ask = self._ask_again if self._retry else reply_of
         if (tracing := self.target.tracing) is not None and tracing.wants():
-            return tracing.call(ask, caller, method, request, timeout, pairs)
-        return ask(caller, method, request, timeout, pairs)
+            return tracing.call(ask, sender, method, request, timeout, metadata)
+        return ask(sender, method, request, timeout, metadata)
 
     async def _ask_again(
-        self, caller: _PooledCaller, unary: UnaryMethod, request: object, timeout: float, metadata: Metadata
+        self, sender: Sender, unary: UnaryMethod[Any], request: object, timeout: float, metadata: Metadata
     ) -> Any:
         """Return the reply like `reply_of`, and retry calls that certainly did not run."""
-        failures, ask = 0, reply_of
+        failures, ask, at = 0, reply_of, time.monotonic() + timeout
         while True:
             try:
-                return await ask(caller, unary, request, timeout, metadata)
+                return await ask(sender, unary, request, timeout, metadata)
             except OrbitError as error:
                 failures += 1
-                delay = self._endpoint.retry_delay(error, unary.method.path, failures, Deadline(caller.at))
+                delay = self._endpoint.retry_delay(error, unary.path, failures, Deadline(at))
                 if delay is None:
                     error.at(attempt=failures if failures > 1 else None)
                     raise
@@ -148,9 +153,41 @@ class PooledChannel:
             if (tracing := self._endpoint.target.tracing) is not None and moment() is not None:
                 ask = partial(tracing.call, reply_of)
             now = time.monotonic()
-            channel = PooledChannel(self._endpoint, avoid=self.last)
-            caller = _PooledCaller(channel, self._endpoint, caller.at, now, unary.stats)
-            timeout = caller.at - now
+            sender, timeout = PooledChannel(self._endpoint, avoid=self.last).caller(None, unary, now, at), at - now
+
+    # ---------------------------------------------------------------- for `reply_of`
+
+    def open_at_once(
+        self, headers: Headers, data: bytes, now: float, expires: float, is_admitted: bool = False
+    ) -> Exchange | None:
+        """See `Sender`. The exchange's ticket is its slot."""
+        endpoint = self._endpoint
+        if self.avoid is not None or (endpoint.admission.is_active and not is_admitted):
+            return None
+        if (slot := endpoint.acquire_at_once(now)) is None:
+            return None
+        exchange = slot.connection.open_at_once(headers, data, expires, self.target.max_reply_size)
+        if exchange is None:
+            endpoint.release(slot)
+        else:
+            exchange.ticket = self.last = slot
+        return exchange
+
+    def answered(self, exchange: Exchange, status: Status | None, unary: UnaryMethod[Any], started: float) -> None:
+        """See `Sender`."""
+        endpoint = self._endpoint
+        if endpoint.admission.is_active:
+            self.caller(exchange, unary, started, started).call_ended(status, exchange)
+        else:
+            endpoint.ended(exchange.ticket, status, started, unary.stats)
+            for observer in endpoint.observers:
+                observer.call_ended(status, exchange, None, started, True)
+
+    def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> _PooledCaller:
+        """See `Sender`."""
+        caller = _PooledCaller(self, self._endpoint, at, started, unary.stats)
+        caller.slot = None if exchange is None else exchange.ticket
+        return caller
 
     def __repr__(self) -> str:
         stats = self._endpoint.stats
@@ -158,13 +195,13 @@ class PooledChannel:
 
 
 class _PooledCaller:
-    """The channel of one ClientCall on a pool.
+    """The channel of one call on a pool: a `Caller` and a `Sender`.
 
     at: the deadline, or inf. started: when the call began. stats: of the method; None for streams, whose
     duration says nothing about latency.
     """
 
-    __slots__ = ("_channel", "_endpoint", "_is_admitted", "_sent", "_slot", "_started", "_stats", "at", "target")
+    __slots__ = ("_channel", "_endpoint", "_is_admitted", "_sent", "_started", "_stats", "at", "slot", "target")
 
     def __init__(
         self, channel: PooledChannel, endpoint: PoolEndpoint, at: float, started: float, stats: MethodStats | None
@@ -175,36 +212,37 @@ class _PooledCaller:
         self.at = at
         self._started = self._sent = started  # `_sent`: after the wait for admission
         self._stats = stats
-        self._slot: Slot[Connection] | None = None
+        self.slot: Slot[Connection] | None = None
         self._is_admitted: bool | None = None  # None = nobody was asked; False = the call is critical
 
-    def open_at_once(self, headers: Headers, data: bytes) -> Stream | None:
+    def open_at_once(self, headers: Headers, data: bytes, now: float, expires: float) -> Exchange | None:
         if self._endpoint.admission.is_active and self._is_admitted is None:
             needs_admission = not is_critical(headers)
             if needs_admission and not self._endpoint.admission.admit_at_once(is_unary=self._stats is not None):
                 return None
             self._is_admitted = needs_admission
-        slot = self._endpoint.acquire_at_once(self._channel.avoid)
-        if slot is None:
-            return None
-        stream = slot.connection.open_at_once(headers, data)
-        if stream is None:
-            self._endpoint.release(slot)
-            return None
-        self._slot = self._channel.last = slot
-        return stream
+        exchange = self._channel.open_at_once(headers, data, now, expires, is_admitted=True)
+        if exchange is not None:
+            self.slot = exchange.ticket
+        return exchange
+
+    def answered(self, exchange: Exchange, status: Status | None, unary: UnaryMethod[Any], started: float) -> None:
+        self.call_ended(status, exchange)
+
+    def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> _PooledCaller:
+        return self
 
     async def open_stream(self, headers: Callable[[], Headers], *, end: bool) -> Stream:
         endpoint, avoid = self._endpoint, self._channel.avoid
-        if self._slot is not None:  # the call is being resent
-            avoid, self._slot = self._slot, None
+        if self.slot is not None:  # the call is being resent
+            avoid, self.slot = self.slot, None
             endpoint.release(avoid)
         deadline = None if self.at == inf else Deadline(self.at)
         if self._needs_admission(headers):
             first = Deadline.min(deadline, current_deadline())
             await endpoint.admission.admit(inf if first is None else first.at, is_unary=self._stats is not None)
             self._is_admitted, self._sent = True, time.monotonic()
-        slot = self._slot = self._channel.last = await endpoint.acquire(avoid, deadline)
+        slot = self.slot = self._channel.last = await endpoint.acquire(avoid, deadline)
         if self._needs_admission(headers):  # the overload has begun while the call waited for a connection
             return await self.open_stream(headers, end=end)
         return await slot.connection.open_stream(headers, end=end)
@@ -216,19 +254,18 @@ class _PooledCaller:
             self._is_admitted = False
         return self._is_admitted is None
 
-    def call_ended(self, status: Status | None, stream: Stream | None, error: OrbitError | None = None) -> None:
-        endpoint, now = self._endpoint, time.monotonic()
-        if self._slot is not None and endpoint.assignment.ended(self._slot, now):  # `release`, without a second clock
-            endpoint.carry_out()
-        self._slot = None
-        endpoint.record(status, now - self._started, self._stats)
+    def call_ended(
+        self, status: Status | None, stream: Stream | Exchange | None, error: OrbitError | None = None
+    ) -> None:
+        endpoint, slot, self.slot = self._endpoint, self.slot, None
+        endpoint.ended(slot, status, self._started, self._stats)
         if error is not None or self._is_admitted or endpoint.admission.is_active:
             self._settle(status, stream, error)
         if endpoint.observers and stream is not None:
             for observer in endpoint.observers:
                 observer.call_ended(status, stream, error, self._started, self._stats is not None)
 
-    def _settle(self, status: Status | None, stream: Stream | None, error: OrbitError | None) -> None:
+    def _settle(self, status: Status | None, stream: Stream | Exchange | None, error: OrbitError | None) -> None:
         """Tell the breaker and the limit how the call ended."""
         admission, is_limited = self._endpoint.admission, bool(self._is_admitted) and self._stats is not None
         if error is not None and stream is not None:

@@ -6,7 +6,7 @@ import asyncio
 import copy
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.endpoint import Endpoint
@@ -30,17 +30,20 @@ USER_AGENT = (
 #: Most methods that a target remembers.
 _METHODS = 4096
 
+R = TypeVar("R")
 
-class UnaryMethod:
+
+class UnaryMethod(Generic[R]):
     """A method with its functions to encode requests and decode replies. frame: encodes and adds the prefix.
 
     stats: counts the calls; a pool sets it on the first one.
     """
 
-    __slots__ = ("decode", "frame", "method", "stats")
+    __slots__ = ("decode", "frame", "method", "path", "stats")
 
     def __init__(self, method: Method, max_size: int, *, packed: bool) -> None:
         self.method = method
+        self.path = method.path
         self.stats: MethodStats | None = None
         self.frame: Callable[[object], bytes] = framer(encoder(method.request_type), max_size, packed=packed)
         self.decode: Callable[[bytes], Any] = decoder(method.reply_type)
@@ -75,7 +78,7 @@ class Target:
         #: Returns the headers of a request. An attribute for speed, since every call uses it.
         self.request_headers = heads.request
         # The key is the path alone, whose hash is cached: hashing all three would cost more than this cache saves.
-        self._methods: dict[str, UnaryMethod] = {}
+        self._methods: dict[str, UnaryMethod[Any]] = {}
         self._timers: Timers | None = None
         self._limited: dict[tuple[int | None, int | None], Target] = {}
 
@@ -91,7 +94,7 @@ class Target:
                 target.max_reply_size = min(reply, self.max_reply_size)
         return target
 
-    def method(self, path: str, request_type: type, reply_type: type) -> UnaryMethod:
+    def method(self, path: str, request_type: type, reply_type: type[R]) -> UnaryMethod[R]:
         """Return a unary method. Keeps the latest types for each path, since they hardly ever change."""
         known = self._methods.get(path)
         if (

@@ -1,100 +1,97 @@
 """Fast path of a unary call: one coroutine from request to reply, for calls without any complication.
 
 It sends the request at once or not at all, and looks at the reply once, when all of it should have arrived. In all
-other cases a ClientCall takes over the stream as it is, so that the rules of a call are written only there.
+other cases a ClientCall takes over, so that the rules of a call are written only there.
 """
 
 from __future__ import annotations
 
 from time import monotonic
-from typing import Any
+from typing import Any, Protocol
 
 from orbit_lite.errors import OrbitError, Status
 from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.rpc.client.call import Caller, ClientCall
-from orbit_lite.rpc.client.target import UnaryMethod
+from orbit_lite.rpc.client.target import Target, UnaryMethod
 from orbit_lite.rpc.context import current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.link.endings import forget_frames, undecodable
-from orbit_lite.rpc.link.stream import Stream
-from orbit_lite.rpc.method import Method
-from orbit_lite.rpc.wire.headers import OK, Outcome, read_outcome, read_response
-from orbit_lite.rpc.wire.metadata import NOTHING, Metadata
+from orbit_lite.rpc.link.exchange import Exchange
+from orbit_lite.rpc.wire.headers import OK
+from orbit_lite.rpc.wire.metadata import Headers, Metadata
 
 __all__ = ["reply_of"]
 
 
-async def reply_of(
-    channel: Caller, unary: UnaryMethod, request: object, timeout: float, metadata: Metadata = NOTHING
-) -> Any:
+class Sender(Protocol):
+    """A channel, as this path sees it. Unlike a `Caller`, it may serve many calls. Times are monotonic seconds."""
+
+    @property
+    def target(self) -> Target: ...
+
+    def open_at_once(self, headers: Headers, data: bytes, now: float, expires: float) -> Exchange | None:
+        """Send a whole request, or return None if that would have to wait."""
+
+    def answered(self, exchange: Exchange, status: Status | None, unary: UnaryMethod[Any], started: float) -> None:
+        """End a call whose exchange has its reply. status: see `Caller.call_ended`."""
+
+    def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> Caller:
+        """Return the channel for a ClientCall that takes the call over. at: its deadline."""
+
+
+async def reply_of(sender: Sender, unary: UnaryMethod[Any], request: object, timeout: float, metadata: Metadata) -> Any:
     """Return the reply to `request`. timeout: seconds; the current deadline applies as well.
 
     Raises what ClientCall raises.
     """
-    target, method = channel.target, unary.method
-    now = monotonic()
+    target, now = sender.target, monotonic()
     at = now + timeout
     outer = current_deadline()
     if outer is not None and outer.at < at:
-        at = outer.at
-    if not FAST or target.interceptors or at <= now:
-        return await _the_long_way(channel, method, request, at, metadata)
+        at, timeout = outer.at, outer.at - now
+    exchange = None
+    if FAST and timeout > 0.0 and not target.interceptors:
+        try:
+            framed = unary.frame(request)
+            exchange = sender.open_at_once(target.request_headers(unary.path, timeout, metadata), framed, now, at)
+        except OrbitError:
+            pass  # the ClientCall raises it again, with the details of the call
+    if exchange is None:
+        call: ClientCall[Any, Any] = ClientCall(
+            sender.caller(None, unary, now, at), unary.method, metadata, Deadline(at)
+        )
+        async with call:
+            await call.send_message(request, end=True)
+            return await call.recv_message()
     try:
-        framed = unary.frame(request)
-        stream = channel.open_at_once(target.request_headers(method.path, at - now, metadata), framed)
-    except OrbitError:  # the ClientCall raises it again, with the details of the call
-        stream = None
-    if stream is None:
-        return await _the_long_way(channel, method, request, at, metadata)
-    stream.expire_at(at)
-    try:
-        if not stream.receive_ended:
-            await stream.change()
-        message = _whole_reply(stream, target.max_reply_size)
+        await exchange
     except BaseException:  # the task was cancelled
-        channel.call_ended(None, stream)
-        stream.reset(ErrorCode.CANCEL)
-        stream.release()
+        _give_up(sender, exchange, unary, now)
+        del exchange  # it refers to the task, whose error will refer to this frame
         raise
-    if message is None:
-        stream.expires = None
-        call: ClientCall[object, object] = ClientCall(channel, method, metadata, Deadline(at))
-        call.take_over(stream, framed)
-        del framed  # the call holds it, and drops it when an answer arrives
+    if exchange.reply is None:
+        call = ClientCall(sender.caller(exchange, unary, now, at), unary.method, metadata, Deadline(at))
+        call.take_over(exchange.stream(), framed)
+        del framed, exchange  # the call holds the request, and drops it when an answer arrives
         async with call:
             return await call.recv_message()
-    stream.release()
     try:
-        reply = unary.decode(message)
+        reply = unary.decode(exchange.reply)
     except OrbitError as error:
-        channel.call_ended(Status.INTERNAL, stream)
-        del framed, message  # otherwise the error's traceback would keep them alive
+        sender.answered(exchange, Status.INTERNAL, unary, now)
+        del framed, exchange  # otherwise the error's traceback would keep their messages alive
         forget_frames(error)
-        raise undecodable(error).at(peer=target.url, method=method.path) from error
-    channel.call_ended(OK, stream)
+        raise undecodable(error).at(peer=target.url, method=unary.path) from error
+    sender.answered(exchange, OK, unary, now)
     return reply
 
 
-def _whole_reply(stream: Stream, max_size: int) -> bytes | None:
-    """Return the reply if the call ended with OK in the usual way, else None; then everything stays in place."""
-    head, tail = stream.head, stream.tail
-    if head is None or tail is None or not stream.receive_ended:
-        return None
-    # Repeated header blocks keep the result of reading them.
-    outcome = tail.memo if type(tail.memo) is Outcome else read_outcome(tail)
-    if outcome.status is not OK:
-        return None
-    if type(head.memo) is not Metadata:
-        try:
-            read_response(head)
-        except OrbitError:
-            return None
-    return stream.take_whole(max_size)
-
-
-async def _the_long_way(channel: Caller, method: Method, request: object, at: float, metadata: Metadata) -> object:
-    call: ClientCall[object, object] = ClientCall(channel, method, metadata, Deadline(at))
-    async with call:
-        await call.send_message(request, end=True)
-        return await call.recv_message()
+def _give_up(sender: Sender, exchange: Exchange, unary: UnaryMethod[Any], started: float) -> None:
+    if exchange.reply is not None:
+        sender.answered(exchange, None, unary, started)
+        return
+    stream = exchange.stream()
+    sender.caller(exchange, unary, started, started).call_ended(None, stream)
+    stream.reset(ErrorCode.CANCEL)
+    stream.release()

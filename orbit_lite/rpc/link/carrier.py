@@ -13,7 +13,6 @@ from orbit_lite.rpc.link.endings import ConnectionEnded
 from orbit_lite.rpc.link.inbox import Inbox
 from orbit_lite.rpc.link.outbox import Outbox
 from orbit_lite.rpc.link.settings import ConnectionSettings
-from orbit_lite.rpc.link.timers import Expiry
 from orbit_lite.rpc.link.unpacking import Unpacker
 from orbit_lite.rpc.link.waiting import Backlog
 
@@ -33,7 +32,7 @@ class Carrier(Protocol):
     ended: ConnectionEnded | None
     backlog: Backlog
     unfinished: Backlog
-    expiry: Expiry | None
+    streams: dict[int, Any]
 
     @property
     def unpacker(self) -> Unpacker: ...

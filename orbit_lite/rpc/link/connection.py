@@ -19,10 +19,11 @@ from orbit_lite.http2 import events
 from orbit_lite.http2.connection import LAST_STREAM_ID
 from orbit_lite.http2.connection import Connection as Http2
 from orbit_lite.http2.errors import ErrorCode
-from orbit_lite.http2.fields import HeaderMemory
+from orbit_lite.http2.fields import HeaderBlock, HeaderMemory
 from orbit_lite.http2.streams import Stream as Http2Stream
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.endings import ConnectionEnded, goaway_text, is_about_pings, is_calm_asked
+from orbit_lite.rpc.link.exchange import Exchange, deliver
 from orbit_lite.rpc.link.inbox import Inbox
 from orbit_lite.rpc.link.keepalive import KeepAlive
 from orbit_lite.rpc.link.outbox import Outbox
@@ -63,6 +64,7 @@ class Connection(asyncio.BufferedProtocol):
     __slots__ = (
         "_accept",
         "_buffer",
+        "_expiry",
         "_is_ready",
         "_keep_alive",
         "_news",
@@ -72,12 +74,12 @@ class Connection(asyncio.BufferedProtocol):
         "_places",
         "_refusal",
         "_retirement",
+        "_shortcut",
         "_transport",
         "_unpacker",
         "backlog",
         "ended",
         "ended_well",
-        "expiry",
         "gives_up_at",
         "goaway",
         "h2",
@@ -106,6 +108,7 @@ class Connection(asyncio.BufferedProtocol):
         settings: ConnectionSettings,
         *,
         accept: Callable[[Stream], None] = _refuse,
+        shortcut: Callable[[Connection, events.RequestsReceived], events.Run] | None = None,
         on_start: Callable[[Connection], None] | None = None,
         on_leave: Callable[[Connection], None] | None = None,
         on_end: Callable[[Connection], None] | None = None,
@@ -113,7 +116,9 @@ class Connection(asyncio.BufferedProtocol):
         memory: HeaderMemory | None = None,
         load: Load | None = None,
     ) -> None:
-        """on_leave: called once when no more streams can be opened. on_end: called when the transport is closed.
+        """shortcut: gets each run of requests before `accept`, and returns those that it has left alone.
+
+        on_leave: called once when no more streams can be opened. on_end: called when the transport is closed.
 
         keep_alive, memory: shared with other connections of the same settings. By default each connection has its own
         keep-alive, and all clients of a process share one memory."""
@@ -124,7 +129,7 @@ class Connection(asyncio.BufferedProtocol):
         if memory is None and settings.client:
             memory = client_memory(settings.http2.max_header_list_size, settings.http2.max_header_fields)
         self.h2 = Http2(settings.http2, client=settings.client, now=self.made_at, memory=memory)
-        self.streams: dict[int, Stream] = {}
+        self.streams: dict[int, Stream | Exchange] = {}
         self.peer = NOBODY
         self.ended: ConnectionEnded | None = None
         self.goaway: events.GoAwayReceived | None = None
@@ -138,6 +143,7 @@ class Connection(asyncio.BufferedProtocol):
         self.pinged_at: float | None = None
         self.gives_up_at = 0.0
         self._accept = accept
+        self._shortcut = shortcut
         self._on_start = on_start
         self._on_end = on_end
         self._on_leave = on_leave
@@ -152,8 +158,7 @@ class Connection(asyncio.BufferedProtocol):
         self._is_ready = False
         self._news = Watchers()  # woken when `_is_ready`, `ended` or `has_closed` changes
         self._places = Places(self._free_places) if settings.client else _NO_PLACES
-        #: The deadlines of streams. A server's streams have none here.
-        self.expiry = Expiry(self.loop, self.streams.values) if settings.client else None
+        self._expiry = Expiry(self.loop, self._exchanges) if settings.client else None
         self._keep_alive = keep_alive
         if keep_alive is None and settings.keep_alive_interval is not None:
             self._keep_alive = KeepAlive(
@@ -341,6 +346,9 @@ class Connection(asyncio.BufferedProtocol):
         stream.h2.owner = None  # breaks the reference cycle, to spare the garbage collector
         if not self.settings.client and self.h2.release(stream.h2):
             self.outbox.sent()
+        self._released()
+
+    def _released(self) -> None:
         if not self.streams:
             self.idle_since = self.last_received
         if self._places.waiters:
@@ -348,22 +356,30 @@ class Connection(asyncio.BufferedProtocol):
         if self.has_left or self.is_retiring:
             self._end_if_idle()
 
-    def open_at_once(self, headers: Headers, data: bytes) -> Stream | None:
-        """Open a stream and send a whole request, or return None if that would have to wait: use `open_stream` then."""
+    def open_at_once(self, headers: Headers, data: bytes, expires: float, max_size: int) -> Exchange | None:
+        """Send a whole request, or return None if that would have to wait: use `open_stream` then.
+
+        expires, max_size: see `Exchange`.
+        """
         outbox = self.outbox
         if not FAST or outbox.is_paused or self.has_left or self._places.is_contended():
             return None
         opened = self.h2.open_whole(headers, data)
         if opened is None:
             return None
-        stream = self.streams[opened.id] = Stream(self, opened)
+        exchange = self.streams[opened.id] = Exchange(self, opened, max_size)
+        if self._expiry is not None:
+            self._expiry.add(exchange, expires)
         if not self.is_hurried:
             self._hurry()
-        if len(self.streams) == 1 and outbox.turn is None and not outbox.is_answering:
+        if not outbox.is_answering and len(self.streams) == 1 and outbox.turn is None:
             outbox.flush()  # nothing else is in flight, and this call sends nothing more
         else:
             outbox.sent()
-        return stream
+        return exchange
+
+    def _exchanges(self) -> list[Exchange]:
+        return [one for one in self.streams.values() if isinstance(one, Exchange)]
 
     async def open_stream(self, headers: Callable[[], Headers], *, end: bool = False) -> Stream:
         """Open a stream and send a request's headers. Waits while the peer's limit or a full transport forbids it.
@@ -437,8 +453,8 @@ class Connection(asyncio.BufferedProtocol):
         log.debug("= %s", self)
         if self._keep_alive is not None:
             self._keep_alive.forget(self)
-        if self.expiry is not None:
-            self.expiry.stop()
+        if self._expiry is not None:
+            self._expiry.stop()
         self.inbox.close()
         for timer in (self.outbox.turn, self._retirement, self._refusal):
             if timer is not None:
@@ -467,25 +483,32 @@ class Connection(asyncio.BufferedProtocol):
 
     def process(self, event: events.Event) -> None:
         """Handle one event from the peer."""
-        if isinstance(event, events.RequestReceived):
-            if not event.stream.can_send:
-                self.give_back(event.stream, event.size)
-                self.h2.release(event.stream)  # the peer reset it in the same read, so nobody waits for an answer
-                return
-            stream = self.streams[event.stream.id] = Stream(self, event.stream, event)
-            self._accept(stream)
-        elif isinstance(event, events.ResponseReceived):
-            owner: Stream | None = event.stream.owner
+        if isinstance(event, events.ResponsesReceived):
             self.has_answered = True
-            if owner is not None:
-                owner.on_whole(event.head, event.data, event.tail)
+            if deliver(event, self):
+                self._released()
+        elif isinstance(event, events.RequestsReceived):
+            for h2, data in event.run if self._shortcut is None else self._shortcut(self, event):
+                if h2.can_send:
+                    self._accept(self.adopt(h2, event.head, data))
+                else:
+                    self.h2.release(h2)  # the peer reset it in the same read, so nobody waits for an answer
         elif isinstance(event, events.DataReceived):
             self.has_answered = True
-            owner = event.stream.owner
+            owner: Stream | None = event.stream.owner
             if owner is not None and event.stream.id in self.streams:
                 owner.on_data(event.data, event.size, event.ends)
             else:
                 self.give_back(event.stream, event.size)
+        elif isinstance(event, events.RequestReceived):
+            if event.stream.can_send:
+                stream = self.streams[event.stream.id] = Stream(self, event.stream)
+                stream.on_headers(event.block, ends=False)
+                stream.on_data(event.data, event.size, event.ends)
+                self._accept(stream)
+            else:
+                self.give_back(event.stream, event.size)
+                self.h2.release(event.stream)
         elif isinstance(event, events.HeadersReceived):
             owner = event.stream.owner
             if owner is not None:  # without an owner nobody needs the trailers
@@ -493,6 +516,12 @@ class Connection(asyncio.BufferedProtocol):
                 owner.on_headers(event.block, event.ends)
         else:
             self._process_rare(event)
+
+    def adopt(self, h2: Http2Stream, head: HeaderBlock, data: bytes) -> Stream:
+        """Return the stream for one request of a run."""
+        stream = self.streams[h2.id] = Stream(self, h2)
+        stream.on_whole(head, data, None)
+        return stream
 
     def _process_rare(self, event: events.Event) -> None:
         match event:

@@ -12,10 +12,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from orbit_lite.errors import InternalError
 from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ErrorCode
-from orbit_lite.http2.events import RequestReceived
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.streams import Stream as Http2Stream
 from orbit_lite.rpc.context import Peer
@@ -43,10 +41,7 @@ _PREFIX_SIZE = PREFIX.size
 
 
 class Stream:
-    """An open stream of `connection`. Its owner must call `release` when done, whatever happened.
-
-    request: what the peer opened it with.
-    """
+    """An open stream of `connection`. Its owner must call `release` when done, whatever happened."""
 
     __slots__ = (
         "_aborted",
@@ -55,7 +50,6 @@ class Stream:
         "_has_body",
         "_send_ended",
         "_waiters",
-        "expires",
         "failure",
         "h2",
         "head",
@@ -65,7 +59,7 @@ class Stream:
         "turns",
     )
 
-    def __init__(self, connection: Carrier, h2: Http2Stream, request: RequestReceived | None = None) -> None:
+    def __init__(self, connection: Carrier, h2: Http2Stream) -> None:
         self._connection = connection
         # A unary call's stream has one piece of data and at most one waiter, so lists are only created when needed.
         self._data: list[tuple[bytes, int]] | tuple[()] = ()
@@ -79,19 +73,11 @@ class Stream:
         self.head: HeaderBlock | None = None
         self.tail: HeaderBlock | None = None
         self.receive_ended = False
-        #: When to call `expire`, see `expire_at`.
-        self.expires: float | None = None
         self.failure: Ending | None = None
         #: Messages that may still be sent or received before others get a turn, see `share`.
         self.turns = BURST
         #: Called once when the stream fails, for owners that do not wait on the stream itself.
         self.on_failure: Callable[[], None] | None = None
-        if request is not None:
-            self.head = request.block
-            self.receive_ended = request.ends
-            if request.data:
-                self._has_body = True
-                self._data = [(request.data, request.size)]
 
     # ---------------------------------------------------------------- called by the connection
 
@@ -123,8 +109,8 @@ class Stream:
         if self._waiters:
             self._wake()
 
-    def on_whole(self, head: HeaderBlock, data: bytes, tail: HeaderBlock) -> None:
-        """Store a complete response. Its flow control is settled already."""
+    def on_whole(self, head: HeaderBlock, data: bytes, tail: HeaderBlock | None) -> None:
+        """Store a complete request or response. Its flow control is settled already."""
         self.head = head
         self.tail = tail
         self._has_body = True
@@ -455,18 +441,6 @@ class Stream:
         if self.failure is None:
             self.fail(failure or StreamReset(code, by_peer=False))
 
-    def expire_at(self, when: float) -> None:
-        """Reset the stream at this time of the event loop, unless the peer's message is complete by then."""
-        expiry = self._connection.expiry
-        if expiry is None:
-            raise InternalError("a deadline for a stream that the peer opened")
-        expiry.add(self, when)
-
-    def expire(self) -> None:
-        """Reset the stream, since its deadline has passed, unless the peer's message is complete."""
-        if not self.receive_ended:
-            self.reset(ErrorCode.CANCEL)
-
     def release(self) -> None:
         """Forget the stream, reopen the window for its data, and free its place among the concurrent streams."""
         self.on_failure = None
@@ -488,15 +462,6 @@ class Stream:
             raise StreamReset(ErrorCode.NO_ERROR, by_peer=True)
         if not self.h2.can_send:  # the peer reset it, and the event has not been handled yet
             raise StreamReset(ErrorCode.CANCEL, by_peer=True)
-
-    def change(self) -> Wakeup:
-        """Return an awaitable that ends with the next change. Only for owners that drop the stream when cancelled."""
-        waiter = Wakeup(self._connection.loop)
-        if self.failure is not None:
-            waiter.fire_soon()
-        else:
-            self._waiters = [*self._waiters, waiter]
-        return waiter
 
     async def wait(self) -> None:
         """Wait until something changes. Raises the error that ended the stream."""

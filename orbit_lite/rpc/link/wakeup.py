@@ -34,9 +34,8 @@ class Wakeup:
         """Continue the task now; do nothing if it already continues. Call this only where no task runs."""
         if not self.is_done:
             self.is_done = True
-            callback, context = self._callback, self._context
-            if callback is not None and context is not None:
-                context.run(callback, self)
+            if self._context is not None:
+                self._context.run(self._callback, self)  # type: ignore[arg-type]  # both are set together
 
     def fire_soon(self) -> None:
         """Continue the task in the loop's next turn; do nothing if it already continues."""
@@ -48,11 +47,11 @@ class Wakeup:
     # ---------------------------------------------------------------- what a task needs of a future
 
     def __await__(self) -> Generator[Any, None, None]:
-        if not self.is_done:
-            self._asyncio_future_blocking = True
-            yield self
-        if self._cancelled is not None:
+        if self.is_done:
             self.result()
+            return iter(())  # type: ignore[return-value]  # `await` takes any iterator, and a generator costs more
+        self._asyncio_future_blocking = True
+        return iter((self,))  # type: ignore[return-value]
 
     def add_done_callback(self, callback: Callable[[Any], object], *, context: Context | None = None) -> None:
         """Set the callback that continues the task. The task itself calls this."""

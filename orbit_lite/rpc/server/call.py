@@ -100,7 +100,6 @@ class ServerCall(Generic[Q, R]):
     __slots__ = (
         "__dict__",
         "__weakref__",
-        "_closing",
         "_context",
         "_frame",
         "_has_initial_metadata",
@@ -108,12 +107,12 @@ class ServerCall(Generic[Q, R]):
         "_head_sent",
         "_may_send_now",
         "_on_abandoned",
-        "_opening",
         "_ready",
         "_received",
         "_reply",
         "_sent",
         "_served",
+        "closing",
         "deadline",
         "expires",
         "has_begun",
@@ -123,6 +122,7 @@ class ServerCall(Generic[Q, R]):
         "may_be_left",
         "metadata",
         "method",
+        "opening",
         "started",
         "status",
         "stream",
@@ -163,8 +163,8 @@ class ServerCall(Generic[Q, R]):
         self._has_initial_metadata = self._head_sent = False
         self._received = self._sent = 0
         #: First headers of the response, and its trailers for OK. Longer if the handler has added metadata.
-        self._opening: Headers = RESPONSE_HEAD
-        self._closing: Headers = OK_TRAILERS
+        self.opening: Headers = RESPONSE_HEAD
+        self.closing: Headers = OK_TRAILERS
         self._served = served
         self._frame = served.frame
         self._head = head
@@ -173,7 +173,7 @@ class ServerCall(Generic[Q, R]):
         stream.on_failure = self._abandoned
         if served.frame_packed is not None and head.accepts_gzip:
             self._frame = served.frame_packed
-            self._opening = PACKED_RESPONSE_HEAD
+            self.opening = PACKED_RESPONSE_HEAD
         #: When the call arrived, in seconds of `time.monotonic()`.
         self.started = monotonic()
         #: When the caller stops waiting.
@@ -317,7 +317,7 @@ class ServerCall(Generic[Q, R]):
         headers = as_metadata(metadata).encode()
         if self._head_sent or self.is_over:
             raise Internal("initial metadata was sent already")
-        self._opening += headers
+        self.opening += headers
         self._has_initial_metadata = True
 
     def add_trailing_metadata(self, metadata: MetadataLike | Metadata) -> None:
@@ -325,7 +325,7 @@ class ServerCall(Generic[Q, R]):
         headers = as_metadata(metadata).encode()
         if self.is_over:
             raise self._over()
-        self._closing += headers
+        self.closing += headers
 
     async def send_initial_metadata(self, *, metadata: MetadataLike | Metadata | None = None) -> None:
         """Send the response's headers now instead of with the first message. Raises MetadataError."""
@@ -333,7 +333,7 @@ class ServerCall(Generic[Q, R]):
         async with self._sending:
             if self._head_sent or self._sent:
                 raise Internal("initial metadata was sent already")
-            self._send_head(self._opening + headers)
+            self._send_head(self.opening + headers)
 
     async def send_message(self, message: R) -> None:
         """Send a reply; wait if the peer's flow control requires it.
@@ -355,7 +355,7 @@ class ServerCall(Generic[Q, R]):
             if self._sent and not self.method.server_streaming:
                 raise Internal("second reply to a unary call")
             if not self._head_sent:
-                self._send_head(self._opening)
+                self._send_head(self.opening)
             self._sent += 1
             try:
                 await self.stream.share()
@@ -425,6 +425,11 @@ class ServerCall(Generic[Q, R]):
 
     # ---------------------------------------------------------------- used by the server
 
+    def copy_metadata(self, other: ServerCall[Q, R]) -> None:
+        """Send the metadata that was added to another call."""
+        self.opening, self.closing = other.opening, other.closing
+        self._has_initial_metadata = other._has_initial_metadata
+
     def count(self) -> None:
         """Record how the call ended, and its duration, in the statistics of its method."""
         stats = self._served.stats
@@ -478,11 +483,11 @@ class ServerCall(Generic[Q, R]):
         if self.is_over:
             return
         self.status = reply.status
-        headers = trailer_headers(reply) + self._closing[len(OK_TRAILERS) :]
+        headers = trailer_headers(reply) + self.closing[len(OK_TRAILERS) :]
         stream = self.stream
         try:
             if self._has_initial_metadata and not self._head_sent:  # in one block it would count as trailing metadata
-                stream.send_headers(self._opening)
+                stream.send_headers(self.opening)
                 self._head_sent = True
             stream.send_headers(headers if self._head_sent else RESPONSE_HEAD + headers, end=True)
         except _BROKEN:
@@ -496,7 +501,7 @@ class ServerCall(Generic[Q, R]):
         if reply is None or self.status is not None or self.is_abandoned or not stream.receive_ended:
             return False
         try:
-            if not stream.send_reply(self._opening, reply, self._closing):
+            if not stream.send_reply(self.opening, reply, self.closing):
                 return False
         except _BROKEN:
             pass  # the peer is gone
@@ -517,7 +522,7 @@ class ServerCall(Generic[Q, R]):
             return
         await self._take_turn(reply)
         async with self._sending:
-            self._send_head(self._opening)
+            self._send_head(self.opening)
             try:
                 await self.stream.send_data(reply)
             except _BROKEN as error:

@@ -3,7 +3,8 @@
 Most handlers answer without waiting for anything. They need neither a task of their own nor a turn of the loop, only
 the identity of a task, since `asyncio.timeout` and others ask for the current task. So the first step runs as a parked
 task: one that waits for a coroutine. If the coroutine ends in its first step, the task stays parked for the next one.
-If the coroutine waits for something, the task wakes up and runs the rest of it. After that it can be parked again.
+If the coroutine waits for a message, its next step runs in the same way. If it waits for anything else, or is
+cancelled, the task wakes up and runs the rest of it. After that the task can be parked again.
 
 Python 3.12 does the same with `eager_start`, but creates a task for each coroutine.
 """
@@ -37,7 +38,7 @@ class ParkedTask:
         self._may_park = may_park
         self._gate = Wakeup(loop)
         #: A coroutine after its first step, its context, and what it waits for.
-        self._lent: tuple[Generator[Any, Any, None], Context, asyncio.Future[Any] | None] | None = None
+        self._lent: tuple[Generator[Any, Any, None], Context, Any] | None = None
         self._is_parked = False
         self.task = loop.create_task(self._carry_on(), context=Context())
 
@@ -54,6 +55,10 @@ class ParkedTask:
             return False
         return True
 
+    def leave(self) -> None:
+        """Stop being the current task after `enter`, instead of `run`."""
+        _leave_task(self._loop, self.task)
+
     def run(self, coroutine: Coroutine[Any, Any, None]) -> bool:
         """Run the coroutine's first step. Return True if the coroutine has ended, so that this task stays parked.
 
@@ -66,9 +71,33 @@ class ParkedTask:
             _leave_task(self._loop, self.task)
         if waits_for is _ENDED:
             return True
-        self._lent, self._is_parked = (steps, context, waits_for), False
-        self._gate.fire()  # does nothing if the task was cancelled during the step: it wakes up anyway
+        self._is_parked = False
+        self._wait(steps, context, waits_for)
         return False
+
+    def _wait(self, steps: Generator[Any, Any, None], context: Context, waits_for: Any) -> None:
+        self._lent = steps, context, waits_for
+        if isinstance(waits_for, Wakeup):
+            waits_for.add_done_callback(self._resume, context=context)
+        else:
+            self._gate.fire()  # does nothing if the task was cancelled during the step: it wakes up anyway
+
+    def _resume(self, wakeup: Wakeup) -> None:
+        """Run the coroutine's next step, unless the task was cancelled and so runs the rest itself."""
+        if self._lent is None or self._lent[2] is not wakeup or self._gate.done():
+            return
+        (steps, context, _), self._lent, waits_for = self._lent, None, _ENDED
+        _enter_task(self._loop, self.task)
+        try:
+            waits_for = next(steps, _ENDED)
+        finally:
+            _leave_task(self._loop, self.task)
+            if waits_for is not _ENDED:
+                self._wait(steps, context, waits_for)
+            elif not self._gate.is_done and self._may_park(self):
+                self._is_parked = True
+            else:
+                self._gate.fire()  # so that the task ends
 
     async def _carry_on(self) -> None:
         may_park = True

@@ -10,6 +10,7 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.fast import FAST
 from orbit_lite.rpc.method import CardinalityLike, Method, wrapped_method
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
+from orbit_lite.rpc.server.shortcut import Shortcut
 
 __all__ = ["Guard", "Route", "Servable", "routes_of"]
 
@@ -34,6 +35,7 @@ class Servable(Protocol):
     """A service: methods by path.
 
     It may also have `__guard__(call: ServerCall)`, which works like `Server`'s guard for this service's methods only.
+    For `__shortcuts__()`, see `shortcut`.
     """
 
     def __mapping__(self) -> Mapping[str, Any]: ...
@@ -47,6 +49,7 @@ class Route:
     func: Callable[[ServerCall[Any, Any]], Awaitable[None]]
     guards: tuple[Guard, ...] = ()
     direct: Callable[[Any], Awaitable[Any]] | None = None
+    shortcut: Shortcut | None = None
     served: ServedMethod | None = None  # set by the first call
 
 
@@ -62,4 +65,7 @@ def routes_of(services: Iterable[Servable], first: Guard | None, last: Guard | N
             method = Method.of(path, handler.cardinality, handler.request_type, handler.reply_type)
             direct = wrapped_method(handler.func) if FAST and method.is_unary else None
             routes[path] = Route(method, handler.func, guards, direct)
+        if FAST and hasattr(service, "__shortcuts__"):
+            for path, answer in service.__shortcuts__().items():
+                routes[path].shortcut = Shortcut(answer, guards)
     return routes

@@ -23,6 +23,7 @@ from typing import Any
 from orbit_lite.errors import ConfigurationError, DrainingError, Status
 from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ErrorCode
+from orbit_lite.http2.events import RequestsReceived, Run
 from orbit_lite.http2.fields import HeaderBlock, HeaderMemory
 from orbit_lite.rpc.context import Peer, enter_call
 from orbit_lite.rpc.interceptors import Interceptor
@@ -128,6 +129,8 @@ class Server:
         self._expiry: Expiry | None = None
         self._max_size = self.config.max_message_size
         self._packed = self.config.compression is not None
+        # These four need the `ServerCall` of each call.
+        self._has_shortcuts = not (self._interceptors or self._tracing or self._reporter or self._packed)
         self._upkeep = Upkeep(self.config, most_files())
         self._was_full = False
         self._load = Load(self.config.max_waiting, self._overloaded)
@@ -215,6 +218,7 @@ class Server:
             Connection,
             settings,
             accept=self._accept,
+            shortcut=self._take_shortcut if self._has_shortcuts else None,
             on_start=self._started,
             on_end=self._connections.discard,
             keep_alive=keep_alive,
@@ -289,7 +293,30 @@ class Server:
             elif self.queue.is_due and (shed := self.queue.inspect(stream, block)) is not None:
                 self._refuse_with(stream, shed, head.path)
             else:
-                self._start(stream, head)
+                self._start(stream, head, self._routes[head.path])
+
+    def _take_shortcut(self, connection: Connection, requests: RequestsReceived) -> Run:
+        """Answer the first requests of a run by their method's shortcut, if it has one. Return the others."""
+        head: RequestHead | None = requests.head.memo
+        run = requests.run
+        if head is None or (shortcut := (route := self._routes[head.path]).shortcut) is None or route.served is None:
+            return run
+        if shortcut.pause:
+            shortcut.pause -= 1
+            return run
+        if self._draining or self.queue.is_due or connection.backlog.is_full:
+            return run
+        if not self._parked or not (parked := self._parked[-1]).enter():
+            return run
+        try:
+            done, ending = shortcut.take(connection, route.served, head, run)
+        finally:
+            parked.leave()
+        if ending is None:
+            return run[done:]
+        stream = connection.adopt(run[done][0], requests.head, b"")
+        self._start(stream, head, Route(route.method, ending, served=route.served))
+        return run[done + 1 :]
 
     def _refuse_with(self, stream: Stream, reply: StatusReply, method: str = OTHER_METHOD) -> None:
         self.stats.method(method).failed(reply.status.name, 0.0)
@@ -304,9 +331,8 @@ class Server:
         finally:
             stream.release()
 
-    def _start(self, stream: Stream, head: RequestHead) -> None:
+    def _start(self, stream: Stream, head: RequestHead, route: Route) -> None:
         """Run the handler. If the request is complete, the first step runs at once and the rest in a task."""
-        route = self._routes[head.path]
         served = route.served
         if served is None:
             stats = self.stats.method(head.path) if self._counts else None
@@ -322,7 +348,7 @@ class Server:
             self._calls[parked.task] = call
             if parked.run(work):
                 return
-            idle.remove(parked)
+            idle.pop()
         else:
             call.task = task = stream.loop.create_task(work)
             self._calls[task] = call

@@ -62,6 +62,7 @@ DETAILS = "grpc-status-details-bin"
 #: Request heads that each channel keeps, and that all channels share.
 _HEADS = 1024
 
+_NOT_RECENT: tuple[float, float, Headers] = (0.0, 0.0, ())
 _STATUS = re.compile(r"0|[1-9][0-9]?")
 
 OK_REPLY = StatusReply(OK, "")
@@ -242,11 +243,10 @@ class RequestHeads:
 
     def request(self, path: str, timeout: float | None, metadata: Metadata) -> Headers:
         """Return the same as `request_headers`, from memory if possible."""
+        low, high, head = self._recent.get(path, _NOT_RECENT)
         if timeout is None:
             head = self._head(path, None)
-        elif (recent := self._recent.get(path)) is not None and recent[0] < timeout <= recent[1]:
-            head = recent[2]
-        else:
+        elif timeout <= low or timeout > high:
             text, low, high = round_timeout(timeout)
             head = self._head(path, text)
             self._recent[path] = low, high, head

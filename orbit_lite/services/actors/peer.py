@@ -18,6 +18,7 @@ from orbit_lite.converters.actors import read_call, write_result
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Attempt, InvocationReason, NodeId
 from orbit_lite.rpc import Cardinality, Channel, Metadata, PooledChannel, Unimplemented
+from orbit_lite.rpc.wire.metadata import NOTHING
 from orbit_lite.services.actors.stream import InvocationStream
 
 __all__ = ["INVOKE", "STREAM", "ActorPeer"]
@@ -43,6 +44,7 @@ class ActorPeer:
         wrap_arguments: bool = True,
     ) -> None:
         self._channel = channel
+        self._invoke = channel.target.method(INVOKE, bytes, bytes)
         self._stream = InvocationStream(channel, peer=name, source=source, target=target)
         self._has_stream_only = False
         self._losses = 0
@@ -53,6 +55,7 @@ class ActorPeer:
         if isinstance(self._channel, PooledChannel) and (request, reply) != (None, None):
             self._channel = copy(self._channel)
             self._channel.target = self._channel.target.limited(request, reply)
+            self._invoke = self._channel.target.method(INVOKE, bytes, bytes)
 
     @property
     def speaks_actors(self) -> bool:
@@ -68,7 +71,7 @@ class ActorPeer:
         if not self._has_stream_only or self._stream.losses != self._losses:
             began = monotonic()
             try:
-                return await self._channel.unary_unary(INVOKE, call, bytes, timeout=timeout, metadata=metadata)
+                return await self._channel.ask(self._invoke, call, timeout, NOTHING if metadata is None else metadata)
             except OrbitError as error:
                 error.method = _method_of(call)
                 if not isinstance(error, Unimplemented):

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
+from time import monotonic
 from typing import Protocol
 
 from orbit_lite.actors import ActorConfig
-from orbit_lite.converters.actors import read_result, with_attempt, with_forwards, with_home, write_call
+from orbit_lite.converters.actors import home_field, read_result, with_attempt, with_forwards, write_call
 from orbit_lite.errors import ConnectionLost, Executed
+from orbit_lite.fast import FAST
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, NodeResolver
 from orbit_lite.model.shards import node_of
 from orbit_lite.rpc import Channel, Metadata, PooledChannel, current_metadata
@@ -21,6 +23,8 @@ __all__ = ["PeerStreams"]
 
 #: Metadata of W3C's Trace Context and Baggage.
 _TRACE_CONTEXT = frozenset({"baggage", "traceparent", "tracestate"})
+#: Fast path: seconds for which forwarded calls use a node's address without asking for it again.
+_FRESH = 0.01 if FAST else 0.0
 
 
 class ChannelSource(Protocol):
@@ -54,6 +58,7 @@ class PeerStreams:
         self._pool = pool
         self._config = config or ActorConfig()
         self._peers: dict[NodeId, tuple[str, ActorPeer]] = {}
+        self._recent: dict[NodeId, tuple[float, ActorPeer, bytes]] = {}  # until when, the peer, and the replies' home
         self._ending: set[asyncio.Task[None]] = set()
         self._is_closed = False
 
@@ -92,7 +97,7 @@ class PeerStreams:
         replies = peer.stream(with_forwards(call, attempts), timeout=timeout, metadata=metadata)
         async with aclosing(replies):
             async for reply in replies:
-                yield reply if home is None else with_home(reply, *home)
+                yield reply if home is None else reply + home_field(*home)
                 home = None
 
     async def pass_on(
@@ -102,10 +107,14 @@ class PeerStreams:
 
         That is the address that has just answered the call, so a peer cannot send callers to a forged one.
         """
-        endpoint, peer = await self._find(node_id)
+        recent = self._recent.get(node_id)
+        if recent is None or monotonic() >= recent[0]:
+            endpoint, peer = await self._find(node_id)
+            home = self._name_home(node_id, endpoint)
+            recent = self._recent[node_id] = monotonic() + _FRESH, peer, b"" if home is None else home_field(*home)
+        _, peer, field = recent
         reply = await peer.invoke(with_forwards(call, attempts), timeout=timeout, metadata=metadata)
-        home = self._name_home(node_id, endpoint) if peer.speaks_actors else None
-        return reply if home is None else with_home(reply, *home)
+        return reply + field if peer.speaks_actors else reply
 
     async def resolve_node(self, node_id: NodeId) -> str:
         """Return a node's endpoint for other calls through the pool, so that `forget` ends those, too."""
@@ -153,6 +162,7 @@ class PeerStreams:
 
     def _end(self, node_id: NodeId) -> None:
         _, peer = self._peers.pop(node_id)
+        self._recent.pop(node_id, None)
         ending = asyncio.get_running_loop().create_task(peer.close())
         self._ending.add(ending)
         ending.add_done_callback(self._ending.discard)

@@ -6,7 +6,7 @@ runs in the gRPC handler, so the caller's deadline or cancellation ends it.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import aclosing
 from functools import partial
 from time import monotonic
@@ -71,6 +71,22 @@ class ActorsService(lite.ActorsBase):
         stream = mapping[STREAM]._replace(func=self.serve_stream, request_type=bytes, reply_type=bytes)
         return mapping | {INVOKE: invoke, STREAM: stream}
 
+    def __shortcuts__(self) -> dict[str, Callable[[bytes], bytes | None]]:
+        return {INVOKE: self._answer_at_once}
+
+    def _answer_at_once(self, data: bytes) -> bytes | None:
+        """Fast path of `invoke` for a call that runs here in one step. Return None for all others."""
+        if self.is_draining or (short := read_short(data)) is None:
+            return None
+        reference, method, arguments, _, _ = short
+        try:
+            if self._allow is not None:
+                self._allow(reference.addressable_type, method)
+            result = self._handler.run_at_once(reference, method, arguments)
+        except OrbitError as error:
+            raise for_caller(error)  # noqa: B904  # it is the same error
+        return None if result is None else write_result(result)
+
     async def invoke(self, data: bytes) -> bytes:  # type: ignore[override]  # `__mapping__` says that messages stay bytes
         """Return the InvokeResponse to an InvokeRequest. Raises the call's error, as the caller gets it."""
         timeout = _time_left()
@@ -82,15 +98,15 @@ class ActorsService(lite.ActorsBase):
                     self._allow(reference.addressable_type, method)
                 if (result := self._handler.run_at_once(reference, method, arguments)) is not None:
                     return write_result(result)
-                pass_on = partial(self._pass_on, data)
                 if not forwards:
-                    answer = self._handler.pass_on_at_once(reference, method, arguments, timeout, pass_on)
+                    forward = partial(self._pass_on, data)
+                    answer = self._handler.pass_on_at_once(reference, method, call_id, timeout, forward)
                     if answer is not None:
                         return cast(bytes, await answer)
                 request = InvocationRequest(reference, method, arguments, call_id=call_id)
             else:
                 request, forwards = self._read(data)
-                pass_on = partial(self._pass_on, data)
+            pass_on = partial(self._fetch, data)
             value = await self._handler.handle(
                 request, source=self._source(), attempts=forwards, timeout=timeout, pass_on=pass_on
             )
@@ -138,11 +154,12 @@ class ActorsService(lite.ActorsBase):
             raise ConversionError("call_id", f"at most {_LONGEST_ID} characters are allowed")
         return request, attempts
 
-    async def _pass_on(self, call: bytes, node_id: NodeId, attempts: int, timeout: float) -> JsonText:
-        metadata = _callers_metadata()
-        return _Response(
-            await self._passage.pass_on(node_id, call, attempts=attempts, timeout=timeout, metadata=metadata)
-        )
+    def _pass_on(self, call: bytes, node_id: NodeId, attempts: int, timeout: float) -> Coroutine[Any, Any, bytes]:
+        return self._passage.pass_on(node_id, call, attempts=attempts, timeout=timeout, metadata=_callers_metadata())
+
+    async def _fetch(self, call: bytes, node_id: NodeId, attempts: int, timeout: float) -> JsonText:
+        """Forward a call, and mark the response, since `handle` may also return a result of this node."""
+        return _Response(await self._pass_on(call, node_id, attempts, timeout))
 
 
 def for_caller(error: OrbitError) -> OrbitError:
@@ -159,10 +176,7 @@ def _time_left() -> float | None:
 
 def _callers_metadata() -> Metadata | None:
     """Return the caller's metadata, such as a trace's context, without what nodes say about themselves."""
-    pairs = [
-        (name, value)
-        for name, value in current_metadata().items()
-        if not name.startswith("orbit-") or name == CRITICAL_METADATA
-    ]
-    pairs += caller_metadata()
+    pairs: tuple[tuple[str, str | bytes], ...] = caller_metadata()
+    if given := current_metadata().items():
+        pairs = *(pair for pair in given if not pair[0].startswith("orbit-") or pair[0] == CRITICAL_METADATA), *pairs
     return Metadata(pairs) if pairs else None

@@ -13,7 +13,7 @@ import pytest
 from orbit_lite.actors import actor
 from orbit_lite.actors.routing import refuse_repeat
 from orbit_lite.backoff import Backoff
-from orbit_lite.converters.actors import with_home, write_result
+from orbit_lite.converters.actors import home_field, write_result
 from orbit_lite.errors import (
     ConfigurationError,
     ConnectError,
@@ -105,7 +105,7 @@ class Node:
         self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float | None, metadata: Metadata | None = None
     ) -> bytes:
         assert self.home is not None
-        return with_home(write_result('"passed on"'), node_id, self.home.url)
+        return write_result('"passed on"') + home_field(node_id, self.home.url)
 
     def pass_on_stream(self, *args: Any, **options: Any) -> Any:
         raise NotImplementedError

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
+import time
 import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
@@ -351,8 +352,8 @@ async def test_calls_count_and_their_latency_is_a_moving_average(loop: Any) -> N
     assert (stats.total_connections, stats.total_requests, stats.total_errors) == (1, 2, 1)
     assert stats.average_latency_ms == first
     known = ends.pool._endpoint(ends.url)
-    known.record(Status.OK, first / 1000 + 1.0, known.calls.method(PATH))
-    assert ends.pool.stats.average_latency_ms == pytest.approx(first + 100.0)
+    known.ended(None, Status.OK, time.monotonic() - first / 1000 - 1.0, known.calls.method(PATH))
+    assert ends.pool.stats.average_latency_ms == pytest.approx(first + 100.0, rel=0.2)
 
 
 async def test_metrics_tell_method_status_and_server_of_unary_calls(loop: Any) -> None:

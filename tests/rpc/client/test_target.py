@@ -9,7 +9,7 @@ import pytest
 
 from orbit_lite.rpc.client import target as module
 from orbit_lite.rpc.client.credentials import Credentials
-from orbit_lite.rpc.client.target import Target
+from orbit_lite.rpc.client.target import Target, UnaryMethod
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.rpc_config import TransportConfig
 from orbit_lite.rpc.wire.errors import ResourceExhausted
@@ -45,7 +45,8 @@ def test_a_method_is_found_once_for_its_types() -> None:
 @pytest.mark.parametrize("types", [(Number, Number), (Note, Note)])
 def test_other_types_on_the_same_path_are_another_method(types: tuple[type, type]) -> None:
     target = make()
-    first, other = target.method(PATH, Note, Number), target.method(PATH, *types)
+    first = target.method(PATH, Note, Number)
+    other: UnaryMethod[object] = target.method(PATH, *types)
     assert (other.method.request_type, other.method.reply_type) == types
     assert target.method(PATH, Note, Number).method is first.method
 

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import logging
 from collections.abc import Awaitable, Callable
+from math import inf
 from typing import TYPE_CHECKING
 
 import pytest
@@ -75,8 +76,12 @@ async def test_a_request_that_is_reset_in_the_same_read_starts_nothing(pair: Mak
     joined = await pair(max_streams=1)
     for _ in range(3):  # header blocks that are known take a shorter way
         joined.to_server.is_held = True
-        stream = joined.client.open_at_once(REQUEST, b"x") if is_whole else await joined.client.open_stream(request)
-        assert stream is not None
+        if is_whole:
+            exchange = joined.client.open_at_once(REQUEST, b"x", inf, 0)
+            assert exchange is not None
+            stream = exchange.stream()
+        else:
+            stream = await joined.client.open_stream(request)
         stream.reset(ErrorCode.CANCEL)
         stream.release()
         await joined.settle()

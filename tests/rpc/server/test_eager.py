@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from orbit_lite.rpc.link.wakeup import Wakeup
 from orbit_lite.rpc.server.eager import ParkedTask
 
 marker: contextvars.ContextVar[str] = contextvars.ContextVar("marker", default="")
@@ -141,7 +142,7 @@ async def test_a_timeout_inside_it_ends_its_waiting(parked: ParkedTask) -> None:
 
 
 @pytest.mark.parametrize("turns", [0, 1, 2, 3], ids="after {} turns".format)
-@pytest.mark.parametrize("kind", ["future", "sleep", "task"])
+@pytest.mark.parametrize("kind", ["future", "sleep", "task", "message"])
 async def test_cancelling_it_cancels_what_it_waits_for(parked: ParkedTask, turns: int, kind: str) -> None:
     loop = asyncio.get_running_loop()
     inner: asyncio.Future[None] = loop.create_future()
@@ -153,6 +154,7 @@ async def test_cancelling_it_cancels_what_it_waits_for(parked: ParkedTask, turns
     waits: dict[str, Callable[[], Any]] = {
         "future": lambda: inner,
         "task": lambda: loop.create_task(wait()),
+        "message": lambda: Wakeup(loop),
         "sleep": lambda: asyncio.sleep(3600),
     }
 
@@ -183,7 +185,9 @@ async def test_cancelling_it_cancels_what_it_waits_for(parked: ParkedTask, turns
     await asyncio.wait([parked.task])
     assert seen == ["cancelled", "cleaned up"]
     assert parked.task.cancelled()
-    assert inner.cancelled() or kind == "sleep" or (kind == "task" and not turns)  # that task had not begun
+    assert (
+        inner.cancelled() or kind in ("sleep", "message") or (kind == "task" and not turns)
+    )  # that task had not begun
 
 
 async def test_being_cancelled_in_the_first_step_shows_at_the_first_wait(parked: ParkedTask) -> None:
@@ -252,3 +256,83 @@ async def test_what_its_waits_raise_reaches_it(parked: ParkedTask) -> None:
     failing.set_exception(ValueError("no"))
     await parked.task
     assert seen == ["no"]
+
+
+async def fire(wakeup: Wakeup) -> None:
+    """End a wait from a callback of the loop, as a connection does."""
+    asyncio.get_running_loop().call_soon(wakeup.fire)
+    await asyncio.sleep(0)
+
+
+async def test_a_coroutine_that_waits_for_messages_goes_on_as_the_task_in_its_own_context() -> None:
+    loop, seen = asyncio.get_running_loop(), []
+    parked, messages = ParkedTask(loop, lambda _: True), [Wakeup(loop), Wakeup(loop)]
+    await asyncio.sleep(0)
+
+    async def work() -> None:
+        marker.set("mine")
+        for message in messages:
+            await message
+            seen.append((asyncio.current_task(), marker.get()))
+
+    assert not await lend(parked, work())
+    for message in messages:
+        await fire(message)
+    assert seen == [(parked.task, "mine")] * 2
+    assert not await lend(parked, asyncio.sleep(0)), "the task can be lent again"
+    parked.task.cancel()
+    await asyncio.wait([parked.task])
+
+
+@pytest.mark.parametrize("then_sleeps", [False, True])
+async def test_a_task_that_is_not_needed_ends_with_a_coroutine_that_waited_for_a_message(
+    parked: ParkedTask, then_sleeps: bool
+) -> None:
+    message, seen = Wakeup(asyncio.get_running_loop()), []
+
+    async def work() -> None:
+        await message
+        if then_sleeps:
+            await asyncio.sleep(0)
+        seen.append("ended")
+
+    assert not await lend(parked, work())
+    await fire(message)
+    await parked.task
+    assert seen == ["ended"]
+
+
+@pytest.mark.parametrize("order", ["cancel, fire", "cancel, fire_soon", "fire_soon, cancel"])
+async def test_a_message_does_not_hide_a_cancellation_at_the_same_moment(parked: ParkedTask, order: str) -> None:
+    message, seen = Wakeup(asyncio.get_running_loop()), []
+
+    async def work() -> None:
+        try:
+            await message
+        except asyncio.CancelledError:
+            seen.append("cancelled")
+            raise
+
+    def both() -> None:
+        for name in order.split(", "):
+            getattr(parked.task if name == "cancel" else message, name)()
+
+    assert not await lend(parked, work())
+    asyncio.get_running_loop().call_soon(both)
+    await asyncio.wait([parked.task])
+    assert seen == ["cancelled"]
+
+
+async def test_a_task_that_is_cancelled_in_the_step_after_a_message_is_not_parked_again() -> None:
+    loop, asked = asyncio.get_running_loop(), list[ParkedTask]()
+    parked, message = ParkedTask(loop, lambda task: not asked.append(task)), Wakeup(loop)  # type: ignore[func-returns-value]
+    await asyncio.sleep(0)
+
+    async def work() -> None:
+        await message
+        parked.task.cancel()
+
+    assert not await lend(parked, work())
+    await fire(message)
+    await asyncio.wait([parked.task])
+    assert asked == []

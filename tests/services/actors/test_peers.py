@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from orbit_lite.actors import ActorConfig
-from orbit_lite.converters.actors import write_result
+from orbit_lite.converters.actors import write_call, write_result
 from orbit_lite.errors import ConnectError, ConnectionLost, Executed, NodeNotFound
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId, TransactionContext
 from orbit_lite.rpc import CallContext, Channel, ConnectionPool, Metadata, Peer, current_call, current_metadata
@@ -113,6 +113,28 @@ async def test_a_node_that_has_moved_is_called_at_its_new_address(
         await waiting
     assert (lost.value.executed, lost.value.peer) == (Executed.MAYBE, f"(default:n2) at {old}")
     await until(lambda: cluster.services[old].in_flight == 0)
+
+
+async def test_forwarded_calls_follow_a_node_that_has_moved(cluster: Cluster, peers: PeerStreams) -> None:
+    call, endpoints = write_call(request().reference, "m", "[]"), []
+    for _ in range(2):
+        endpoints.append(await cluster.add(PEER))
+        await asyncio.sleep(0.02)  # an address is used for 10 ms
+        await peers.pass_on(PEER, call, attempts=1, timeout=30.0)
+    assert cluster.dialled == endpoints
+
+
+async def test_forwarded_calls_do_not_go_to_a_forgotten_node(
+    cluster: Cluster, peers: PeerStreams, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("orbit_lite.services.actors.peers._FRESH", 3600.0)
+    call = write_call(request().reference, "m", "[]")
+    await cluster.add(PEER)
+    await peers.pass_on(PEER, call, attempts=1, timeout=30.0)
+    del cluster.endpoints[PEER]
+    peers.forget(PEER)
+    with pytest.raises(NodeNotFound):
+        await peers.pass_on(PEER, call, attempts=1, timeout=30.0)
 
 
 async def test_a_message_that_is_passed_on_without_a_limit_has_the_nodes(cluster: Cluster) -> None:

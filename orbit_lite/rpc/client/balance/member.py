@@ -18,6 +18,7 @@ from orbit_lite.rpc.client.breaker import is_fault
 from orbit_lite.rpc.client.dial import ATTEMPT_DELAY
 from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
+from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire.headers import OK, read_outcome
 from orbit_lite.rpc.wire.orca import LOAD_METADATA, LoadReport, read_report
@@ -117,7 +118,7 @@ class Member(Backend):
     # ------------------------------------------------------------ calls
 
     def call_ended(
-        self, status: Status | None, stream: Stream, error: OrbitError | None, started: float, is_unary: bool
+        self, status: Status | None, stream: Stream | Exchange, error: OrbitError | None, started: float, is_unary: bool
     ) -> None:
         """Learn from a call that was sent; see `pool_endpoint.Observer`."""
         now = monotonic()

@@ -1,0 +1,106 @@
+"""Fast path: a request that was sent in one piece, and whose reply will probably arrive in one piece, with OK.
+
+An exchange stands in for the call's `Stream`, and is also what its task waits for. If anything but such a reply comes,
+it creates that stream and passes the news on, so that only `Stream` has the rules for it.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from orbit_lite.http2.errors import ErrorCode
+from orbit_lite.http2.events import ResponsesReceived
+from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.http2.streams import Stream as Http2Stream
+from orbit_lite.rpc.link.carrier import Carrier
+from orbit_lite.rpc.link.endings import Ending
+from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.link.wakeup import Wakeup
+from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES
+from orbit_lite.rpc.wire.headers import OK, Outcome
+from orbit_lite.rpc.wire.metadata import Metadata
+
+__all__ = ["Exchange", "deliver"]
+
+_PREFIX_SIZE = PREFIX.size
+
+
+class Exchange(Wakeup):
+    """Await it once. If it has a `reply` then, the connection has forgotten it. If not, continue with `stream`.
+
+    expires: when to reset it, in the loop's time. max_size: most bytes of a reply.
+    """
+
+    __slots__ = ("_connection", "_stream", "expires", "h2", "max_size", "reply", "tail", "ticket")
+
+    # What others read of a stream: the connection while the exchange is open, the pool once it has its reply.
+    failure = head = None
+    is_head_only, receive_ended = False, True
+
+    def __init__(self, connection: Carrier, h2: Http2Stream, max_size: int) -> None:
+        self._loop = connection.loop  # set here, since calling the parent's __init__ would double the time
+        self.is_done = self._asyncio_future_blocking = False
+        self._callback = self._context = self._cancelled = None
+        self._connection = connection
+        self._stream: Stream | None = None
+        self.h2 = h2
+        h2.owner = self
+        self.max_size = max_size
+        self.expires: float | None = None
+        self.reply: bytes | None = None
+        self.tail: HeaderBlock | None = None
+        #: For the channel that has opened it.
+        self.ticket: Any = None
+
+    def stream(self) -> Stream:
+        """Return the stream that replaces an exchange without a reply. Its owner must release it."""
+        if self._stream is None:
+            self._stream = self._connection.streams[self.h2.id] = Stream(self._connection, self.h2)
+        return self._stream
+
+    # ---------------------------------------------------------------- called by the connection, see `Stream`
+
+    def on_whole(self, head: HeaderBlock, data: bytes, tail: HeaderBlock) -> None:
+        self._interrupt().on_whole(head, data, tail)
+
+    def on_headers(self, block: HeaderBlock, ends: bool) -> None:
+        self._interrupt().on_headers(block, ends)
+
+    def on_reset(self, code: int, *, by_peer: bool) -> None:
+        self._interrupt().on_reset(code, by_peer=by_peer)
+
+    def on_progress(self) -> None:
+        """Do nothing: there is no more to send."""
+
+    def fail(self, failure: Ending) -> None:
+        self._interrupt().fail(failure)
+
+    def expire(self) -> None:
+        self._interrupt().reset(ErrorCode.CANCEL)
+
+    def _interrupt(self) -> Stream:
+        self._connection.inbox.wake((self,))
+        return self.stream()
+
+
+def deliver(responses: ResponsesReceived, connection: Carrier) -> bool:
+    """Give each response of a run to its owner. Return whether the connection has fewer streams now."""
+    head, tail, streams = responses.head, responses.tail, connection.streams
+    # A header block that was read before keeps the result.
+    is_ok = type(head.memo) is Metadata and type(tail.memo) is Outcome and tail.memo.status is OK
+    answered = []
+    for h2, data in responses.run:
+        owner = h2.owner
+        size = len(data) - _PREFIX_SIZE
+        if is_ok and type(owner) is Exchange and size <= owner.max_size:
+            reply = data.removeprefix(SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size))
+            if len(reply) == size:
+                owner.reply, owner.tail = reply, tail
+                h2.owner = None  # breaks the reference cycle
+                del streams[h2.id]
+                answered.append(owner)
+                continue
+        if owner is not None:
+            owner.on_whole(head, data, tail)
+    connection.inbox.wake(answered)
+    return bool(answered)

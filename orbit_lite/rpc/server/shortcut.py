@@ -1,0 +1,123 @@
+"""Fast path: answer a run of unary requests one after the other, without a stream or a coroutine for each.
+
+A service offers this by `__shortcuts__()`, which maps paths to functions. Such a function takes the encoded request
+and returns the encoded reply. It never waits. If it returns None, it must have done nothing: the method's handler then
+gets this request and the rest of the run, so the order stays.
+
+The requests of a run have arrived together and have the same headers. So they share one `ServerCall`, which the guards
+check once. A call that ends in an unusual way gets its own, so that only `Server` has the rules for that.
+
+tests/rpc/server/test_shortcut.py compares both paths.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from contextvars import copy_context
+from functools import partial
+from math import inf
+from time import monotonic
+from typing import Any, TypeAlias
+
+from orbit_lite.http2.events import Run
+from orbit_lite.http2.streams import Stream as Http2Stream
+from orbit_lite.rpc.context import enter_call
+from orbit_lite.rpc.link.connection import Connection
+from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.server.call import ServedMethod, ServerCall
+from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES
+from orbit_lite.rpc.wire.headers import OK, OK_TRAILERS, RESPONSE_HEAD, RequestHead
+from orbit_lite.telemetry.metrics import BATCH, MethodStats
+
+__all__ = ["Shortcut"]
+
+#: A handler that only ends a call, since the shortcut has done its work.
+Ending: TypeAlias = Callable[[ServerCall[bytes, bytes]], Coroutine[Any, Any, None]]
+
+#: Runs that go to the handler directly after one that the shortcut could not even begin, since trying takes time.
+PAUSE = 16
+_PREFIX_SIZE = PREFIX.size
+
+
+class Shortcut:
+    """The shortcut of one method. pause: the number of runs that it will leave out."""
+
+    __slots__ = ("_answer", "_guards", "pause")
+
+    def __init__(
+        self, answer: Callable[[bytes], bytes | None], guards: tuple[Callable[[ServerCall[Any, Any]], None], ...]
+    ) -> None:
+        self._answer = answer
+        self._guards = guards
+        self.pause = 0
+
+    def take(
+        self, connection: Connection, served: ServedMethod, head: RequestHead, run: Run
+    ) -> tuple[int, Ending | None]:
+        """Answer the first requests of a run. Return their number, and what must end the next call if it has begun."""
+        stream = Stream(connection, Http2Stream(0, 0, 0))  # it only tells the call who the peer is
+        call: ServerCall[bytes, bytes] = ServerCall(stream, served, head, _ignore)
+        stats = served.stats or MethodStats()
+        try:
+            done, result = copy_context().run(self._take, connection, call, run, stats, served.max_size)
+        finally:
+            call.status, call.has_ended = OK, True  # for tasks that the calls have started
+            stream.on_failure = stream.h2.owner = None  # breaks the reference cycles
+        if len(stats.latency.new) >= BATCH:
+            stats.sort_in()
+        if done and not connection.streams:
+            connection.idle_since = connection.last_received
+        if not done and result is None:
+            self.pause = PAUSE
+        return done, None if result is None else partial(_end, call, result)
+
+    def _take(
+        self, connection: Connection, call: ServerCall[bytes, bytes], run: Run, stats: MethodStats, largest: int
+    ) -> tuple[int, bytes | BaseException | None]:
+        """Return the number of calls that were answered, and the next one's reply or error if it has one."""
+        enter_call(call)
+        try:
+            for guard in self._guards:
+                guard(call)
+        except BaseException as error:  # noqa: BLE001  # `_end` raises it
+            return 0, error if run[0][0].can_send else None
+        answer, h2, outbox = self._answer, connection.h2, connection.outbox
+        requests, replies, durations = stats.requests.new, stats.replies.new, stats.latency.new
+        done, began, deadline = 0, call.started, inf if call.deadline is None else call.deadline.at
+        for stream, data in run:
+            size = len(data) - _PREFIX_SIZE
+            if size > largest or not stream.can_send or began >= deadline or connection.ended is not None:
+                break
+            request = data.removeprefix(SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size))
+            try:
+                if len(request) != size or (reply := copy_context().run(answer, request)) is None:
+                    break
+            except BaseException as error:  # noqa: BLE001  # `_end` raises it
+                requests.append(size)
+                return done, error
+            requests.append(size)
+            size = len(reply)
+            if size > largest or call.opening is not RESPONSE_HEAD or call.closing is not OK_TRAILERS:
+                return done, reply
+            framed = (SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size)) + reply
+            if outbox.is_paused or not h2.reply(stream, RESPONSE_HEAD, framed, OK_TRAILERS):
+                return done, reply
+            h2.release(stream)
+            outbox.sent()
+            done += 1
+            now = monotonic()
+            replies.append(size)
+            durations.append(now - began)
+            began = now
+        return done, None
+
+
+async def _end(shared: ServerCall[bytes, bytes], result: bytes | BaseException, call: ServerCall[bytes, bytes]) -> None:
+    call.copy_metadata(shared)
+    if isinstance(result, BaseException):
+        raise result
+    await call.send_message(result)
+
+
+def _ignore(_: object) -> None:
+    """Do nothing: no peer can abandon the shared call."""

@@ -1,0 +1,129 @@
+"""A call whose reply arrives in one piece ends as any other, whatever else happens at that moment."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+from hyperframe.frame import DataFrame, Frame, GoAwayFrame, HeadersFrame
+
+from orbit_lite.errors import OrbitError, Status
+from orbit_lite.rpc import ConnectionPool, PooledChannel, TransportConfig
+from orbit_lite.rpc.client.call import ClientCall
+from orbit_lite.rpc.link.connection import Connection
+from orbit_lite.rpc.wire.framing import PREFIX
+from tests.rpc.conftest import PATH, RawPeer
+
+pytestmark = pytest.mark.fast_path
+
+HEAD = [(":status", "200"), ("content-type", "application/grpc")]
+OK = [("grpc-status", "0")]
+REPLY = PREFIX.pack(0, 2) + b"hi"
+
+
+class Ends:
+    """A pool's channel, and a server that the test speaks for."""
+
+    def __init__(self, pool: ConnectionPool, channel: PooledChannel, peers: asyncio.Queue[RawPeer]) -> None:
+        self.pool = pool
+        self.channel = channel
+        self._peers = peers
+        self._peer: RawPeer | None = None
+
+    @property
+    def connection(self) -> Connection:
+        return self.channel._endpoint.assignment.slots[0].connection
+
+    async def call(self) -> tuple[asyncio.Task[bytes], int]:
+        """Begin a call. Return its task and its stream id."""
+        task = asyncio.create_task(self.channel.unary_unary(PATH, b"", bytes))
+        self._peer = self._peer or await self._peers.get()
+        return task, (await self._peer.next(DataFrame)).stream_id
+
+    def response(self, stream_id: int, data: bytes = REPLY, tail: Any = OK, head: Any = HEAD) -> list[Frame]:
+        assert self._peer is not None
+        return [
+            HeadersFrame(stream_id, self._peer.encoder.encode(head), flags=["END_HEADERS"]),
+            DataFrame(stream_id, data),
+            HeadersFrame(stream_id, self._peer.encoder.encode(tail), flags=["END_HEADERS", "END_STREAM"]),
+        ]
+
+    def send(self, frames: list[Frame]) -> None:
+        assert self._peer is not None
+        self._peer.send(*frames)
+
+    async def ask(self, *response: Any) -> bytes | Status:
+        task, stream_id = await self.call()
+        self.send(self.response(stream_id, *response))
+        try:
+            return await task
+        except OrbitError as error:
+            return error.code
+
+
+@asynccontextmanager
+async def connected(raw_server: Callable[..., Any]) -> AsyncIterator[Ends]:
+    """Yield both ends after enough calls that the client remembers the usual header blocks."""
+    peers: asyncio.Queue[RawPeer] = asyncio.Queue()
+
+    async def script(peer: RawPeer) -> None:
+        peers.put_nowait(peer)
+        await asyncio.Event().wait()
+
+    url = (await raw_server(script)).endpoint.url
+    async with ConnectionPool(TransportConfig(max_message_size=100)) as pool:
+        ends = Ends(pool, pool.channel(url, retry=False), peers)
+        for _ in range(3):
+            assert await ends.ask() == b"hi"
+        yield ends
+
+
+async def test_a_usual_reply_needs_no_stream(raw_server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with connected(raw_server) as ends:
+        monkeypatch.delattr(ClientCall, "take_over")
+        assert await ends.ask() == b"hi"
+        assert (ends.connection.streams, ends.channel.open_streams, ends.pool.stats.total_requests) == ({}, 0, 4)
+
+
+@pytest.mark.parametrize(
+    ("response", "status"),
+    [
+        ((PREFIX.pack(0, 101) + bytes(101),), Status.RESOURCE_EXHAUSTED),
+        ((REPLY[:-1],), Status.INTERNAL),
+        ((REPLY[:3],), Status.INTERNAL),
+        ((REPLY * 2,), Status.INTERNAL),
+        ((b"\1" + REPLY[1:],), Status.INTERNAL),
+        ((REPLY, [("grpc-status", "5")]), Status.NOT_FOUND),
+        ((REPLY, OK, [(":status", "503")]), Status.UNAVAILABLE),
+    ],
+    ids=["too large", "cut", "cut in the prefix", "two", "compressed", "an error", "not gRPC"],
+)
+async def test_an_unusual_response_fails_however_often_it_comes(
+    raw_server: Any, response: tuple[Any, ...], status: Status
+) -> None:
+    async with connected(raw_server) as ends:
+        assert [await ends.ask(*response) for _ in range(4)] == [status] * 4
+        assert (ends.connection.streams, ends.channel.open_streams) == ({}, 0)
+
+
+async def test_a_call_that_is_cancelled_as_its_reply_arrives_leaves_nothing_open(raw_server: Any) -> None:
+    async with connected(raw_server) as ends:
+        task, stream_id = await ends.call()
+        task.cancel()
+        ends.connection.inbox.receive(b"".join(frame.serialize() for frame in ends.response(stream_id)), 0.0)
+        await asyncio.wait([task])
+        assert task.cancelled()
+        assert (ends.connection.streams, ends.connection.h2.has_output, ends.channel.open_streams) == ({}, False, 0)
+
+
+async def test_the_last_reply_after_goaway_arrives_and_closes_the_connection(raw_server: Any) -> None:
+    async with connected(raw_server) as ends:
+        connection = ends.connection
+        task, stream_id = await ends.call()
+        ends.send([GoAwayFrame(0, last_stream_id=stream_id), *ends.response(stream_id)])
+        assert await task == b"hi"
+        assert connection.ended is not None
+        assert "after the peer's GOAWAY" in connection.ended.reason
