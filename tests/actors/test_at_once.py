@@ -324,3 +324,15 @@ async def test_a_call_that_runs_at_once_needs_none_of_the_memory_for_calls(host:
         await plain(system, "note", "[1]")
     assert system.run_at_once(ONE, "note", b"[1]") == "2"
     await asyncio.gather(*waiting, return_exceptions=True)
+
+
+@pytest.mark.fast_path
+async def test_forwarded_calls_hold_memory_until_their_answers_come(host: Callable[..., ActorSystem]) -> None:
+    system = host(Worker, placement=Placement({"Worker": OTHER}), config=ActorConfig(call_memory_bytes=MEMORY))
+
+    async def pass_on(*_: object) -> str:
+        return "5"
+
+    for _ in range(2):
+        begun = [system.pass_on_at_once(ONE, "note", "", 5.0, pass_on) for _ in range(MEMORY // CALL_SIZE)]
+        assert [await call for call in begun if call is not None] == ["5"] * (MEMORY // CALL_SIZE - 1)

@@ -191,7 +191,7 @@ class Channel:
             None if connection is None else connection.open_at_once(headers, data, expires, self.target.max_reply_size)
         )
 
-    def answered(self, exchange: Exchange, status: Status | None, unary: UnaryMethod[Any], started: float) -> None:
+    def answered(self, exchange: Exchange, status: Status, unary: UnaryMethod[Any], started: float) -> None:
         """Do nothing: a channel keeps no statistics. For calls only."""
 
     def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> Channel:

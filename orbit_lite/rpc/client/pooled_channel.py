@@ -173,7 +173,7 @@ class PooledChannel:
             exchange.ticket = self.last = slot
         return exchange
 
-    def answered(self, exchange: Exchange, status: Status | None, unary: UnaryMethod[Any], started: float) -> None:
+    def answered(self, exchange: Exchange, status: Status, unary: UnaryMethod[Any], started: float) -> None:
         """See `Sender`."""
         endpoint = self._endpoint
         if endpoint.admission.is_active:
@@ -226,7 +226,7 @@ class _PooledCaller:
             self.slot = exchange.ticket
         return exchange
 
-    def answered(self, exchange: Exchange, status: Status | None, unary: UnaryMethod[Any], started: float) -> None:
+    def answered(self, exchange: Exchange, status: Status, unary: UnaryMethod[Any], started: float) -> None:
         self.call_ended(status, exchange)
 
     def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> _PooledCaller:

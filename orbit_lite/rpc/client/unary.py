@@ -33,8 +33,8 @@ class Sender(Protocol):
     def open_at_once(self, headers: Headers, data: bytes, now: float, expires: float) -> Exchange | None:
         """Send a whole request, or return None if that would have to wait."""
 
-    def answered(self, exchange: Exchange, status: Status | None, unary: UnaryMethod[Any], started: float) -> None:
-        """End a call whose exchange has its reply. status: see `Caller.call_ended`."""
+    def answered(self, exchange: Exchange, status: Status, unary: UnaryMethod[Any], started: float) -> None:
+        """End a call whose exchange has its reply. status: OK, or INTERNAL if the reply cannot be decoded."""
 
     def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> Caller:
         """Return the channel for a ClientCall that takes the call over. at: its deadline."""
@@ -67,7 +67,10 @@ async def reply_of(sender: Sender, unary: UnaryMethod[Any], request: object, tim
     try:
         await exchange
     except BaseException:  # the task was cancelled
-        _give_up(sender, exchange, unary, now)
+        stream = exchange.stream()
+        sender.caller(exchange, unary, now, at).call_ended(None, stream)
+        stream.reset(ErrorCode.CANCEL)
+        stream.release()
         del exchange  # it refers to the task, whose error will refer to this frame
         raise
     if exchange.reply is None:
@@ -85,13 +88,3 @@ async def reply_of(sender: Sender, unary: UnaryMethod[Any], request: object, tim
         raise undecodable(error).at(peer=target.url, method=unary.path) from error
     sender.answered(exchange, OK, unary, now)
     return reply
-
-
-def _give_up(sender: Sender, exchange: Exchange, unary: UnaryMethod[Any], started: float) -> None:
-    if exchange.reply is not None:
-        sender.answered(exchange, None, unary, started)
-        return
-    stream = exchange.stream()
-    sender.caller(exchange, unary, started, started).call_ended(None, stream)
-    stream.reset(ErrorCode.CANCEL)
-    stream.release()

@@ -53,7 +53,7 @@ class Exchange(Wakeup):
         self.ticket: Any = None
 
     def stream(self) -> Stream:
-        """Return the stream that replaces an exchange without a reply. Its owner must release it."""
+        """Return the stream that replaces this exchange. Its owner must release it."""
         if self._stream is None:
             self._stream = self._connection.streams[self.h2.id] = Stream(self._connection, self.h2)
         return self._stream

@@ -80,7 +80,7 @@ class Shortcut:
             for guard in self._guards:
                 guard(call)
         except BaseException as error:  # noqa: BLE001  # `_end` raises it
-            return 0, error if run[0][0].can_send else None
+            return 0, error
         answer, h2, outbox = self._answer, connection.h2, connection.outbox
         requests, replies, durations = stats.requests.new, stats.replies.new, stats.latency.new
         done, began, deadline = 0, call.started, inf if call.deadline is None else call.deadline.at

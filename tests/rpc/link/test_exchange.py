@@ -10,10 +10,12 @@ from typing import Any
 import pytest
 from hyperframe.frame import DataFrame, Frame, GoAwayFrame, HeadersFrame
 
-from orbit_lite.errors import OrbitError, Status
+from orbit_lite.errors import BreakerOpen, OrbitError, Status
 from orbit_lite.rpc import ConnectionPool, PooledChannel, TransportConfig
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.link.connection import Connection
+from orbit_lite.rpc.link.exchange import Exchange
+from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire.framing import PREFIX
 from tests.rpc.conftest import PATH, RawPeer
 
@@ -127,3 +129,41 @@ async def test_the_last_reply_after_goaway_arrives_and_closes_the_connection(raw
         assert await task == b"hi"
         assert connection.ended is not None
         assert "after the peer's GOAWAY" in connection.ended.reason
+
+
+async def test_a_balancer_hears_of_a_usual_reply(raw_server: Any) -> None:
+    heard: list[tuple[Status | None, object]] = []
+
+    class Balancer:
+        def call_ended(self, status: Status | None, stream: Stream | Exchange, *_: object) -> None:
+            heard.append((status, stream.tail and list(stream.tail.fields)))
+
+        def connection_left(self) -> None:
+            pass
+
+    async with connected(raw_server) as ends:
+        ends.channel._endpoint.observers.append(Balancer())
+        await ends.ask()
+    assert heard == [(Status.OK, OK)]
+
+
+async def test_the_breaker_hears_of_a_call_that_began_before_its_first_failure(raw_server: Any) -> None:
+    async with connected(raw_server) as ends:
+        admission = ends.channel._endpoint.admission
+        for trailers in ([("grpc-status", "14")], OK, OK, OK):  # so that the client remembers both
+            await ends.ask(REPLY, trailers)
+        task, stream_id = await ends.call()
+        assert await ends.ask(REPLY, [("grpc-status", "14")]) is Status.UNAVAILABLE
+        assert admission.breaker.failures == 1
+        ends.send(ends.response(stream_id))
+        await task
+        assert (admission.breaker.failures, admission.is_active) == (0, False)
+
+
+async def test_a_breaker_refuses_a_call_that_was_prepared_before_it_opened(raw_server: Any) -> None:
+    async with connected(raw_server) as ends:
+        prepared = ends.channel.unary_unary(PATH, b"", bytes, timeout=1.0)
+        while not ends.channel._endpoint.admission.breaker.is_open:
+            await ends.ask(REPLY, [("grpc-status", "14")])
+        with pytest.raises(BreakerOpen):
+            await prepared

@@ -336,3 +336,30 @@ async def test_a_task_that_is_cancelled_in_the_step_after_a_message_is_not_parke
     await fire(message)
     await asyncio.wait([parked.task])
     assert asked == []
+
+
+async def test_a_late_message_for_one_coroutine_does_not_wake_the_next() -> None:
+    loop, seen = asyncio.get_running_loop(), []
+    parked, first, second = ParkedTask(loop, lambda _: True), Wakeup(loop), Wakeup(loop)
+    await asyncio.sleep(0)
+
+    async def work(message: Wakeup) -> None:
+        try:
+            await message
+            seen.append(message)
+        except asyncio.CancelledError:
+            parked.task.uncancel()  # as `asyncio.timeout` does
+
+    def in_this_order() -> None:
+        parked.task.cancel()
+        loop.call_soon(lambda: parked.enter() and parked.run(work(second)))
+        first.fire_soon()
+
+    assert not await lend(parked, work(first))
+    loop.call_soon(in_this_order)
+    await asyncio.sleep(0.001)
+    assert seen == []
+    await fire(second)
+    assert seen == [second]
+    parked.task.cancel()
+    await asyncio.wait([parked.task])

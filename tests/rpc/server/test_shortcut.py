@@ -19,7 +19,9 @@ from orbit_lite.errors import NetworkError
 from orbit_lite.http2.frames import PREFACE
 from orbit_lite.rpc import PermissionDenied, Server, ServerCall, ServerConfig, current_call, current_deadline
 from orbit_lite.rpc.server import shortcut
+from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.framing import PREFIX
+from orbit_lite.telemetry.metrics import BATCH
 from tests.rpc.conftest import RawPeer, close
 
 if TYPE_CHECKING:
@@ -39,6 +41,7 @@ class Wishes:
     def __init__(self) -> None:
         self.log: list[tuple[bytes, str, bool]] = []
         self.shortened = 0
+        self.has_run = asyncio.Event()
         self.left: list[asyncio.Task[Deadline | None]] = []
         self.server: Server
 
@@ -62,6 +65,7 @@ class Wishes:
         assert call is not None
         assert call.peer.is_local
         self.log.append((wish, place.get(), asyncio.current_task() is not None))
+        self.has_run.set()
         place.set("a handler")
         match wish:
             case b"error":
@@ -149,6 +153,7 @@ async def connected(
             for _ in range(2):
                 await client.ask([framed(b"first")])
             service.log.clear()
+            service.has_run.clear()
             service.shortened = 0
             yield client
         finally:
@@ -206,6 +211,37 @@ async def test_a_reply_waits_for_the_window_of_its_stream() -> None:
         assert (service.shortened, service.server.in_flight) == (1, 1)
         client.peer.settings(settings={SettingsFrame.INITIAL_WINDOW_SIZE: 100})
         assert (await client.peer.next(DataFrame, stream_id)).data == framed(b"A")
+
+
+async def test_a_reply_waits_while_the_transport_is_full() -> None:
+    service = Wishes()
+    async with connected(service) as client:
+        (connection,) = service.server._connections
+        connection.pause_writing()
+        asking = asyncio.create_task(client.ask([framed(b"a")]))
+        await service.has_run.wait()
+        assert (service.shortened, service.server.in_flight) == (1, 1)
+        connection.resume_writing()
+        assert framed(b"A") in (await asking)[0]
+
+
+async def test_no_call_runs_while_too_many_replies_wait_for_the_caller() -> None:
+    service = Wishes()
+    async with connected(service) as client:
+        (connection,) = service.server._connections
+        connection.backlog.add(1 << 30, asyncio.get_running_loop().time())
+        client.send([framed(b"a")])
+        await client.peer.next(PingFrame)
+        assert (service.log, service.server.in_flight) == ([], 1)
+
+
+async def test_statistics_of_calls_take_bounded_memory() -> None:
+    service = Wishes()
+    async with connected(service) as client:
+        for _ in range(BATCH // 20 + 1):
+            await client.ask([framed(b"a")] * 20)
+        stats = service.server.stats.method(PATH)
+        assert max(len(stats.latency.new), len(stats.requests.new), len(stats.replies.new)) < BATCH
 
 
 async def test_a_guard_refuses_every_call_of_a_run_once() -> None:
@@ -304,5 +340,13 @@ async def around(_: object) -> AsyncIterator[None]:
 async def test_a_server_that_needs_to_see_each_call_takes_no_shortcut(options: dict[str, Any]) -> None:
     service = Wishes()
     async with connected(service, **options) as client:
+        await client.ask([framed(b"a")] * 3)
+    assert (len(service.log), service.shortened) == (3, 0)
+
+
+async def test_a_server_that_makes_spans_takes_no_shortcut() -> None:
+    pytest.importorskip("opentelemetry.trace")
+    service = Wishes()
+    async with connected(service, tracing=CallTracing(1.0)) as client:
         await client.ask([framed(b"a")] * 3)
     assert (len(service.log), service.shortened) == (3, 0)

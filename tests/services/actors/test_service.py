@@ -172,6 +172,32 @@ async def test_rules_also_hold_for_calls_that_begin_at_once(connect: Any) -> Non
     assert await call(channel, "echo") == '"done"'
 
 
+@pytest.mark.fast_path
+async def test_a_draining_node_refuses_calls_that_would_begin_at_once(connect: Any) -> None:
+    host = Eager()
+    channel = await connect(service := ActorsService(HERE, host, host))
+    for _ in range(3):
+        await call(channel, "echo")
+    service.is_draining = True
+    for _ in range(3):
+        with pytest.raises(DrainingError):
+            await call(channel, "echo")
+
+
+@pytest.mark.fast_path
+async def test_an_error_of_a_call_that_began_at_once_says_whether_it_ran(connect: Any) -> None:
+    class Failing(Host):
+        def run_at_once(self, *_: object) -> None:
+            raise ConnectError("cannot connect", peer="http://n3:1")
+
+    host = Failing()
+    channel = await connect(ActorsService(HERE, host, host))
+    for _ in range(5):  # the first ones do not take the shortcut
+        with pytest.raises(Unavailable) as failed:
+            await call(channel, "lost")
+        assert failed.value.executed is Executed.NO
+
+
 @pytest.mark.parametrize(("method", "call_id"), [("$prepare", ""), ("echo", "@recorded")])
 async def test_calls_that_only_nodes_may_make_never_begin_at_once(connect: Any, method: str, call_id: str) -> None:
     host = Eager()
