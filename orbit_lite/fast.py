@@ -3,21 +3,21 @@
 A fast path handles the common case, and falls back to a plain path that handles every case. `python -X orbit-plain`
 turns all fast paths off. Use it to find out whether one of them causes a problem. `nox -s plain` runs the tests so.
 
-The last column counts Python calls at both ends of a tiny unary call, which takes 85 with fast paths and 764 without.
+A tiny unary call takes about 70 Python calls at both ends together, and 740 without fast paths.
 
-| fast path | plain path | saves |
-|---|---|---|
-| `http2.whole` reads a run of requests or responses, each of two or three frames, in one step | `http2.reading`, frame by frame | 54 |
-| `http2.fields` caches header blocks for each state of the HPACK table | HPACK for each block | 333 |
-| `http2.connection` joins small messages in one DATA frame | a frame for each | 8 a message |
-| `rpc.client.unary` runs a call in one coroutine, with an `rpc.link.exchange` instead of a stream | `ClientCall` | 28 |
-| `rpc.link.connection`, `rpc.link.stream`, `rpc.client.call` and `rpc.server.call` send and receive without a coroutine unless they must wait | `open_stream`, `send_data`, `read` | 200; 47 a message |
-| `rpc.link.wakeup` resumes a task as soon as its message is read | resumes it in the loop's next iteration | 7, and that iteration |
-| `rpc.server.serving` and `rpc.server.routes` start handlers eagerly, without betterproto's wrapper | a task for each call | 21, and the task |
-| `rpc.server.shortcut` answers a run of actor calls in one loop | a stream, a `ServerCall` and a handler for each | |
-| `actors.at_once` runs a method without `await` in one step; `actors.driver` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer | |
-| `services.actors.peers` forwards calls to a node's last address for 10 ms | asks the directory for each call | |
-| `converters.actors` and `converters.commands` parse our own encoding by position | the parsers of protobuf and JSON | |
+| fast path | plain path |
+|---|---|
+| `http2.whole` reads a run of requests or responses, each of two or three frames, in one step | `http2.reading`, frame by frame |
+| `http2.fields` caches header blocks for each state of the HPACK table | HPACK for each block |
+| `http2.connection` joins small messages in one DATA frame | a frame for each |
+| `rpc.client.unary` runs a call in one coroutine, with an `rpc.link.exchange` instead of a stream | `ClientCall` |
+| `rpc.link.connection`, `rpc.link.stream`, `rpc.client.call` and `rpc.server.call` send and receive without a coroutine unless they must wait | `open_stream`, `send_data`, `read` |
+| `rpc.link.wakeup` resumes a task as soon as its message is read | resumes it in the loop's next iteration |
+| `rpc.server.serving` and `rpc.server.routes` start handlers eagerly, without betterproto's wrapper | a task for each call |
+| `rpc.server.shortcut` answers a run of actor calls in one loop | a stream, a `ServerCall` and a handler for each |
+| `actors.at_once` runs a method without `await` in one step; `actors.driver` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer |
+| `services.actors.peers` forwards calls to a node's last address for 10 ms | asks the directory for each call |
+| `converters.actors` and `converters.commands` parse our own encoding by position | the parsers of protobuf and JSON |
 
 The codec's compiled functions have no plain path. Tests compare them with google.protobuf.
 """  # noqa: E501  # a table

@@ -330,15 +330,15 @@ class ActorSystem:
             return None
         self._note_forward(reference, method, home)
         limit = self._time_limit(reference.addressable_type) if timeout is None else timeout
-        return self._leave(call, reference, method, pass_on(home, 1, limit))
+        return self._leave(call, reference, method, pass_on, limit)
 
     async def _leave(
-        self, call: Passing, reference: AddressableReference, method: str, answer: Awaitable[JsonText]
+        self, call: Passing, reference: AddressableReference, method: str, pass_on: PassOn, timeout: float
     ) -> JsonText:
-        """Wait for the answer to a forwarded call."""
+        """Forward a call, and wait for its answer."""
         began = monotonic()
         try:
-            return await answer
+            return await pass_on(call.away, 1, timeout)
         except BaseException as error:
             if failure := failure_kind(error, is_away=True):
                 self._count(reference.addressable_type, method, failure, began)

@@ -96,7 +96,9 @@ class NodeId:
         return hash(self.key)
 
     def __eq__(self, other: object) -> bool:
-        return type(other) is NodeId and self.key == other.key and self.namespace == other.namespace
+        if type(other) is not NodeId:
+            return NotImplemented
+        return self.key == other.key and self.namespace == other.namespace
 
 
 #: Results are cached, because the messages of a cluster name the same few nodes. Longer texts are not, so that a peer

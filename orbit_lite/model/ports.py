@@ -163,7 +163,7 @@ class PassingHandler(Protocol):
     def pass_on_at_once(
         self, reference: AddressableReference, method: str, call_id: str, timeout: float | None, pass_on: PassOn
     ) -> Awaitable[JsonText] | None:
-        """Fast path: forward a short invocation for the first time, through `pass_on`.
+        """Fast path: forward a short invocation for the first time, through `pass_on`, whose result it returns.
 
         The caller must await the result before it awaits anything else. None: nothing has started, so use `handle`.
         """

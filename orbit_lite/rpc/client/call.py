@@ -483,7 +483,10 @@ class ClientCall(Generic[Q, R]):
             self._fail(undecodable(error))
 
     async def recv_trailing_metadata(self) -> None:
-        """Wait for the end of the call, which sets `trailing_metadata`. Drops replies that were not received."""
+        """Wait for the end of the call, which sets `trailing_metadata`. Drops replies that were not received.
+
+        Raises the call's error, and Internal for another reply after a unary call's was received.
+        """
         await self.recv_initial_metadata()
         try:
             while await self._next() is not None:

@@ -179,7 +179,7 @@ class Channel:
     def ask(
         self, method: UnaryMethod[R], request: object, timeout: float, metadata: Metadata
     ) -> Coroutine[Any, Any, R]:
-        """Do the same as `unary_unary`, for callers that keep the result of `target.method`."""
+        """Do the same as `unary_unary`, with the results of `target.method` and `as_metadata`, to save time."""
         if (tracing := self.target.tracing) is not None and tracing.wants():
             return tracing.call(reply_of, self, method, request, timeout, metadata)
         return reply_of(self, method, request, timeout, metadata)

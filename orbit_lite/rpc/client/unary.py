@@ -37,7 +37,7 @@ class Sender(Protocol):
         """End a call whose exchange has its reply. status: OK, or INTERNAL if the reply cannot be decoded."""
 
     def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> Caller:
-        """Return the channel for a ClientCall that takes the call over. at: its deadline."""
+        """Return the channel for a ClientCall that takes the call over. at: the end of its own time limit."""
 
 
 async def reply_of(sender: Sender, unary: UnaryMethod[Any], request: object, timeout: float, metadata: Metadata) -> Any:
@@ -46,20 +46,20 @@ async def reply_of(sender: Sender, unary: UnaryMethod[Any], request: object, tim
     Raises what ClientCall raises.
     """
     target, now = sender.target, monotonic()
-    at = now + timeout
+    at, left = now + timeout, timeout
     outer = current_deadline()
     if outer is not None and outer.at < at:
-        at, timeout = outer.at, outer.at - now
+        at, left = outer.at, outer.at - now
     exchange = None
-    if FAST and timeout > 0.0 and not target.interceptors:
+    if FAST and left > 0.0 and not target.interceptors:
         try:
             framed = unary.frame(request)
-            exchange = sender.open_at_once(target.request_headers(unary.path, timeout, metadata), framed, now, at)
+            exchange = sender.open_at_once(target.request_headers(unary.path, left, metadata), framed, now, at)
         except OrbitError:
             pass  # the ClientCall raises it again, with the details of the call
     if exchange is None:
         call: ClientCall[Any, Any] = ClientCall(
-            sender.caller(None, unary, now, at), unary.method, metadata, Deadline(at)
+            sender.caller(None, unary, now, now + timeout), unary.method, metadata, Deadline(at)
         )
         async with call:
             await call.send_message(request, end=True)
@@ -68,13 +68,13 @@ async def reply_of(sender: Sender, unary: UnaryMethod[Any], request: object, tim
         await exchange
     except BaseException:  # the task was cancelled
         stream = exchange.stream()
-        sender.caller(exchange, unary, now, at).call_ended(None, stream)
+        sender.caller(exchange, unary, now, now + timeout).call_ended(None, stream)
         stream.reset(ErrorCode.CANCEL)
         stream.release()
         del exchange  # it refers to the task, whose error will refer to this frame
         raise
     if exchange.reply is None:
-        call = ClientCall(sender.caller(exchange, unary, now, at), unary.method, metadata, Deadline(at))
+        call = ClientCall(sender.caller(exchange, unary, now, now + timeout), unary.method, metadata, Deadline(at))
         call.take_over(exchange.stream(), framed)
         del framed, exchange  # the call holds the request, and drops it when an answer arrives
         async with call:

@@ -33,9 +33,10 @@ class Exchange(Wakeup):
 
     __slots__ = ("_connection", "_stream", "expires", "h2", "max_size", "reply", "tail", "ticket")
 
-    # What others read of a stream: the connection while the exchange is open, the pool once it has its reply.
-    failure = head = None
-    is_head_only, receive_ended = False, True
+    #: What the connection reads of an open stream.
+    failure = None
+    #: What the pool reads of a stream that has ended. It sees an exchange only once that has its reply.
+    head, is_head_only, receive_ended = None, False, True
 
     def __init__(self, connection: Carrier, h2: Http2Stream, max_size: int) -> None:
         self._loop = connection.loop  # set here, since calling the parent's __init__ would double the time
@@ -59,6 +60,7 @@ class Exchange(Wakeup):
         return self._stream
 
     # ---------------------------------------------------------------- called by the connection, see `Stream`
+    # There is no `on_data`: HTTP/2 allows no DATA before a header block.
 
     def on_whole(self, head: HeaderBlock, data: bytes, tail: HeaderBlock) -> None:
         self._interrupt().on_whole(head, data, tail)

@@ -3,7 +3,7 @@
 Most handlers answer without waiting for anything. They need neither a task of their own nor a turn of the loop, only
 the identity of a task, since `asyncio.timeout` and others ask for the current task. So the first step runs as a parked
 task: one that waits for a coroutine. If the coroutine ends in its first step, the task stays parked for the next one.
-If the coroutine waits for a message, its next step runs in the same way. If it waits for anything else, or is
+If the coroutine waits for a `Wakeup`, its next step runs in the same way. If it waits for anything else, or is
 cancelled, the task wakes up and runs the rest of it. After that the task can be parked again.
 
 Python 3.12 does the same with `eager_start`, but creates a task for each coroutine.
@@ -28,7 +28,7 @@ _ENDED: Any = object()
 class ParkedTask:
     """A task that lends its identity to coroutines. It is parked from the loop's next turn on, see `enter`.
 
-    may_park: called when a coroutine that had to wait ends. If it returns False, the task ends, too.
+    may_park: called when a coroutine that had to wait ends. If it returns False, the task asks once more, and ends.
     """
 
     __slots__ = ("_gate", "_is_parked", "_lent", "_loop", "_may_park", "task")
@@ -37,7 +37,7 @@ class ParkedTask:
         self._loop = loop
         self._may_park = may_park
         self._gate = Wakeup(loop)
-        #: A coroutine after its first step, its context, and what it waits for.
+        #: A coroutine that waits, its context, and what it waits for.
         self._lent: tuple[Generator[Any, Any, None], Context, Any] | None = None
         self._is_parked = False
         self.task = loop.create_task(self._carry_on(), context=Context())
@@ -125,7 +125,7 @@ def _rest(
     waits_for: asyncio.Future[Any] | None,
     thrown: BaseException | None,
 ) -> Generator[Any, Any, None]:
-    """Run all steps but the first, as a task does. thrown: set if the task was cancelled before the second step."""
+    """Run the remaining steps, as a task does. thrown: set if the task was cancelled before it took over."""
     if thrown is not None and waits_for is not None and waits_for.cancel():
         thrown = None  # the future raises it
     while waits_for is not _ENDED:

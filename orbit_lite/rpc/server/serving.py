@@ -94,7 +94,8 @@ class Server:
         """Raises ConfigurationError if two handlers serve the same method.
 
         guard: called before each handler. If it raises, the caller gets that error: the handler does not run, and the
-        request is not even decoded. A handler's own `__guard__` comes next.
+        request is not even decoded. A handler's own `__guard__` comes next. If a service has shortcuts, a guard is also
+        called before each of them, once for all the calls that it may answer.
         interceptors: run around every handler, the first one outermost.
         count: keep statistics of each method, in `stats`. tracing: makes spans for the calls; None = there are none.
         utilization: returns how busy the server is, 1 = fully, if the CPU does not show it. Implies `report_load`.
@@ -129,7 +130,7 @@ class Server:
         self._expiry: Expiry | None = None
         self._max_size = self.config.max_message_size
         self._packed = self.config.compression is not None
-        # These four need the `ServerCall` of each call.
+        # Interceptors, spans, load reports and compression need the `ServerCall` of each call.
         self._has_shortcuts = not (self._interceptors or self._tracing or self._reporter or self._packed)
         self._upkeep = Upkeep(self.config, most_files())
         self._was_full = False
@@ -309,13 +310,13 @@ class Server:
         if not self._parked or not (parked := self._parked[-1]).enter():
             return run
         try:
-            done, ending = shortcut.take(connection, route.served, head, run)
+            done, remainder = shortcut.take(connection, route.served, head, run)
         finally:
             parked.leave()
-        if ending is None:
+        if remainder is None:
             return run[done:]
         stream = connection.adopt(run[done][0], requests.head, b"")
-        self._start(stream, head, Route(route.method, ending, served=route.served))
+        self._start(stream, head, Route(route.method, remainder, served=route.served))
         return run[done + 1 :]
 
     def _refuse_with(self, stream: Stream, reply: StatusReply, method: str = OTHER_METHOD) -> None:

@@ -4,20 +4,19 @@ A service offers this by `__shortcuts__()`, which maps paths to functions. Such 
 and returns the encoded reply. It never waits. If it returns None, it must have done nothing: the method's handler then
 gets this request and the rest of the run, so the order stays.
 
-The requests of a run have arrived together and have the same headers. So they share one `ServerCall`, which the guards
-check once. A call that ends in an unusual way gets its own, so that only `Server` has the rules for that.
+The requests of a run have arrived together and have the same headers. So they share one `ServerCall`, and the guards
+check only that. A call that ends in an unusual way gets its own, so that only `Server` has the rules for that.
 
 tests/rpc/server/test_shortcut.py compares both paths.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextvars import copy_context
-from functools import partial
 from math import inf
 from time import monotonic
-from typing import Any, TypeAlias
+from typing import Any, cast
 
 from orbit_lite.http2.events import Run
 from orbit_lite.http2.streams import Stream as Http2Stream
@@ -31,12 +30,25 @@ from orbit_lite.telemetry.metrics import BATCH, MethodStats
 
 __all__ = ["Shortcut"]
 
-#: A handler that only ends a call, since the shortcut has done its work.
-Ending: TypeAlias = Callable[[ServerCall[bytes, bytes]], Coroutine[Any, Any, None]]
-
 #: Runs that go to the handler directly after one that the shortcut could not even begin, since trying takes time.
 PAUSE = 16
 _PREFIX_SIZE = PREFIX.size
+
+
+class Remainder:
+    """A handler that only ends a call which has run. shared: the run's call, with the metadata that was added."""
+
+    __slots__ = ("_results", "_shared")
+
+    def __init__(self, shared: ServerCall[bytes, bytes], result: bytes | BaseException) -> None:
+        self._shared = shared
+        self._results = [result]  # to be taken out: the traceback of an error leads here, and would make a cycle
+
+    async def __call__(self, call: ServerCall[bytes, bytes]) -> None:
+        call.copy_metadata(self._shared)
+        if isinstance(self._results[0], BaseException):
+            raise cast(BaseException, self._results.pop())
+        await call.send_message(cast(bytes, self._results.pop()))
 
 
 class Shortcut:
@@ -53,13 +65,13 @@ class Shortcut:
 
     def take(
         self, connection: Connection, served: ServedMethod, head: RequestHead, run: Run
-    ) -> tuple[int, Ending | None]:
-        """Answer the first requests of a run. Return their number, and what must end the next call if it has begun."""
+    ) -> tuple[int, Remainder | None]:
+        """Answer the first requests of a run. Return their number, and the remainder of the next if it has run."""
         stream = Stream(connection, Http2Stream(0, 0, 0))  # it only tells the call who the peer is
         call: ServerCall[bytes, bytes] = ServerCall(stream, served, head, _ignore)
         stats = served.stats or MethodStats()
         try:
-            done, result = copy_context().run(self._take, connection, call, run, stats, served.max_size)
+            done, remainder = copy_context().run(self._take, connection, call, run, stats, served.max_size)
         finally:
             call.status, call.has_ended = OK, True  # for tasks that the calls have started
             stream.on_failure = stream.h2.owner = None  # breaks the reference cycles
@@ -67,20 +79,19 @@ class Shortcut:
             stats.sort_in()
         if done and not connection.streams:
             connection.idle_since = connection.last_received
-        if not done and result is None:
+        if not done and remainder is None:
             self.pause = PAUSE
-        return done, None if result is None else partial(_end, call, result)
+        return done, remainder
 
     def _take(
         self, connection: Connection, call: ServerCall[bytes, bytes], run: Run, stats: MethodStats, largest: int
-    ) -> tuple[int, bytes | BaseException | None]:
-        """Return the number of calls that were answered, and the next one's reply or error if it has one."""
+    ) -> tuple[int, Remainder | None]:
         enter_call(call)
         try:
             for guard in self._guards:
                 guard(call)
-        except BaseException as error:  # noqa: BLE001  # `_end` raises it
-            return 0, error
+        except BaseException as error:  # noqa: BLE001  # the remainder raises it
+            return 0, Remainder(call, error)
         answer, h2, outbox = self._answer, connection.h2, connection.outbox
         requests, replies, durations = stats.requests.new, stats.replies.new, stats.latency.new
         done, began, deadline = 0, call.started, inf if call.deadline is None else call.deadline.at
@@ -92,16 +103,16 @@ class Shortcut:
             try:
                 if len(request) != size or (reply := copy_context().run(answer, request)) is None:
                     break
-            except BaseException as error:  # noqa: BLE001  # `_end` raises it
+            except BaseException as error:  # noqa: BLE001  # the remainder raises it
                 requests.append(size)
-                return done, error
+                return done, Remainder(call, error)
             requests.append(size)
             size = len(reply)
             if size > largest or call.opening is not RESPONSE_HEAD or call.closing is not OK_TRAILERS:
-                return done, reply
+                return done, Remainder(call, reply)
             framed = (SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size)) + reply
             if outbox.is_paused or not h2.reply(stream, RESPONSE_HEAD, framed, OK_TRAILERS):
-                return done, reply
+                return done, Remainder(call, reply)
             h2.release(stream)
             outbox.sent()
             done += 1
@@ -110,13 +121,6 @@ class Shortcut:
             durations.append(now - began)
             began = now
         return done, None
-
-
-async def _end(shared: ServerCall[bytes, bytes], result: bytes | BaseException, call: ServerCall[bytes, bytes]) -> None:
-    call.copy_metadata(shared)
-    if isinstance(result, BaseException):
-        raise result
-    await call.send_message(result)
 
 
 def _ignore(_: object) -> None:

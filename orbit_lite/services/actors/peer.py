@@ -18,7 +18,7 @@ from orbit_lite.converters.actors import read_call, write_result
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Attempt, InvocationReason, NodeId
 from orbit_lite.rpc import Cardinality, Channel, Metadata, PooledChannel, Unimplemented
-from orbit_lite.rpc.wire.metadata import NOTHING
+from orbit_lite.rpc.wire.metadata import NOTHING, as_metadata
 from orbit_lite.services.actors.stream import InvocationStream
 
 __all__ = ["INVOKE", "STREAM", "ActorPeer"]
@@ -71,7 +71,8 @@ class ActorPeer:
         if not self._has_stream_only or self._stream.losses != self._losses:
             began = monotonic()
             try:
-                return await self._channel.ask(self._invoke, call, timeout, NOTHING if metadata is None else metadata)
+                pairs = NOTHING if metadata is None else as_metadata(metadata)
+                return await self._channel.ask(self._invoke, call, timeout, pairs)
             except OrbitError as error:
                 error.method = _method_of(call)
                 if not isinstance(error, Unimplemented):

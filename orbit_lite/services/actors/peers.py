@@ -37,7 +37,7 @@ class ChannelSource(Protocol):
 class PeerStreams:
     """The Invoker of a running node.
 
-    node_id: our id. resolver: knows where the other nodes are; we ask it for each call, to find a node that has moved.
+    node_id: our id. resolver: knows where the other nodes are; we keep asking it, to find a node that has moved.
     config: the node's settings. name_home: returns the home that a reply names, given who answered and where.
     """
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import gc
 import logging
+import sys
+import weakref
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
@@ -242,6 +245,28 @@ async def test_statistics_of_calls_take_bounded_memory() -> None:
             await client.ask([framed(b"a")] * 20)
         stats = service.server.stats.method(PATH)
         assert max(len(stats.latency.new), len(stats.requests.new), len(stats.replies.new)) < BATCH
+
+
+@pytest.mark.skipif(sys.implementation.name != "cpython", reason="only CPython counts references")
+async def test_an_error_leaves_nothing_to_the_garbage_collector() -> None:
+    errors: list[weakref.ref[NetworkError]] = []
+
+    def remembered(error: NetworkError) -> NetworkError:
+        errors.append(weakref.ref(error))
+        return error
+
+    class Failing(Wishes):
+        def _grant(self, wish: bytes) -> bytes:
+            raise remembered(NetworkError("no way there"))
+
+    service = Failing()
+    async with connected(service) as client:
+        gc.disable()
+        try:
+            await client.ask([framed(b"a")])
+            assert (service.shortened, errors[-1]()) == (1, None)
+        finally:
+            gc.enable()
 
 
 async def test_a_guard_refuses_every_call_of_a_run_once() -> None:

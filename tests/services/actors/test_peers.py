@@ -14,10 +14,20 @@ from orbit_lite.actors import ActorConfig
 from orbit_lite.converters.actors import write_call, write_result
 from orbit_lite.errors import ConnectError, ConnectionLost, Executed, NodeNotFound
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId, TransactionContext
-from orbit_lite.rpc import CallContext, Channel, ConnectionPool, Metadata, Peer, current_call, current_metadata
+from orbit_lite.rpc import (
+    CallContext,
+    Channel,
+    ConnectionPool,
+    Metadata,
+    MetadataError,
+    Peer,
+    current_call,
+    current_metadata,
+)
 from orbit_lite.rpc.context import call_scope
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services import ActorsService, OrbitConnectionService, PeerStreams, TransactionPeers
+from orbit_lite.services.actors.peer import ActorPeer
 
 SELF, PEER = NodeId("n1"), NodeId("n2")
 
@@ -255,3 +265,12 @@ async def test_recorded_calls_and_two_phase_commit_are_critical(
     server = await serve(Telling.__new__(Telling))
     cluster.endpoints[PEER] = f"http://127.0.0.1:{server.port}"
     await peers.invoke(PEER, replace(request(method), call_id=call_id))
+
+
+async def test_metadata_that_cannot_be_sent_does_not_count_against_the_node(cluster: Cluster) -> None:
+    endpoint = await cluster.add(PEER)
+    async with ConnectionPool() as pool:
+        peer, call = ActorPeer(pool.channel(endpoint)), write_call(request().reference, "m", "[]")
+        with pytest.raises(MetadataError):
+            await peer.invoke(call, timeout=30.0, metadata=Metadata({"x!y": "1"}))
+        assert pool.stats.total_errors == 0
