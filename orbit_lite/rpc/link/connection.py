@@ -372,7 +372,7 @@ class Connection(asyncio.BufferedProtocol):
             self._expiry.add(exchange, expires)
         if not self.is_hurried:
             self._hurry()
-        if not outbox.is_answering and len(self.streams) == 1 and outbox.turn is None:
+        if not outbox.is_answering and len(self.streams) == 1 and outbox.turn is None and not outbox.is_busy:
             outbox.flush()  # nothing else is in flight, and this call sends nothing more
         else:
             outbox.sent()

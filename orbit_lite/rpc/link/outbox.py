@@ -1,7 +1,8 @@
 """Collects what the calls of a connection send, so that one system call serves many messages.
 
-If nothing else is in flight, the output leaves at once. Otherwise it leaves after a few messages or at the end of the
-event loop's turn, whichever comes first, so that the peer can work while we make the next messages.
+If nothing else is in flight and calls have come one by one, the output leaves at once. Otherwise it leaves after a few
+messages or at the end of the event loop's turn, whichever comes first, so that the peer can work while we make the next
+messages.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ class Outbox:
     """Hands the output of `h2` to the transport. streams: the open ones."""
 
     __slots__ = (
+        "_calls",
         "_h2",
         "_has_flushed",
         "_loop",
@@ -35,6 +37,7 @@ class Outbox:
         "_unsent",
         "batch",
         "is_answering",
+        "is_busy",
         "is_paused",
         "is_reading",
         "transport",
@@ -57,6 +60,9 @@ class Outbox:
         self.batch = FIRST_BATCH
         #: The callback at the end of this turn of the loop, if one is due.
         self.turn: asyncio.Handle | None = None
+        #: Whether several calls came in the last such turn. Then the next call probably has others behind it.
+        self.is_busy = False
+        self._calls = 0  # in this turn
         self._unsent = 0
         self._has_flushed = False
 
@@ -82,7 +88,8 @@ class Outbox:
             self.turn = self._loop.call_soon(self._end_turn)
             self._has_flushed = False
         self._unsent += weight
-        if self._unsent >= BATCH or (not self._has_flushed and len(self._streams) <= 1):
+        self._calls += weight == CALL
+        if self._unsent >= BATCH or (not self._has_flushed and not self.is_busy and len(self._streams) <= 1):
             self._has_flushed = True
             self.flush()
 
@@ -101,5 +108,6 @@ class Outbox:
 
     def _end_turn(self) -> None:
         self.turn = None
+        self.is_busy, self._calls = self._calls > 1, 0
         self.batch = FIRST_BATCH
         self.flush()
