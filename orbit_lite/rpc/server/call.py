@@ -52,14 +52,9 @@ def _undecodable(error: OrbitError) -> Internal:
     return Internal(f"the request cannot be decoded: {error.message}")
 
 
-def _recorder(sizes: Histogram, method: Method) -> Callable[[int], None]:
-    """Return a size recorder. Unary calls have few, and `ServerCall.count` takes care of them."""
-    return sizes.new.append if method.is_unary else sizes.record
-
-
-def _measured(read: Callable[[bytes], Any], sizes: Histogram, method: Method) -> Callable[[bytes], Any]:
+def _measured(read: Callable[[bytes], Any], sizes: Histogram) -> Callable[[bytes], Any]:
     """Return `read`, but let it record the size of each message."""
-    record = _recorder(sizes, method)
+    record = sizes.new.append
 
     def measure(data: bytes) -> Any:
         record(len(data))
@@ -85,12 +80,17 @@ class ServedMethod:
         self.decode: Callable[[bytes], Any] = decoder(method.request_type)
         write, record = encoder(method.reply_type), None
         if stats is not None:
-            self.decode = _measured(self.decode, stats.requests, method)
-            record = _recorder(stats.replies, method)
+            self.decode = _measured(self.decode, stats.requests)
+            record = stats.replies.new.append
         #: Encodes a reply and adds its prefix.
         self.frame: Callable[[object], bytes] = framer(write, max_size, record=record)
         #: The same for callers that accept compressed messages, or None if this server does not compress.
         self.frame_packed = framer(write, max_size, packed=True, record=record) if packed else None
+
+    def sort_in(self) -> None:
+        """Sort the recorded sizes into their buckets if there are many. A stream calls this every few messages."""
+        if self.stats is not None and len(self.stats.requests.new) + len(self.stats.replies.new) >= BATCH:
+            self.stats.sort_in()
 
 
 class ServerCall(Generic[Q, R]):
@@ -290,6 +290,7 @@ class ServerCall(Generic[Q, R]):
         return message
 
     async def _next(self) -> bytes | None:
+        self._served.sort_in()
         await self.stream.share()
         try:
             message = await self._intake.next()
@@ -346,9 +347,11 @@ class ServerCall(Generic[Q, R]):
             if self.stream.send_now(framed):
                 self._sent += 1
                 return
-        if self.hold(message):
+        elif self.hold(message):
             return
-        framed = self._frame(message)
+        else:
+            framed = self._frame(message)
+        self._served.sort_in()
         await self._take_turn(framed)
         async with self._sending:
             self._may_send_now = False  # another message must not get into the middle of this one

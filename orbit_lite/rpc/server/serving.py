@@ -131,7 +131,8 @@ class Server:
         self._max_size = self.config.max_message_size
         self._packed = self.config.compression is not None
         # Interceptors, spans, load reports and compression need the `ServerCall` of each call.
-        self._has_shortcuts = not (self._interceptors or self._tracing or self._reporter or self._packed)
+        sees_each = self._interceptors or self._tracing or self._reporter or self._packed
+        self._has_shortcuts = not sees_each and any(route.shortcut for route in self._routes.values())
         self._upkeep = Upkeep(self.config, most_files())
         self._was_full = False
         self._load = Load(self.config.max_waiting, self._overloaded)

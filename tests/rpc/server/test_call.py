@@ -28,6 +28,7 @@ from orbit_lite.rpc import (
     deadline_scope,
 )
 from orbit_lite.rpc.link.stream import BURST
+from orbit_lite.telemetry.metrics import BATCH
 
 if TYPE_CHECKING:
     from tests.rpc.conftest import Served
@@ -393,3 +394,25 @@ async def test_a_handler_loop_over_requests_that_are_there_lets_others_run(serve
         await call.send_all(StringValue("x") for _ in range(6 * BURST))
         assert await call.recv_message() is None
     assert len(turns) >= 4
+
+
+@pytest.mark.parametrize("cardinality", [Cardinality.STREAM_UNARY, Cardinality.UNARY_STREAM])
+async def test_the_sizes_of_a_long_stream_are_counted_in_bounded_memory(serve: Serve, cardinality: Cardinality) -> None:
+    many = [StringValue("x")] * (3 * BATCH)
+    unsorted: list[int] = []
+
+    async def handler(stream: Any) -> None:
+        async for _ in stream:
+            pass
+        for message in many if cardinality.server_streaming else many[:1]:
+            await stream.send_message(message)
+        unsorted.append(len(stats.requests.new) + len(stats.replies.new))
+
+    served = await serve(handler, cardinality)
+    stats = served.server.stats.method(PATH)
+    async with served.call() as call:
+        await call.send_all(many if cardinality.client_streaming else many[:1])
+        async for _ in call:
+            pass
+    assert unsorted[0] < BATCH + 2 * BURST
+    assert stats.requests.count + stats.replies.count == len(many) + 1
