@@ -483,7 +483,13 @@ class Connection(asyncio.BufferedProtocol):
 
     def process(self, event: events.Event) -> None:
         """Handle one event from the peer."""
-        if isinstance(event, events.ResponsesReceived):
+        if isinstance(event, events.RequestReceived):
+            if event.stream.can_send:
+                self._accept(self.adopt(event.stream, event.block, event.data, event.size, event.ends))
+            else:  # the peer reset it in the same read, so nobody waits for an answer
+                self.give_back(event.stream, event.size)
+                self.h2.release(event.stream)
+        elif isinstance(event, events.ResponsesReceived):
             self.has_answered = True
             if deliver(event, self):
                 self._released()
@@ -492,7 +498,7 @@ class Connection(asyncio.BufferedProtocol):
                 if h2.can_send:
                     self._accept(self.adopt(h2, event.head, data))
                 else:
-                    self.h2.release(h2)  # the peer reset it in the same read, so nobody waits for an answer
+                    self.h2.release(h2)
         elif isinstance(event, events.DataReceived):
             self.has_answered = True
             owner: Stream | None = event.stream.owner
@@ -500,15 +506,6 @@ class Connection(asyncio.BufferedProtocol):
                 owner.on_data(event.data, event.size, event.ends)
             else:
                 self.give_back(event.stream, event.size)
-        elif isinstance(event, events.RequestReceived):
-            if event.stream.can_send:
-                stream = self.streams[event.stream.id] = Stream(self, event.stream)
-                stream.on_headers(event.block, ends=False)
-                stream.on_data(event.data, event.size, event.ends)
-                self._accept(stream)
-            else:
-                self.give_back(event.stream, event.size)
-                self.h2.release(event.stream)
         elif isinstance(event, events.HeadersReceived):
             owner = event.stream.owner
             if owner is not None:  # without an owner nobody needs the trailers
@@ -517,10 +514,10 @@ class Connection(asyncio.BufferedProtocol):
         else:
             self._process_rare(event)
 
-    def adopt(self, h2: Http2Stream, head: HeaderBlock, data: bytes) -> Stream:
-        """Return the stream for one request of a run."""
+    def adopt(self, h2: Http2Stream, head: HeaderBlock, data: bytes, size: int = 0, ends: bool = True) -> Stream:
+        """Return the stream for a new request. See `RequestReceived`; the defaults are those of a run."""
         stream = self.streams[h2.id] = Stream(self, h2)
-        stream.on_whole(head, data, None)
+        stream.on_request(head, data, size, ends)
         return stream
 
     def _process_rare(self, event: events.Event) -> None:

@@ -81,6 +81,14 @@ class Stream:
 
     # ---------------------------------------------------------------- called by the connection
 
+    def on_request(self, head: HeaderBlock, data: bytes, size: int, ends: bool) -> None:
+        """Store what the peer has opened the stream with. See `on_data`."""
+        self.head = head
+        self.receive_ended = ends
+        if data:
+            self._has_body = True
+            self._data = [(data, size)]
+
     def on_headers(self, block: HeaderBlock, ends: bool) -> None:
         """Store a header block: the first is the message's head, the second its trailers. ends: nothing follows."""
         if self.head is None:
@@ -109,8 +117,8 @@ class Stream:
         if self._waiters:
             self._wake()
 
-    def on_whole(self, head: HeaderBlock, data: bytes, tail: HeaderBlock | None) -> None:
-        """Store a complete request or response. Its flow control is settled already."""
+    def on_whole(self, head: HeaderBlock, data: bytes, tail: HeaderBlock) -> None:
+        """Store a complete response. Its flow control is settled already."""
         self.head = head
         self.tail = tail
         self._has_body = True
