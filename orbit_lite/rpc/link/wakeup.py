@@ -10,11 +10,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Generator, Iterable
 from contextvars import Context
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 from orbit_lite.fast import FAST
 
 __all__ = ["Wakeup", "fire_all"]
+
+#: For speed: a task that wakes up asks a future for its result, and one of asyncio's own answers without Python code.
+#: It needs no real loop, since nobody waits for it.
+_FINISHED: asyncio.Future[None] = asyncio.Future(loop=cast(Any, SimpleNamespace(get_debug=bool)))
+_FINISHED.set_result(None)
 
 
 class Wakeup:
@@ -35,7 +41,7 @@ class Wakeup:
         if not self.is_done:
             self.is_done = True
             if self._context is not None:
-                self._context.run(self._callback, self)  # type: ignore[arg-type]  # both are set together
+                self._context.run(self._callback, _FINISHED)  # type: ignore[arg-type]  # both are set together
 
     def fire_soon(self) -> None:
         """Continue the task in the loop's next turn; do nothing if it already continues."""

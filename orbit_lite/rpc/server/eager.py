@@ -82,9 +82,11 @@ class ParkedTask:
         else:
             self._gate.fire()  # does nothing if the task was cancelled during the step: it wakes up anyway
 
-    def _resume(self, wakeup: Wakeup) -> None:
+    def _resume(self, _future: object) -> None:
         """Run the coroutine's next step, unless the task was cancelled and so runs the rest itself."""
-        if self._lent is None or self._lent[2] is not wakeup or self._gate.done():
+        if self._lent is None or self._gate.done():
+            return
+        if not self._lent[2].is_done:  # this call is late: it was meant for an earlier wait
             return
         (steps, context, _), self._lent, waits_for = self._lent, None, _ENDED
         _enter_task(self._loop, self.task)
