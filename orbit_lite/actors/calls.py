@@ -27,15 +27,11 @@ __all__ = ["RUNNING", "SEEKING", "ActorCall", "Stage", "call_ids", "current_call
 
 #: The call whose method or hook runs now, also in the tasks that it started.
 current_call: contextvars.ContextVar[ActorCall | None] = contextvars.ContextVar("orbit_lite.actor_call", default=None)
-#: For speed: ids are made this many at a time.
-_IDS = 64
 
 
 def call_ids() -> Iterator[str]:
     """Return an endless supply of globally unique call ids."""
-    prefix = secrets.token_urlsafe(9)
-    batches = ([f"{prefix}-{number}" for number in range(first, first + _IDS)] for first in itertools.count(1, _IDS))
-    return itertools.chain.from_iterable(batches)
+    return map(f"{secrets.token_urlsafe(9)}-".__add__, map(repr, itertools.count(1)))
 
 
 class Stage(enum.Enum):

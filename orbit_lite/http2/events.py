@@ -43,7 +43,7 @@ class HeadersReceived:
 class RequestReceived(HeadersReceived):
     """The header block of a request, which opens a stream, with the DATA that arrived in the same read.
 
-    size: as in DataReceived.
+    size: as in DataReceived; 0 for a small complete request, whose DATA is back in the windows already.
     """
 
     __slots__ = ("data", "size")
