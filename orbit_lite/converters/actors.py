@@ -173,7 +173,7 @@ def write_result(value: JsonText) -> bytes:
 
 @lru_cache(_REMEMBERED)
 def home_field(node_id: NodeId, url: str) -> bytes:
-    """Return what names the actor's home at the end of an InvokeResponse. It replaces any home that is named before."""
+    """Return the field `home` of an InvokeResponse. Append it to a response, and it replaces any earlier home."""
     return codec.encode(InvokeResponse(home=ActorHome(str(node_id), url)))
 
 

@@ -31,7 +31,6 @@ LAST_STREAM_ID = (1 << 31) - 1
 
 #: Most streams to remember that we reset and that may still receive frames.
 _REMEMBERED = 4096
-_LAST_HEADERS = END_HEADERS | END_STREAM
 
 
 class Connection:
@@ -296,7 +295,7 @@ class Connection:
         if opening.write is not None and closing.write is not None:
             out += opening.write(opening.word, END_HEADERS, number, opening.block, size << 8, 0, number)
             out += data
-            out += closing.write(closing.word, _LAST_HEADERS, number, closing.block)
+            out += closing.write(closing.word, END_HEADERS | END_STREAM, number, closing.block)
         else:
             self._send_block(number, opening.block, 0)
             out += HEAD.pack(size << 8, 0, number) + data

@@ -91,7 +91,7 @@ class NodeId:
     def __str__(self) -> str:
         return f"({self.namespace}:{self.key})"
 
-    # For speed: those of the dataclass make tuples, and each forwarded call looks its node up several times.
+    # For speed: the dataclass's own two methods make tuples, and each forwarded call looks its node up several times.
     def __hash__(self) -> int:
         return hash(self.key)
 

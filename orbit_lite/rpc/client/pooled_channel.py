@@ -128,7 +128,7 @@ class PooledChannel:
         if method.stats is None:
             method.stats = self._endpoint.calls.method(method.path)
         sender: Sender = self
-        if self._endpoint.admission.is_active:  # only a `_PooledCaller` asks it
+        if self._endpoint.admission.is_active:  # admission needs state for each call
             sender = self.caller(None, method, now := time.monotonic(), now + timeout)
         ask = self._ask_again if self._retry else reply_of
         if (tracing := self.target.tracing) is not None and tracing.wants():

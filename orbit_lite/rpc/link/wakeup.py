@@ -57,7 +57,7 @@ class Wakeup:
             self.result()
             return iter(())  # type: ignore[return-value]  # `await` takes any iterator, and a generator costs more
         self._asyncio_future_blocking = True
-        return iter((self,))  # type: ignore[return-value]
+        return iter((self,))  # type: ignore[return-value]  # the same
 
     def add_done_callback(self, callback: Callable[[Any], object], *, context: Context | None = None) -> None:
         """Set the callback that continues the task. The task itself calls this."""

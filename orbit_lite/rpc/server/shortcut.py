@@ -30,7 +30,7 @@ from orbit_lite.telemetry.metrics import BATCH, MethodStats
 
 __all__ = ["Shortcut"]
 
-#: Runs that go to the handler directly after one that the shortcut could not even begin, since trying takes time.
+#: If the shortcut declines the first request of a run, it skips this many runs, since trying takes time.
 PAUSE = 16
 _PREFIX_SIZE = PREFIX.size
 

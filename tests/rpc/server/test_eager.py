@@ -324,8 +324,13 @@ async def test_a_message_does_not_hide_a_cancellation_at_the_same_moment(parked:
 
 
 async def test_a_task_that_is_cancelled_in_the_step_after_a_message_is_not_parked_again() -> None:
-    loop, asked = asyncio.get_running_loop(), list[ParkedTask]()
-    parked, message = ParkedTask(loop, lambda task: not asked.append(task)), Wakeup(loop)  # type: ignore[func-returns-value]
+    loop, asked = asyncio.get_running_loop(), []
+
+    def park(task: ParkedTask) -> bool:
+        asked.append(task)
+        return True
+
+    parked, message = ParkedTask(loop, park), Wakeup(loop)
     await asyncio.sleep(0)
 
     async def work() -> None:
@@ -357,7 +362,8 @@ async def test_a_late_message_for_one_coroutine_does_not_wake_the_next() -> None
 
     assert not await lend(parked, work(first))
     loop.call_soon(in_this_order)
-    await asyncio.sleep(0.001)
+    for _ in range(3):  # turns of the loop
+        await asyncio.sleep(0)
     assert seen == []
     await fire(second)
     assert seen == [second]

@@ -113,9 +113,9 @@ class Client:
         self._head = head
         self._next_id = 1
 
-    def send(self, requests: Sequence[bytes]) -> dict[int, list[object]]:
+    def send(self, requests: Sequence[bytes]) -> dict[int, list[Any]]:
         frames: list[Frame] = []
-        answers: dict[int, list[object]] = {}
+        answers: dict[int, list[Any]] = {}
         for data in requests:
             stream_id, self._next_id = self._next_id, self._next_id + 2
             frames.append(HeadersFrame(stream_id, self.peer.encoder.encode(self._head), flags=["END_HEADERS"]))
@@ -127,7 +127,7 @@ class Client:
         self.peer.send(*frames, PingFrame(0))
         return answers
 
-    async def ask(self, requests: Sequence[bytes]) -> list[list[object]]:
+    async def ask(self, requests: Sequence[bytes]) -> list[list[Any]]:
         """Return the header blocks and the DATA of each response."""
         answers = self.send(requests)
         waiting = {0, *answers}
@@ -202,7 +202,7 @@ async def test_the_size_limit_holds_for_small_messages_too(data: bytes) -> None:
 
     async with connected(Doubling(), config=ServerConfig(max_message_size=100, max_queue_time=None)) as client:
         [[trailers]] = await client.ask([data])
-    assert ("grpc-status", "8") in trailers  # type: ignore[operator]
+    assert ("grpc-status", "8") in trailers
 
 
 async def test_a_reply_waits_for_the_window_of_its_stream() -> None:
@@ -280,7 +280,7 @@ async def test_a_guard_refuses_every_call_of_a_run_once() -> None:
     async with connected(service, ("who", "me"), guard=guard) as client:
         is_open = False
         answers = await client.ask([framed(b"a")] * 3)
-    assert [("grpc-status", "7") in trailers for [trailers] in answers] == [True] * 3  # type: ignore[operator]
+    assert [("grpc-status", "7") in trailers for [trailers] in answers] == [True] * 3
     assert (service.log, refusals) == ([], ["me"] * 3)
 
 
@@ -318,7 +318,7 @@ async def test_a_draining_server_takes_no_shortcut() -> None:
     async with connected(service) as client:
         service.server._draining = True  # as before its GOAWAY
         [[trailers]] = await client.ask([framed(b"a")])
-    assert ("grpc-message", "draining") in trailers  # type: ignore[operator]
+    assert ("grpc-message", "draining") in trailers
 
 
 async def test_a_connection_whose_calls_take_the_shortcut_is_not_idle() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -125,11 +126,13 @@ async def test_a_node_that_has_moved_is_called_at_its_new_address(
     await until(lambda: cluster.services[old].in_flight == 0)
 
 
-async def test_forwarded_calls_follow_a_node_that_has_moved(cluster: Cluster, peers: PeerStreams) -> None:
+async def test_forwarded_calls_follow_a_node_that_has_moved(
+    cluster: Cluster, peers: PeerStreams, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("orbit_lite.services.actors.peers.monotonic", itertools.count().__next__)  # seconds pass
     call, endpoints = write_call(request().reference, "m", "[]"), []
     for _ in range(2):
         endpoints.append(await cluster.add(PEER))
-        await asyncio.sleep(0.02)  # an address is used for 10 ms
         await peers.pass_on(PEER, call, attempts=1, timeout=30.0)
     assert cluster.dialled == endpoints
 
