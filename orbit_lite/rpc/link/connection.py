@@ -456,7 +456,8 @@ class Connection(asyncio.BufferedProtocol):
         if self._expiry is not None:
             self._expiry.stop()
         self.inbox.close()
-        for timer in (self.outbox.turn, self._retirement, self._refusal):
+        self.outbox.close()
+        for timer in (self._retirement, self._refusal):
             if timer is not None:
                 timer.cancel()
         self._news.wake()
@@ -551,6 +552,8 @@ class Connection(asyncio.BufferedProtocol):
     def _goaway(self, event: events.GoAwayReceived) -> None:
         log.debug("< GOAWAY %s from %s", ErrorCode.name_of(event.code), self.peer)
         self.goaway = event
+        if self.settings.client and self.ended is None:
+            self.outbox.hush()
         for stream in list(self.streams.values()):
             if self.settings.client and stream.h2.id > event.last_stream_id:
                 stream.fail(

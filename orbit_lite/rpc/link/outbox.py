@@ -12,6 +12,7 @@ from collections.abc import Sized
 
 from orbit_lite.http2.connection import Connection as Http2
 from orbit_lite.http2.streams import Stream as Http2Stream
+from orbit_lite.rpc.link.hush import Hush
 
 __all__ = ["CALL", "FIRST_BATCH", "MESSAGE", "Outbox"]
 
@@ -32,6 +33,7 @@ class Outbox:
         "_calls",
         "_h2",
         "_has_flushed",
+        "_hush",
         "_loop",
         "_streams",
         "_unsent",
@@ -65,6 +67,7 @@ class Outbox:
         self._calls = 0  # in this turn
         self._unsent = 0
         self._has_flushed = False
+        self._hush: Hush | None = None
 
     def room(self, stream: Http2Stream) -> int:
         """Return how many bytes a stream may send now."""
@@ -74,8 +77,22 @@ class Outbox:
         """Hand the collected output to the transport, unless its buffer is full."""
         self._unsent = 0
         transport = self.transport
-        if transport is not None and self._h2.out and not self.is_paused and not transport.is_closing():
+        if transport is None or not self._h2.out or self.is_paused or transport.is_closing():
+            return
+        if self._hush is None or not self._hush.holds():
             transport.write(self._h2.take_output())
+
+    def hush(self) -> None:
+        """From now on, let frames that no call needs wait while the peer sends: see `Hush`."""
+        self._hush = self._hush or Hush(self._loop, self._h2, self.flush)
+
+    def close(self) -> None:
+        """Cancel what would send later."""
+        if self.turn is not None:
+            self.turn.cancel()
+        if self._hush is not None:
+            self._hush.stop()
+            self._hush = None  # breaks the reference cycle
 
     def sent(self, weight: int = CALL) -> None:
         """Note that a call has added to the output."""
