@@ -21,7 +21,7 @@ from orbit_lite.http2.frames import END_HEADERS, END_STREAM, HEAD
 from orbit_lite.http2.http2_config import DEFAULT_WINDOW, Http2Config
 from orbit_lite.http2.lending import Lending, first_window
 from orbit_lite.http2.settings import LARGEST_WINDOW, PeerSettings
-from orbit_lite.http2.streams import Stream
+from orbit_lite.http2.streams import CLOSED, Stream
 from orbit_lite.http2.windows import PROBE, BandwidthProbe
 
 __all__ = ["LAST_STREAM_ID", "Connection"]
@@ -31,6 +31,8 @@ LAST_STREAM_ID = (1 << 31) - 1
 
 #: Most streams to remember that we reset and that may still receive frames.
 _REMEMBERED = 4096
+#: Most connections reset no stream, and share this.
+_NO_IDS: dict[int, None] = {}
 
 
 class Connection:
@@ -86,8 +88,9 @@ class Connection:
         self.is_ready = False
         #: Whether the peer broke a rule. Nothing more is read then; ConnectionFailed has the reason.
         self.has_failed = False
-        #: Open streams by id.
-        self.streams: dict[int, Stream] = {}
+        #: Open streams by id. For speed, a bare stream has no object until `find` makes one: its request is complete,
+        #: and nothing else has happened on it.
+        self.streams: dict[int, Stream | None] = {}
         #: Number of streams that this side opens at once: as many as the peer allows, unless a user lowers it.
         self.most_streams = self.peer.max_concurrent_streams
         #: Number of the peer's streams that were not released yet.
@@ -110,7 +113,7 @@ class Connection:
         #: The last stream id that our GOAWAY named.
         self.goaway_sent: int | None = None
         #: Ids of streams that we reset, oldest first. Their frames may still arrive.
-        self.reset_ids: dict[int, None] = {}
+        self.reset_ids = _NO_IDS
         #: Whether a user waits for the connection's window.
         self.is_blocked = False
         #: Number of acknowledgements in `out`.
@@ -168,6 +171,25 @@ class Connection:
         self._frames_sent = 0
         return out
 
+    # ---------------------------------------------------------------- streams
+
+    def find(self, stream_id: int) -> Stream | None:
+        """Return an open stream, or None. A bare one gets its object."""
+        stream = self.streams.get(stream_id, CLOSED)
+        if stream is None:
+            stream = self.streams[stream_id] = Stream(stream_id, self.peer.initial_window_size, self.stream_window)
+            if self.is_client:
+                stream.can_send = False
+            else:
+                stream.got_head, stream.can_receive = True, False
+        return None if stream is CLOSED else stream
+
+    def remove(self, stream_id: int) -> Stream | None:
+        """Remove a stream that was reset, and return it. Return None if it is not open."""
+        stream = self.find(stream_id)
+        self.streams.pop(stream_id, None)
+        return stream
+
     # ---------------------------------------------------------------- sending
 
     @property
@@ -199,8 +221,11 @@ class Connection:
         stream.can_send = not end
         return stream
 
-    def open_whole(self, fields: Fields, data: bytes) -> Stream | None:
-        """Open a stream with a header block and all its DATA, or return None and send nothing if that is impossible."""
+    def open_whole(self, fields: Fields, data: bytes) -> int | None:
+        """Open a bare stream with a header block and all its DATA, and return its id.
+
+        Return None and send nothing if that is impossible.
+        """
         size = len(data)
         peer = self.peer
         if (
@@ -216,7 +241,7 @@ class Connection:
         if opening is None or opening.fields is not fields or opening.lexicon is not self.encoder.lexicon:
             opening = self._opening = ReadyBlock(self.encoder, fields, before_data=True)
         self._next_id = number + 2
-        stream = self.streams[number] = Stream(number, peer.initial_window_size, self.stream_window)
+        self.streams[number] = None
         if opening.write is not None:
             out += opening.write(opening.word, END_HEADERS, number, opening.block, size << 8, END_STREAM, number)
         else:
@@ -225,8 +250,7 @@ class Connection:
         out += data
         self._frames_sent += 1
         self.send_window -= size
-        stream.can_send = False
-        return stream
+        return number
 
     def send_headers(self, stream: Stream, fields: Fields, *, end: bool = False) -> None:
         """Send a header block. Raises LocalProtocolError if this side has ended the stream."""
@@ -275,19 +299,19 @@ class Connection:
         if end:
             self._end_sending(stream)
 
-    def reply(self, stream: Stream, head: Fields, data: bytes, tail: Fields) -> bool:
+    def reply(self, number: int, head: Fields, data: bytes, tail: Fields) -> bool:
         """Send a whole response: header block, DATA, trailers. Return False and send nothing if that is impossible.
 
-        Raises LocalProtocolError if this side has ended the stream.
+        number: the stream's id. Raises LocalProtocolError if this side has ended the stream.
         """
-        if not stream.can_send:
+        stream, size, peer = self.streams.get(number, CLOSED), len(data), self.peer
+        if stream is not None and not stream.can_send:
             raise LocalProtocolError("response after the end of the stream")
-        size = len(data)
-        if size > stream.send_window or size > self.send_window or size > self.peer.max_frame_size:
+        window = peer.initial_window_size if stream is None else stream.send_window
+        if size > window or size > self.send_window or size > peer.max_frame_size:
             return False
-        stream.send_window -= size
         self.send_window -= size
-        opening, closing, number, out = self._opening, self._closing, stream.id, self.out
+        opening, closing, out = self._opening, self._closing, self.out
         if opening is None or opening.fields is not head or opening.lexicon is not self.encoder.lexicon:
             opening = self._opening = ReadyBlock(self.encoder, head, before_data=True)
         if closing is None or closing.fields is not tail or closing.lexicon is not self.encoder.lexicon:
@@ -301,10 +325,12 @@ class Connection:
             out += HEAD.pack(size << 8, 0, number) + data
             self._send_block(number, closing.block, END_STREAM)
         self._frames_sent += 1
-        stream.can_send = False
-        if not stream.can_receive:  # the same as `finish`, without the cost of a call; also in whole.py
-            del self.streams[number]
-            self.budgets.finished += 1
+        if stream is not None:
+            stream.can_send = False
+            if stream.can_receive:
+                return True
+        del self.streams[number]  # the same as `finish`, without the cost of a call; also in whole.py
+        self.budgets.finished += 1
         return True
 
     def _send_block(self, stream_id: int, block: bytes, flags: int) -> None:
@@ -334,18 +360,19 @@ class Connection:
 
     def reset(self, stream: Stream, code: int) -> None:
         """End a stream at once by RST_STREAM. Does nothing if it is closed."""
-        if self.streams.pop(stream.id, None) is not None:
+        if self.remove(stream.id) is not None:
             stream.can_send = stream.can_receive = False
             self.out += wire.reset_frame(stream.id, code)
             self.remember(stream.id)
 
     def remember(self, stream_id: int) -> None:
         """Remember a stream that we reset, since its frames may still arrive."""
-        self.reset_ids[stream_id] = None
-        if len(self.reset_ids) > _REMEMBERED:
-            del self.reset_ids[next(iter(self.reset_ids))]
+        ids = self.reset_ids = self.reset_ids or {}
+        ids[stream_id] = None
+        if len(ids) > _REMEMBERED:
+            del ids[next(iter(ids))]
 
-    def release(self, stream: Stream) -> bool:
+    def release(self, stream_id: int) -> bool:
         """Free the place of the peer's stream, since the work on it has ended. Call this once for each.
 
         Return whether other streams got its window, so that there is output.
@@ -353,7 +380,7 @@ class Connection:
         self.held -= 1
         if self._lending is None:
             return False
-        self._lending.end(stream.id)
+        self._lending.end(stream_id)
         return self._lend()
 
     def consumed(self, stream: Stream, size: int) -> None:
@@ -470,7 +497,7 @@ class Connection:
             self.stream_window = window
             self.out += wire.settings_frame([(names.INITIAL_WINDOW_SIZE, window)])
             self.settings_sent = self.now
-            for stream in self.streams.values():
+            for stream in filter(None, self.streams.values()):
                 stream.receive_window += change
         whole = max(self.connection_window, min(4 * window, 2 * self.config.largest_window, LARGEST_WINDOW))
         if whole > self.connection_window:

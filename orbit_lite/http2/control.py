@@ -41,12 +41,12 @@ def _read_reset(h2: Connection, events: list[Event], stream_id: int, flags: int,
         raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"RST_STREAM of {len(payload)} bytes")
     if h2.is_idle(stream_id):
         raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"RST_STREAM on idle stream {stream_id}")
-    stream = h2.streams.pop(stream_id, None)
+    stream = h2.remove(stream_id)
     if stream is None:
         return
     is_unanswered = stream.can_send and not stream.was_answered
     stream.can_send = stream.can_receive = False
-    events.append(StreamReset(stream, UINT32.unpack(payload)[0], by_peer=True))
+    events.append(StreamReset(stream, UINT32.unpack(payload)[0]))
     if is_unanswered and not h2.is_client:
         h2.budgets.reset(h2.now)
 
@@ -84,7 +84,7 @@ def _read_settings(h2: Connection, events: list[Event], stream_id: int, flags: i
 
 
 def _change_windows(h2: Connection, events: list[Event], change: int) -> None:
-    for stream in h2.streams.values():
+    for stream in filter(None, h2.streams.values()):
         stream.send_window += change
         if stream.send_window > LARGEST_WINDOW:
             raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "SETTINGS_INITIAL_WINDOW_SIZE overflows a window")
@@ -135,7 +135,7 @@ def _read_window_update(h2: Connection, events: list[Event], stream_id: int, fla
             h2.is_blocked = False
             events.append(WindowOpened(None))
         return
-    stream = h2.streams.get(stream_id)
+    stream = h2.find(stream_id)
     if stream is None:
         if h2.is_idle(stream_id):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"WINDOW_UPDATE on idle stream {stream_id}")

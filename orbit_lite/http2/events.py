@@ -24,7 +24,7 @@ __all__ = [
     "WindowOpened",
 ]
 
-Run: TypeAlias = list[tuple[Stream, bytes]]
+Run: TypeAlias = list[tuple[int, bytes]]
 
 # Plain classes with slots, since each call creates two or three: frozen dataclasses would take three times as long.
 
@@ -57,9 +57,9 @@ class RequestReceived(HeadersReceived):
 
 
 class RequestsReceived:
-    """A run of small, complete requests with the same header block: the stream and the DATA of each.
+    """A run of small, complete requests with the same header block: the stream id and the DATA of each.
 
-    The windows have that DATA back already.
+    The streams are bare, see `Connection.streams`. The windows have that DATA back already.
     """
 
     __slots__ = ("head", "run")
@@ -70,7 +70,7 @@ class RequestsReceived:
 
 
 class ResponsesReceived:
-    """The same for responses, which also have the same trailers."""
+    """The same for responses, which also have the same trailers. Their streams are closed."""
 
     __slots__ = ("head", "run", "tail")
 
@@ -96,14 +96,19 @@ class DataReceived:
 
 
 class StreamReset:
-    """The stream was reset: by the peer, or by this side because the peer broke a rule (`stream.fault`)."""
+    """The stream was reset. fault: the rule that the peer broke, if this side has reset it; None if the peer has."""
 
-    __slots__ = ("by_peer", "code", "stream")
+    __slots__ = ("code", "fault", "stream")
 
-    def __init__(self, stream: Stream, code: int, by_peer: bool) -> None:
+    def __init__(self, stream: Stream, code: int, fault: str | None = None) -> None:
         self.stream = stream
         self.code = code
-        self.by_peer = by_peer
+        self.fault = fault
+
+    @property
+    def by_peer(self) -> bool:
+        """Whether the peer has reset it."""
+        return self.fault is None
 
 
 class WindowOpened:

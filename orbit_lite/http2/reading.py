@@ -32,7 +32,7 @@ from orbit_lite.http2.frames import (
     UINT32,
 )
 from orbit_lite.http2.streams import Stream
-from orbit_lite.http2.whole import read_requests, read_responses
+from orbit_lite.http2.whole import Pattern, pattern_at
 from orbit_lite.http2.windows import PROBE
 
 __all__ = ["FrameReader"]
@@ -65,6 +65,7 @@ class FrameReader:
         "_events",
         "_frame_since",
         "_gaps",
+        "_pattern",
         "_pending",
         "_pending_at",
         "_requests",
@@ -80,6 +81,7 @@ class FrameReader:
         self._events = _NONE  # what the current call of `receive` or `handle_timer` returns
         self._requests = _NO_REQUESTS  # requests in `_events` that still take DATA from the same read
         self._decoder = HeaderDecoder(connection.memory)
+        self._pattern: Pattern | None = None  # of the last run
         self._gaps: tuple[range, ...] = ()  # ids that the peer skipped: closed, but never opened (RFC 9113 §5.1.1)
         self._pending = b""  # the beginning of an incomplete frame; with has_more, everything from _pending_at on
         self._pending_at = 0
@@ -198,12 +200,15 @@ class FrameReader:
 
     def _read_frames(self, data: bytes, at: int, events: list[Event]) -> int:
         """Read all complete frames from `at` on. Return where the rest begins."""
-        h2 = self.connection
+        h2, size, pattern = self.connection, len(data), self._pattern
+        last_turn, requests = at + _TURN_BYTES, 0
+        if pattern is not None and pattern.recall is self._decoder.recall and data.startswith(pattern.first.start, at):
+            held = h2.held
+            if self._block is None and (at := pattern.read(h2, events, data, at, _TURN_REQUESTS)) == size:
+                return at
+            requests = h2.held - held
         streams, budgets, largest = h2.streams, h2.budgets, h2.config.max_frame_size
         unpack = HEAD.unpack_from
-        size = len(data)
-        last_turn = at + _TURN_BYTES
-        requests = 0
         while size - at >= 9:
             word, flags, stream_id = unpack(data, at)
             kind = word & 0xFF
@@ -221,19 +226,17 @@ class FrameReader:
                 if kind == DATA and h2.is_ready:
                     if end - begin >= _CHEAP:
                         last_turn += end - begin
-                    self._read_data(streams.get(stream_id), stream_id, flags, data, begin, end)
+                    self._read_data(streams.get(stream_id) or h2.find(stream_id), stream_id, flags, data, begin, end)
                 elif kind == HEADERS and h2.is_ready:
                     if requests >= _TURN_REQUESTS:  # checked here, so that the earlier requests get their DATA
                         self.has_more = True
                         return begin - 9
-                    whole, held, recall = begin - 9, h2.held, self._decoder.recall
-                    if flags == END_HEADERS and h2.is_client:
-                        whole = read_responses(h2, recall, events, data, begin=whole, end=end, until=last_turn)
-                    elif flags == END_HEADERS:
-                        most = _TURN_REQUESTS - requests
-                        whole = read_requests(
-                            h2, recall, events, data, begin=whole, end=end, until=last_turn, most=most
-                        )
+                    whole, held = begin - 9, h2.held
+                    if flags == END_HEADERS and (
+                        pattern := pattern_at(self._decoder.recall, data, begin, end, h2.is_client)
+                    ):
+                        self._pattern = pattern
+                        whole = pattern.read(h2, events, data, whole, _TURN_REQUESTS - requests)
                     requests += h2.held - held or not h2.is_client
                     if whole > end:
                         at = whole
@@ -387,11 +390,11 @@ class FrameReader:
     def _head(self, stream_id: int, flags: int, data: bytes) -> None:
         """Handle a complete header block: a request, a response or trailers."""
         h2 = self.connection
-        stream = h2.streams.get(stream_id)
+        if not h2.is_client and stream_id > h2.highest_inbound and stream_id & 1:
+            self._request(stream_id, flags, data)
+            return
+        stream = h2.find(stream_id)
         if stream is None:
-            if not h2.is_client and stream_id > h2.highest_inbound and stream_id & 1:
-                self._request(stream_id, flags, data)
-                return
             if stream_id == 0 or (not h2.is_client and not stream_id & 1):
                 raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"HEADERS on stream {stream_id}")
             self._check_not_open(stream_id, "HEADERS")
@@ -463,13 +466,12 @@ class FrameReader:
         h2 = self.connection
         if h2.is_idle(stream_id):  # RST_STREAM is not allowed for it (RFC 9113 §6.4)
             raise ConnectionFault(fault.code, fault.reason) from fault
-        stream = h2.streams.pop(stream_id, None)
+        stream = h2.remove(stream_id)
         h2.out += wire.reset_frame(stream_id, fault.code)
         h2.remember(stream_id)
         if stream is not None:
-            stream.fault = fault.reason
             stream.can_send = stream.can_receive = False
-            self._events.append(StreamReset(stream, fault.code, by_peer=False))
+            self._events.append(StreamReset(stream, fault.code, fault.reason))
         if not h2.is_client:
             h2.budgets.fault(h2.now)
 

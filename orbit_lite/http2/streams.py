@@ -5,23 +5,19 @@ Two flags represent the RFC's states: open (both), half-closed (one of them), cl
 
 from __future__ import annotations
 
-from typing import Any
-
-__all__ = ["Stream"]
+__all__ = ["CLOSED", "Stream", "closed"]
 
 
 class Stream:
-    """One stream. owner: the object of the connection's user that belongs to the stream."""
+    """One stream."""
 
     __slots__ = (
         "can_receive",
         "can_send",
         "content_left",
-        "fault",
         "got_head",
         "id",
         "is_blocked",
-        "owner",
         "receive_window",
         "send_window",
         "unreturned",
@@ -48,9 +44,6 @@ class Stream:
         self.is_blocked = False
         #: Whether this side has sent a header block, but not the end.
         self.was_answered = False
-        #: Why this side reset the stream, for the user.
-        self.fault: str | None = None
-        self.owner: Any = None
 
     @property
     def is_closed(self) -> bool:
@@ -60,3 +53,14 @@ class Stream:
     def __repr__(self) -> str:
         state = {(True, True): "open", (True, False): "half-closed (remote)", (False, True): "half-closed (local)"}
         return f"<Stream {self.id} {state.get((self.can_send, self.can_receive), 'closed')}>"
+
+
+def closed(stream_id: int) -> Stream:
+    """Return the state of a stream that has ended."""
+    stream = Stream(stream_id, 0, 0)
+    stream.can_send = stream.can_receive = False
+    return stream
+
+
+#: Stands for any stream that is not open.
+CLOSED = closed(0)

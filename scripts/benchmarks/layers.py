@@ -182,13 +182,13 @@ def http2(messages: Messages, seconds: float) -> Cost:
         sent = now()
         for event in from_client.receive(bytes(output), 0.0):
             if isinstance(event, RequestsReceived):
-                for stream, _ in event.run:
-                    server.reply(stream, response, reply, tail)
-                    server.release(stream)
+                for stream_id, _ in event.run:
+                    server.reply(stream_id, response, reply, tail)
+                    server.release(stream_id)
             # A request whose block is not remembered yet comes in two parts.
             elif isinstance(event, RequestReceived | DataReceived) and event.ends:
-                server.reply(event.stream, response, reply, tail)
-                server.release(event.stream)
+                server.reply(event.stream.id, response, reply, tail)
+                server.release(event.stream.id)
         output = server.take_output()
         answered = now()
         from_server.receive(bytes(output), 0.0)

@@ -94,7 +94,7 @@ class Wire:
         events = self.reader.receive(b"".join(data), self.now)
         while self.reader.has_more:
             events = events + self.reader.receive(b"", self.now)
-        events = one_by_one(events)
+        events = one_by_one(events, self.connection)
         self.events += events
         self.take()
         return events

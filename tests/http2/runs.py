@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from orbit_lite.http2 import Connection
 from orbit_lite.http2.events import (
     DataReceived,
     Event,
@@ -12,19 +13,29 @@ from orbit_lite.http2.events import (
     RequestsReceived,
     ResponsesReceived,
 )
+from orbit_lite.http2.streams import Stream, closed
 
 
-def one_by_one(events: Iterable[Event]) -> list[Event]:
+def one_by_one(events: Iterable[Event], connection: Connection) -> list[Event]:
     """Return the events, with each run replaced by the events of its calls."""
     single: list[Event] = []
     for event in events:
         if isinstance(event, RequestsReceived):
-            single += [RequestReceived(stream, event.head, data, True) for stream, data in event.run]
+            single += [
+                RequestReceived(connection.find(stream_id) or closed(stream_id), event.head, data, True)
+                for stream_id, data in event.run
+            ]
         elif isinstance(event, ResponsesReceived):
-            for stream, data in event.run:
+            for stream_id, data in event.run:
+                stream = closed(stream_id)
                 single.append(HeadersReceived(stream, event.head, False))
                 single.append(DataReceived(stream, data, 0, False))
                 single.append(HeadersReceived(stream, event.tail, True))
         else:
             single.append(event)
     return single
+
+
+def open_streams(connection: Connection) -> list[Stream]:
+    """Return the objects of all open streams, also of bare ones."""
+    return [stream for stream_id in list(connection.streams) if (stream := connection.find(stream_id)) is not None]

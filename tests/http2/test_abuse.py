@@ -32,10 +32,10 @@ def serve(wire: Wire, *data: bytes) -> int:
             requests += 1
         if isinstance(event, HeadersReceived | DataReceived) and event.ends:
             if not event.stream.is_closed:
-                connection.reply(event.stream, wire.RESPONSE, b"", wire.TRAILERS)
-            connection.release(event.stream)
+                connection.reply(event.stream.id, wire.RESPONSE, b"", wire.TRAILERS)
+            connection.release(event.stream.id)
         if isinstance(event, StreamReset):
-            connection.release(event.stream)
+            connection.release(event.stream.id)
     wire.take()
     return requests
 
@@ -222,8 +222,8 @@ def test_a_reset_after_the_whole_answer_costs_nothing(server: Wire) -> None:
     for stream_id in range(1, 1001, 2):
         (head,) = server.give(server.headers(stream_id))
         assert isinstance(head, HeadersReceived)
-        server.connection.reply(head.stream, server.RESPONSE, b"", server.TRAILERS)
-        server.connection.release(head.stream)
+        server.connection.reply(head.stream.id, server.RESPONSE, b"", server.TRAILERS)
+        server.connection.release(head.stream.id)
         server.give(server.reset(stream_id))
     assert not server.connection.has_failed
 
@@ -326,8 +326,8 @@ def test_a_client_that_learns_late_of_a_free_place_is_welcome(wire: Callable[...
     for stream_id in range(1, 4001, 4):
         (head,) = server.give(server.headers(stream_id, end=True), server.headers(stream_id + 2))
         assert isinstance(head, HeadersReceived)
-        server.connection.reply(head.stream, server.RESPONSE, b"", server.TRAILERS)
-        server.connection.release(head.stream)
+        server.connection.reply(head.stream.id, server.RESPONSE, b"", server.TRAILERS)
+        server.connection.release(head.stream.id)
     assert not server.connection.has_failed
 
 

@@ -101,10 +101,10 @@ class BothEnds(RuleBasedStateMachine):
         end.pipe.clear()
         if data[size:]:
             end.pipe.append(data[size:])
-        for event in one_by_one(end.reader.receive(data[:size], 0.0)):
+        for event in one_by_one(end.reader.receive(data[:size], 0.0), end.connection):
             self.handle(end, event)
         while end.reader.has_more:
-            for event in one_by_one(end.reader.receive(b"", 0.0)):
+            for event in one_by_one(end.reader.receive(b"", 0.0), end.connection):
                 self.handle(end, event)
 
     @rule(side=st.integers(0, 1), size=st.sampled_from([1, 9, 10, 100, 20_000, 1 << 20]))
@@ -150,8 +150,8 @@ class BothEnds(RuleBasedStateMachine):
     @precondition(lambda self: self.count < 12)
     @rule(size=SIZES)
     def open_whole(self, size: int) -> None:
-        stream = self.client.connection.open_whole(REQUEST, b"u" * size)
-        if stream is not None:
+        stream_id = self.client.connection.open_whole(REQUEST, b"u" * size)
+        if stream_id is not None and (stream := self.client.connection.find(stream_id)) is not None:
             half = self.opened(stream, REQUEST)
             half.sent = b"u" * size
             half.has_ended = True
@@ -205,7 +205,7 @@ class BothEnds(RuleBasedStateMachine):
         stream = self.pick(data, self.server)
         if stream is None or (half := self.down[stream.id]).heads:
             return
-        if self.server.connection.reply(stream, RESPONSE, b"d" * size, TRAILERS):
+        if self.server.connection.reply(stream.id, RESPONSE, b"d" * size, TRAILERS):
             half.heads, half.sent, half.has_ended = [RESPONSE, TRAILERS], b"d" * size, True
 
     @rule(data=st.data(), side=st.integers(0, 1))
@@ -230,7 +230,7 @@ class BothEnds(RuleBasedStateMachine):
         for stream in list(self.server.streams.values()):
             if stream.is_closed:
                 del self.server.streams[stream.id]
-                self.server.connection.release(stream)
+                self.server.connection.release(stream.id)
 
     @rule(side=st.integers(0, 1))
     def ping(self, side: int) -> None:
@@ -255,7 +255,7 @@ class BothEnds(RuleBasedStateMachine):
             assert connection.receive_window >= 0
             assert connection.receive_window + connection.unreturned + unread == connection.connection_window
             assert connection.send_window >= 0
-            for stream in connection.streams.values():
+            for stream in filter(None, connection.streams.values()):
                 assert stream.receive_window >= 0
                 assert not stream.is_closed
             if not connection.is_client:

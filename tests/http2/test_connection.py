@@ -31,7 +31,7 @@ from orbit_lite.http2.events import (
 )
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.streams import Stream
-from tests.http2.runs import one_by_one
+from tests.http2.runs import one_by_one, open_streams
 
 if TYPE_CHECKING:
     from tests.http2.conftest import Wire
@@ -48,7 +48,7 @@ def everything(reader: FrameReader, data: bytes, now: float = 0.0) -> list[Event
     events = reader.receive(data, now)
     while reader.has_more:
         events = events + reader.receive(b"", now)
-    return one_by_one(events)
+    return one_by_one(events, reader.connection)
 
 
 def plain(headers: Iterable[tuple[str | bytes, str | bytes]]) -> tuple[tuple[str, str], ...]:
@@ -171,7 +171,7 @@ def test_our_server_and_another_client_understand_each_other(
     pair.theirs.end_stream(1)
     pair.settle()
     assert_message(pair.our_events, REQUEST, b"".join(up), None)
-    (stream,) = pair.ours.streams.values()
+    (stream,) = open_streams(pair.ours)
     pair.ours.send_headers(stream, RESPONSE)
     for piece in down:
         pair.settle()
@@ -180,7 +180,7 @@ def test_our_server_and_another_client_understand_each_other(
         pair.settle()
         pair.theirs.acknowledge_received_data(len(piece), 1)
     pair.ours.send_headers(stream, TRAILERS, end=True)
-    pair.ours.release(stream)
+    pair.ours.release(stream.id)
     pair.settle()
     received = b"".join(event.data for event in pair.their_events if isinstance(event, h2_events.DataReceived))
     assert received == b"".join(down)
@@ -351,20 +351,20 @@ def test_other_settings_of_the_peer_are_kept(pair: Pair) -> None:
 
 def test_a_whole_reply_is_three_frames(pair: Pair) -> None:
     if pair.ours.is_client:
-        stream = pair.ours.open_whole(REQUEST, b"question")
-        assert stream is not None
+        assert pair.ours.open_whole(REQUEST, b"question") == 1
+        (stream,) = open_streams(pair.ours)
         assert not stream.can_send
         assert pair.ours.open_whole(REQUEST, bytes(1 << 15)) is None
     else:
         stream = opened(pair)
-        assert not pair.ours.reply(stream, RESPONSE, bytes(1 << 15), TRAILERS)
+        assert not pair.ours.reply(stream.id, RESPONSE, bytes(1 << 15), TRAILERS)
         other = Pair(client=False)
         other.theirs.send_headers(1, REQUEST, end_stream=True)
         other.settle()
-        (stream,) = other.ours.streams.values()
-        assert other.ours.reply(stream, RESPONSE, b"answer", TRAILERS)
+        (stream,) = open_streams(other.ours)
+        assert other.ours.reply(stream.id, RESPONSE, b"answer", TRAILERS)
         with pytest.raises(LocalProtocolError):
-            other.ours.reply(stream, RESPONSE, b"answer", TRAILERS)
+            other.ours.reply(stream.id, RESPONSE, b"answer", TRAILERS)
         pair = other
     pair.settle()
     assert pair.theirs_of(h2_events.StreamEnded)
@@ -610,7 +610,7 @@ def survives(reader: FrameReader, chunks: Iterable[bytes]) -> None:
             assert events[-1] is failures[0]
             break
         assert connection.receive_window >= 0
-        assert all(not stream.is_closed for stream in connection.streams.values())
+        assert all(not stream.is_closed for stream in open_streams(connection))
     if connection.has_failed:
         for chunk in (b"", PREFACE, SESSIONS[False]):
             assert reader.receive(chunk, 1.0) == []
@@ -674,11 +674,11 @@ def test_another_client_believes_what_our_server_answers(data: st.DataObject) ->
         if data.draw(st.booleans()):
             theirs.reset_stream(stream_id)
         pair.settle()
-        for stream in list(pair.ours.streams.values()):
+        for stream in open_streams(pair.ours):
             match data.draw(st.integers(0, 2)):
                 case 0:
                     pair.ours.reset(stream, ErrorCode.CANCEL)
-                case 1 if pair.ours.reply(stream, RESPONSE, bytes(data.draw(st.integers(0, 3000))), TRAILERS):
+                case 1 if pair.ours.reply(stream.id, RESPONSE, bytes(data.draw(st.integers(0, 3000))), TRAILERS):
                     pair.ours.reset(stream, ErrorCode.NO_ERROR)
                 case _:
                     pass

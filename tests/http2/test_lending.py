@@ -133,7 +133,7 @@ def test_messages_that_are_never_completed_take_no_more_than_the_budget(wire: Ca
     for upload in uploads.values():  # whoever has a loan goes: the next one is served
         assert not server.connection.is_held_up(upload.stream)
         server.connection.reset(upload.stream, 8)
-        server.connection.release(upload.stream)
+        server.connection.release(upload.stream.id)
 
 
 @given(st.lists(st.integers(1, 600_000), min_size=1, max_size=12))

@@ -203,7 +203,7 @@ def test_ends_the_stream_and_no_other(server: Wire, rule: str) -> None:
     assert (reset.stream_id, reset.code) == (1, code)
     (event,) = [event for event in server.events if isinstance(event, StreamReset)]
     assert (event.code, event.by_peer, event.stream.is_closed) == (code, False, True)
-    assert event.stream.fault
+    assert event.fault
     assert not server.connection.streams
     assert isinstance(server.give(ended(server, 3))[0], HeadersReceived)
     assert not server.connection.has_failed
@@ -382,7 +382,7 @@ def test_streams_over_the_limit_are_refused(wire: Callable[..., Wire]) -> None:
     assert [(got.stream_id, got.code) for got in server.sent] == [(3, ErrorCode.REFUSED_STREAM)]
     server.give(server.reset(1))
     assert server.give(server.headers(5)) == []  # its work goes on
-    server.connection.release(first.stream)
+    server.connection.release(first.stream.id)
     assert len(server.give(server.headers(7))) == 1
 
 
@@ -415,7 +415,7 @@ def test_whole_requests_obey_the_same_rules(server: Wire, stream_id: int, code: 
     for number in (1, 5, 7):
         (request,) = server.give(server.headers(number) + server.data(number, b"x", end=True))
         assert isinstance(request, RequestReceived)
-        server.connection.reply(request.stream, server.RESPONSE, b"", server.TRAILERS)
+        server.connection.reply(request.stream.id, server.RESPONSE, b"", server.TRAILERS)
     server.give(server.headers(stream_id) + server.data(stream_id, b"x", end=True))
     assert server.failure().code is code
 
@@ -431,7 +431,7 @@ def test_whole_requests_obey_a_goaway_and_the_limit(wire: Callable[..., Wire]) -
     assert isinstance(server.events[-1], RequestReceived)
     assert server.give(whole(server, 9, server.REQUEST, b"x")) == []
     assert [got.code for got in server.written(RST_STREAM)] == [ErrorCode.REFUSED_STREAM]
-    server.connection.release(server.events[-1].stream)
+    server.connection.release(server.events[-1].stream.id)
     server.connection.go_away(ErrorCode.NO_ERROR)
     assert server.give(whole(server, 11, server.REQUEST, b"x")) == []
     assert server.connection.held == 3

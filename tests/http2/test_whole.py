@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.http2 import Connection, Fields, FrameReader, Http2Config, whole
+from orbit_lite.http2 import LAST_STREAM_ID, Connection, Fields, FrameReader, Http2Config, reading, whole
 from orbit_lite.http2.events import (
     DataReceived,
     Event,
@@ -20,8 +20,18 @@ from orbit_lite.http2.events import (
     StreamReset,
 )
 from orbit_lite.http2.fields import HeaderEncoder, HeaderMemory
-from orbit_lite.http2.frames import DATA, END_HEADERS, END_STREAM, HEAD, HEADERS, settings_frame
-from tests.http2.runs import one_by_one
+from orbit_lite.http2.frames import (
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    HEAD,
+    HEADERS,
+    reset_frame,
+    settings_frame,
+    window_update_frame,
+)
+from orbit_lite.http2.settings import INITIAL_WINDOW_SIZE
+from tests.http2.runs import one_by_one, open_streams
 
 REQUEST: Fields = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"))
 RESPONSE: Fields = ((":status", "200"), ("content-type", "application/grpc"))
@@ -69,13 +79,16 @@ def said(messages: Iterable[tuple[Fields, bytes, bool, bool]], *, to_client: boo
 class Peer:
     """One end, and the events that it has reported."""
 
-    def __init__(self, *, client: bool, streams: int, **settings: Any) -> None:
+    def __init__(self, *, client: bool, streams: int, bare: bool = False, **settings: Any) -> None:
         self.connection = Connection(Http2Config(adaptive_window=False, **settings), client=client, now=0.0)
         self.reader = FrameReader(self.connection)
         self.reader.receive((b"" if client else b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n") + settings_frame(()), 0.0)
         if client:
             for _ in range(streams):
-                self.connection.open(REQUEST, end=True)
+                if bare:
+                    self.connection.open_whole(REQUEST, b"")
+                else:
+                    self.connection.open(REQUEST, end=True)
         self.whole = 0
         self.story: dict[int, list[object]] = {}
 
@@ -83,7 +96,7 @@ class Peer:
         events = self.reader.receive(data, 0.0)
         while events or self.reader.has_more:
             self.whole += sum(len(one.run) for one in events if isinstance(one, RequestsReceived | ResponsesReceived))
-            for event in one_by_one(events):
+            for event in one_by_one(events, self.connection):
                 self.take(event)
             events = self.reader.receive(b"", 0.0)
 
@@ -113,14 +126,15 @@ class Peer:
     def state(self) -> tuple[object, ...]:
         h2 = self.connection
         left = h2.receive_window + h2.unreturned
-        return self.story, sorted(h2.streams), h2.held, h2.highest_inbound, left, h2.has_failed
+        streams = [(one.id, one.can_send, one.can_receive, one.got_head, one.send_window) for one in open_streams(h2)]
+        return self.story, streams, h2.held, h2.highest_inbound, left, h2.has_failed
 
 
 @given(MESSAGES, st.booleans())
 def test_frames_that_arrive_together_mean_the_same_as_one_by_one(
     messages: list[tuple[Fields, bytes, bool, bool]], to_client: bool
 ) -> None:
-    together, single = (Peer(client=to_client, streams=len(messages)) for _ in range(2))
+    together, single = (Peer(client=to_client, streams=len(messages), bare=bare) for bare in (True, False))
     frames = said(messages, to_client=to_client)
     together.hear(b"".join(frames))
     for one in frames:
@@ -143,7 +157,7 @@ def both_ways(*pieces: bytes, to_client: bool, **settings: Any) -> list[tuple[ob
     for largest in (whole._WHOLE, 0):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(whole, "_WHOLE", largest)
-            peer = Peer(client=to_client, streams=6, **settings)
+            peer = Peer(client=to_client, streams=6, bare=largest > 0, **settings)
             for piece in pieces:
                 peer.hear(piece)
             states.append((peer.story, "failed") if peer.connection.has_failed else peer.state)
@@ -159,8 +173,106 @@ def test_a_run_of_calls_with_any_bit_flipped_or_cut_anywhere_means_the_same_both
         fast, plain = both_ways(data[:at], data[at:], to_client=to_client)
         assert fast == plain, f"cut at {at - begin}"
         for bit in range(8):
-            fast, plain = both_ways(data[:at] + bytes([data[at] ^ 1 << bit]) + data[at + 1 :], to_client=to_client)
-            assert fast == plain, f"bit {bit} of byte {at - begin}"
+            flipped = data[:at] + bytes([data[at] ^ 1 << bit]) + data[at + 1 :]
+            for pieces in ([flipped], [flipped[:begin], flipped[begin:]]):  # within a run, and at the start of a read
+                fast, plain = both_ways(*pieces, to_client=to_client)
+                assert fast == plain, f"bit {bit} of byte {at - begin}"
+
+
+def calls_in_two_reads(*, to_client: bool) -> tuple[bytes, bytes]:
+    """Return the frames of four plain calls, and those of two more."""
+    calls = [((), b"abc", True, False)] * 6
+    data, first = (b"".join(said(calls[:count], to_client=to_client)) for count in (6, 4))
+    return first, data.removeprefix(first)
+
+
+#: Frames for stream 7, the last of the first read on a server, and for stream 9, which a client still waits for.
+BETWEEN = {
+    f"{name} {stream_id}": between
+    for stream_id in (7, 9)
+    for name, between in {
+        "reset": reset_frame(stream_id, 8),
+        "window": window_update_frame(stream_id, 5),
+        "no window": window_update_frame(stream_id, 0),
+        "data": frame(DATA, 0, stream_id, b"x"),
+        "headers": frame(HEADERS, END_HEADERS | END_STREAM, stream_id, b"\x88"),
+        "unfinished block": frame(HEADERS, 0, stream_id, b""),
+        "unfinished block of a new stream": frame(HEADERS, 0, stream_id + 2, b""),
+        "larger table": frame(HEADERS, END_HEADERS | END_STREAM, stream_id + 4, b"\x88\x40\x01a\x01b"),
+        "settings": settings_frame([(INITIAL_WINDOW_SIZE, stream_id)]),
+    }.items()
+}
+
+
+@pytest.mark.parametrize("to_client", [True, False])
+@pytest.mark.parametrize("between", BETWEEN.values(), ids=BETWEEN)
+def test_any_frame_between_two_runs_means_the_same_both_ways(between: bytes, to_client: bool) -> None:
+    first, second = calls_in_two_reads(to_client=to_client)
+    for pieces in ([first, between, second], [first + between, second], [first + between + second]):
+        fast, plain = both_ways(*pieces, to_client=to_client)
+        assert fast == plain
+
+
+def test_a_new_entry_in_the_peers_table_changes_what_the_same_bytes_mean() -> None:
+    first, second = calls_in_two_reads(to_client=False)
+    encoder = HeaderEncoder(HeaderMemory(1 << 14, 128))
+    encoder.encode(REQUEST)
+    other = frame(HEADERS, END_HEADERS | END_STREAM, 9, encoder.encode((*REQUEST, ("a", "b"))))
+    fast, plain = both_ways(first, other, second[len(second) // 2 :], to_client=False)
+    assert fast == plain
+
+
+@pytest.mark.parametrize("to_client", [True, False])
+@pytest.mark.fast_path
+def test_a_read_that_begins_like_the_last_run_needs_no_new_pattern(
+    to_client: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = calls_in_two_reads(to_client=to_client)
+    peer = Peer(client=to_client, streams=6, bare=True)
+    peer.hear(first)
+    before = peer.whole
+    monkeypatch.delattr(reading, "pattern_at")
+    peer.hear(second)
+    assert peer.whole == before + 2
+
+
+@pytest.mark.parametrize("to_client", [True, False])
+def test_a_run_beyond_the_connections_window_ends_the_connection(to_client: bool) -> None:
+    first, second = calls_in_two_reads(to_client=to_client)
+    peer = Peer(client=to_client, streams=6, bare=True)
+    peer.hear(first)
+    peer.connection.receive_window = 5
+    peer.hear(second)
+    assert peer.connection.has_failed
+
+
+def test_no_request_of_a_run_is_taken_after_goaway() -> None:
+    first, second = calls_in_two_reads(to_client=False)
+    peer = Peer(client=False, streams=0)
+    peer.hear(first)
+    peer.connection.go_away(0)
+    peer.hear(second)
+    assert sorted(peer.story) == [1, 3, 5, 7]
+
+
+def test_a_stream_id_after_the_last_one_opens_no_stream() -> None:
+    first, second = calls_in_two_reads(to_client=False)
+    peer = Peer(client=False, streams=0)
+    peer.hear(first)
+    peer.connection.highest_inbound = LAST_STREAM_ID
+    peer.hear(second.replace((9).to_bytes(4), (LAST_STREAM_ID + 2).to_bytes(4)))  # the reserved bit, and 1
+    assert LAST_STREAM_ID + 2 not in peer.story
+
+
+@pytest.mark.fast_path
+def test_the_reply_on_a_bare_stream_keeps_to_the_peers_window() -> None:
+    peer = Peer(client=False, streams=0)
+    peer.reader.receive(calls_in_two_reads(to_client=False)[0] + settings_frame([(INITIAL_WINDOW_SIZE, 2)]), 0.0)
+    h2 = peer.connection
+    assert h2.streams[7] is None
+    assert not h2.reply(7, RESPONSE, b"abc", TRAILERS)
+    assert h2.reply(7, RESPONSE, b"ab", TRAILERS)
+    assert h2.find(7) is None
 
 
 def test_a_run_of_requests_ends_at_the_limit_of_concurrent_streams() -> None:
@@ -171,6 +283,7 @@ def test_a_run_of_requests_ends_at_the_limit_of_concurrent_streams() -> None:
 
 def test_a_long_run_of_requests_leaves_other_connections_their_turn() -> None:
     peer = Peer(client=False, streams=0)
-    events = peer.reader.receive(b"".join(said([((), b"abc", True, False)] * 100, to_client=False)), 0.0)
-    assert sum(isinstance(event, RequestReceived) for event in one_by_one(events)) == 32
-    assert peer.reader.has_more
+    for data in (b"".join(said([((), b"abc", True, False)] * 100, to_client=False)), b""):
+        events = peer.reader.receive(data, 0.0)
+        assert sum(isinstance(event, RequestReceived) for event in one_by_one(events, peer.connection)) == 32
+        assert peer.reader.has_more

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from orbit_lite.http2.events import DataReceived
 from orbit_lite.http2.http2_config import Http2Config
 from orbit_lite.http2.windows import PROBE, BandwidthProbe
+from tests.http2.runs import open_streams
 
 if TYPE_CHECKING:
     from tests.http2.conftest import Wire
@@ -57,7 +58,7 @@ def test_windows_only_grow_and_stay_below_their_limit(steps: list[int | None]) -
 def upload(server: Wire, rounds: int) -> None:
     """Play a peer that fills the stream's window in each round trip."""
     for _ in range(rounds):
-        window = server.connection.streams[1].receive_window
+        window = open_streams(server.connection)[0].receive_window
         taken = server.give(server.data(1, bytes(1 << 14)) * (window >> 14))
         for event in taken:
             if isinstance(event, DataReceived):
@@ -72,7 +73,7 @@ def test_a_fast_peer_gets_larger_windows(wire: Callable[..., Wire]) -> None:
     upload(server, 8)
     sizes = [int.from_bytes(got.payload[2:6], "big") for got in server.written(SETTINGS) if got.payload]
     assert sizes == [2 * MIB, 4 * MIB]
-    stream = server.connection.streams[1]
+    stream = open_streams(server.connection)[0]
     assert stream.receive_window + stream.unreturned == 4 * MIB
     assert server.connection.receive_window + server.connection.unreturned == 8 * MIB
     assert not server.connection.has_failed
@@ -83,7 +84,7 @@ def test_without_adaptive_windows_their_size_is_constant(wire: Callable[..., Wir
     server.give(server.headers(1))
     upload(server, 4)
     assert not server.written(PING)
-    assert server.connection.streams[1].receive_window <= MIB
+    assert open_streams(server.connection)[0].receive_window <= MIB
 
 
 def test_the_largest_window_of_all_can_be_reached(wire: Callable[..., Wire]) -> None:

@@ -343,8 +343,7 @@ class Connection(asyncio.BufferedProtocol):
         """Forget a stream that its owner no longer uses."""
         if self.streams.pop(stream.h2.id, None) is None:
             return
-        stream.h2.owner = None  # breaks the reference cycle, to spare the garbage collector
-        if not self.settings.client and self.h2.release(stream.h2):
+        if not self.settings.client and self.h2.release(stream.h2.id):
             self.outbox.sent()
         self._released()
 
@@ -364,10 +363,10 @@ class Connection(asyncio.BufferedProtocol):
         outbox = self.outbox
         if not FAST or outbox.is_paused or self.has_left or self._places.is_contended():
             return None
-        opened = self.h2.open_whole(headers, data)
-        if opened is None:
+        stream_id = self.h2.open_whole(headers, data)
+        if stream_id is None:
             return None
-        exchange = self.streams[opened.id] = Exchange(self, opened, max_size)
+        exchange = self.streams[stream_id] = Exchange(self, stream_id, max_size)
         if self._expiry is not None:
             self._expiry.add(exchange, expires)
         if not self.is_hurried:
@@ -489,27 +488,25 @@ class Connection(asyncio.BufferedProtocol):
                 self._accept(self.adopt(event.stream, event.block, event.data, event.size, event.ends))
             else:  # the peer reset it in the same read, so nobody waits for an answer
                 self.give_back(event.stream, event.size)
-                self.h2.release(event.stream)
+                self.h2.release(event.stream.id)
         elif isinstance(event, events.ResponsesReceived):
             self.has_answered = True
             if deliver(event, self):
                 self._released()
         elif isinstance(event, events.RequestsReceived):
-            for h2, data in event.run if self._shortcut is None else self._shortcut(self, event):
-                if h2.can_send:
+            for stream_id, data in event.run if self._shortcut is None else self._shortcut(self, event):
+                if (h2 := self.h2.find(stream_id)) is not None:
                     self._accept(self.adopt(h2, event.head, data))
                 else:
-                    self.h2.release(h2)
+                    self.h2.release(stream_id)
         elif isinstance(event, events.DataReceived):
             self.has_answered = True
-            owner: Stream | None = event.stream.owner
-            if owner is not None and event.stream.id in self.streams:
+            if isinstance(owner := self.streams.get(event.stream.id), Stream):  # an exchange has no header block yet
                 owner.on_data(event.data, event.size, event.ends)
             else:
                 self.give_back(event.stream, event.size)
         elif isinstance(event, events.HeadersReceived):
-            owner = event.stream.owner
-            if owner is not None:  # without an owner nobody needs the trailers
+            if (owner := self.streams.get(event.stream.id)) is not None:  # without an owner nobody needs the trailers
                 self.has_answered = True
                 owner.on_headers(event.block, event.ends)
         else:
@@ -523,16 +520,16 @@ class Connection(asyncio.BufferedProtocol):
 
     def _process_rare(self, event: events.Event) -> None:
         match event:
-            case events.StreamReset(stream=stream, code=code, by_peer=by_peer):
-                if by_peer and code == ErrorCode.REFUSED_STREAM and self.settings.client:
+            case events.StreamReset(stream=stream, code=code, fault=fault):
+                if event.by_peer and code == ErrorCode.REFUSED_STREAM and self.settings.client:
                     self._refused()
-                if stream.owner is not None:
-                    stream.owner.on_reset(code, by_peer=by_peer)
+                if (owner := self.streams.get(stream.id)) is not None:
+                    owner.on_reset(code, fault)
                 self._places.offer()
             case events.WindowOpened(stream=None):
                 self._progress()
-            case events.WindowOpened(stream=stream) if stream is not None and stream.owner is not None:
-                stream.owner.on_progress()
+            case events.WindowOpened(stream=stream) if stream is not None and stream.id in self.streams:
+                self.streams[stream.id].on_progress()
             case events.SettingsReceived():
                 self._settings()
             case events.GoAwayReceived():
@@ -554,8 +551,8 @@ class Connection(asyncio.BufferedProtocol):
         self.goaway = event
         if self.settings.client and self.ended is None:
             self.outbox.hush()
-        for stream in list(self.streams.values()):
-            if self.settings.client and stream.h2.id > event.last_stream_id:
+        for stream_id, stream in list(self.streams.items()):
+            if self.settings.client and stream_id > event.last_stream_id:
                 stream.fail(
                     ConnectionEnded(goaway_text(self.goaway), processed=False, is_calm_asked=is_calm_asked(self.goaway))
                 )

@@ -11,7 +11,7 @@ from typing import Any
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import ResponsesReceived
 from orbit_lite.http2.fields import HeaderBlock
-from orbit_lite.http2.streams import Stream as Http2Stream
+from orbit_lite.http2.streams import closed
 from orbit_lite.rpc.link.carrier import Carrier
 from orbit_lite.rpc.link.endings import Ending
 from orbit_lite.rpc.link.stream import Stream
@@ -31,21 +31,20 @@ class Exchange(Wakeup):
     expires: when to reset it, in the loop's time. max_size: most bytes of a reply.
     """
 
-    __slots__ = ("_connection", "_stream", "expires", "h2", "max_size", "reply", "tail", "ticket")
+    __slots__ = ("_connection", "_id", "_stream", "expires", "max_size", "reply", "tail", "ticket")
 
     #: What the connection reads of an open stream.
     failure = None
     #: What the pool reads of a stream that has ended. It sees an exchange only once that has its reply.
     head, is_head_only, receive_ended = None, False, True
 
-    def __init__(self, connection: Carrier, h2: Http2Stream, max_size: int) -> None:
+    def __init__(self, connection: Carrier, stream_id: int, max_size: int) -> None:
         self._loop = connection.loop  # set here, since calling the parent's __init__ would double the time
         self.is_done = self._asyncio_future_blocking = False
         self._callback = self._context = self._cancelled = None
         self._connection = connection
         self._stream: Stream | None = None
-        self.h2 = h2
-        h2.owner = self
+        self._id = stream_id
         self.max_size = max_size
         self.expires: float | None = None
         self.reply: bytes | None = None
@@ -56,7 +55,9 @@ class Exchange(Wakeup):
     def stream(self) -> Stream:
         """Return the stream that replaces this exchange. Its owner must release it."""
         if self._stream is None:
-            self._stream = self._connection.streams[self.h2.id] = Stream(self._connection, self.h2)
+            connection = self._connection
+            h2 = connection.h2.find(self._id) or closed(self._id)
+            self._stream = connection.streams[self._id] = Stream(connection, h2)
         return self._stream
 
     # ---------------------------------------------------------------- called by the connection, see `Stream`
@@ -68,8 +69,8 @@ class Exchange(Wakeup):
     def on_headers(self, block: HeaderBlock, ends: bool) -> None:
         self._interrupt().on_headers(block, ends)
 
-    def on_reset(self, code: int, *, by_peer: bool) -> None:
-        self._interrupt().on_reset(code, by_peer=by_peer)
+    def on_reset(self, code: int, fault: str | None) -> None:
+        self._interrupt().on_reset(code, fault)
 
     def on_progress(self) -> None:
         """Do nothing: there is no more to send."""
@@ -91,15 +92,14 @@ def deliver(responses: ResponsesReceived, connection: Carrier) -> bool:
     # A header block that was read before keeps the result.
     is_ok = type(head.memo) is Metadata and type(tail.memo) is Outcome and tail.memo.status is OK
     answered = []
-    for h2, data in responses.run:
-        owner = h2.owner
+    for stream_id, data in responses.run:
+        owner = streams.get(stream_id)
         size = len(data) - _PREFIX_SIZE
         if is_ok and type(owner) is Exchange and size <= owner.max_size:
             reply = data.removeprefix(SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size))
             if len(reply) == size:
                 owner.reply, owner.tail = reply, tail
-                h2.owner = None  # breaks the reference cycle
-                del streams[h2.id]
+                del streams[stream_id]
                 answered.append(owner)
                 continue
         if owner is not None:

@@ -68,7 +68,6 @@ class Stream:
         self._send_ended = False
         self._aborted = False
         self.h2 = h2
-        h2.owner = self
         #: The header block that begins the peer's message, and the one that ends it.
         self.head: HeaderBlock | None = None
         self.tail: HeaderBlock | None = None
@@ -133,13 +132,16 @@ class Stream:
         if self._waiters:
             self._wake()
 
-    def on_reset(self, code: int, *, by_peer: bool) -> None:
-        """Handle RST_STREAM. After a complete response it only means: send no more (RFC 9113 §8.1)."""
+    def on_reset(self, code: int, fault: str | None) -> None:
+        """Handle RST_STREAM. After a complete response it only means: send no more (RFC 9113 §8.1).
+
+        fault: the rule that the peer broke, if this side has reset the stream.
+        """
         self._send_ended = True
         if self.receive_ended and self._connection.settings.client:
             self._wake()
         else:
-            self.fail(StreamReset(code, by_peer=by_peer, reason=self.h2.fault))
+            self.fail(StreamReset(code, by_peer=fault is None, reason=fault))
 
     def fail(self, failure: Ending) -> None:
         """End the stream with a failure for its owner. Later failures are ignored."""
@@ -307,7 +309,7 @@ class Stream:
         if self.failure is not None or self._send_ended or not self.h2.can_send:
             self._raise_if_closed()
         connection = self._connection
-        if not FAST or connection.outbox.is_paused or not connection.h2.reply(self.h2, head, data, tail):
+        if not FAST or connection.outbox.is_paused or not connection.h2.reply(self.h2.id, head, data, tail):
             return False
         self._send_ended = True
         connection.outbox.sent()

@@ -25,6 +25,7 @@ from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import RequestsReceived, Run
 from orbit_lite.http2.fields import HeaderBlock, HeaderMemory
+from orbit_lite.http2.streams import closed
 from orbit_lite.rpc.context import Peer, enter_call
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
@@ -316,7 +317,8 @@ class Server:
             parked.leave()
         if remainder is None:
             return run[done:]
-        stream = connection.adopt(run[done][0], requests.head, b"")
+        stream_id = run[done][0]
+        stream = connection.adopt(connection.h2.find(stream_id) or closed(stream_id), requests.head, b"")
         self._start(stream, head, Route(route.method, remainder, served=route.served))
         return run[done + 1 :]
 

@@ -19,7 +19,7 @@ from time import monotonic
 from typing import Any, cast
 
 from orbit_lite.http2.events import Run
-from orbit_lite.http2.streams import Stream as Http2Stream
+from orbit_lite.http2.streams import CLOSED
 from orbit_lite.rpc.context import enter_call
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.stream import Stream
@@ -67,14 +67,14 @@ class Shortcut:
         self, connection: Connection, served: ServedMethod, head: RequestHead, run: Run
     ) -> tuple[int, Remainder | None]:
         """Answer the first requests of a run. Return their number, and the remainder of the next if it has run."""
-        stream = Stream(connection, Http2Stream(0, 0, 0))  # it only tells the call who the peer is
+        stream = Stream(connection, CLOSED)  # it only tells the call who the peer is
         call: ServerCall[bytes, bytes] = ServerCall(stream, served, head, _ignore)
         stats = served.stats or MethodStats()
         try:
             done, remainder = copy_context().run(self._take, connection, call, run, stats, served.max_size)
         finally:
             call.status, call.has_ended = OK, True  # for tasks that the calls have started
-            stream.on_failure = stream.h2.owner = None  # breaks the reference cycles
+            stream.on_failure = None  # breaks a reference cycle
         if len(stats.latency.new) >= BATCH:
             stats.sort_in()
         if done and not connection.streams:
@@ -95,9 +95,9 @@ class Shortcut:
         answer, h2, outbox = self._answer, connection.h2, connection.outbox
         requests, replies, durations = stats.requests.new, stats.replies.new, stats.latency.new
         done, began, deadline = 0, call.started, inf if call.deadline is None else call.deadline.at
-        for stream, data in run:
+        for stream_id, data in run:
             size = len(data) - _PREFIX_SIZE
-            if size > largest or not stream.can_send or began >= deadline or connection.ended is not None:
+            if size > largest or stream_id not in h2.streams or began >= deadline or connection.ended is not None:
                 break
             request = data.removeprefix(SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size))
             try:
@@ -111,9 +111,9 @@ class Shortcut:
             if size > largest or call.opening is not RESPONSE_HEAD or call.closing is not OK_TRAILERS:
                 return done, Remainder(call, reply)
             framed = (SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size)) + reply
-            if outbox.is_paused or not h2.reply(stream, RESPONSE_HEAD, framed, OK_TRAILERS):
+            if outbox.is_paused or not h2.reply(stream_id, RESPONSE_HEAD, framed, OK_TRAILERS):
                 return done, Remainder(call, reply)
-            h2.release(stream)
+            h2.release(stream_id)
             outbox.sent()
             done += 1
             now = monotonic()

@@ -171,7 +171,6 @@ async def test_a_row_of_messages_is_sent_in_ever_larger_batches_until_the_turn_e
     batches = [(after - before) // 100 for before, after in pairwise(written)]
     assert batches == [8, 16, 16]
     assert await theirs.read() == b"x" * 4000
-    assert theirs.h2.owner is theirs
 
 
 @pytest.mark.fast_path
