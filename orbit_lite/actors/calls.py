@@ -31,7 +31,7 @@ current_call: contextvars.ContextVar[ActorCall | None] = contextvars.ContextVar(
 
 def call_ids() -> Iterator[str]:
     """Return an endless supply of globally unique call ids."""
-    return map(f"{secrets.token_urlsafe(9)}-".__add__, map(repr, itertools.count(1)))
+    return map(f"{secrets.token_urlsafe(9)}-{{}}".format, itertools.count(1))
 
 
 class Stage(enum.Enum):

@@ -88,7 +88,7 @@ class Requests:
             events.append(RequestsReceived(self._head, run))
             h2.highest_inbound = expected - 2
             h2.held += count
-            _settle(h2, at - begin - 9 * count, at - begin - step * count)
+            _settle(h2, at - begin - 18 * count, at - begin - step * count)
         return at
 
 
@@ -132,7 +132,7 @@ class Responses:
         if count := len(run):
             events.append(ResponsesReceived(self._head, run, self._tail))
             h2.budgets.finished += count
-            _settle(h2, at - begin - 9 * count, at - begin - (step + rest) * count)
+            _settle(h2, at - begin - 27 * count, at - begin - (step + rest) * count)
         return at
 
 
@@ -152,10 +152,7 @@ def pattern_at(recall: Recall, data: bytes, begin: int, end: int, is_client: boo
         return Requests(recall, head, _frame(block, END_HEADERS))
     if end + 9 > len(data) or (at := end + 9 + (HEAD.unpack_from(data, end)[0] >> 8)) + 9 > len(data):
         return None
-    word, flags, _ = HEAD.unpack_from(data, at)
-    if word & 0xFF != HEADERS or flags != _LAST_HEADERS:
-        return None
-    last_block = data[at + 9 : at + 9 + (word >> 8)]
+    last_block = data[at + 9 : at + 9 + (HEAD.unpack_from(data, at)[0] >> 8)]  # a guess, which `read` checks
     tail = recall(last_block)
     if tail is None or tail.plain != "trailers":
         return None
@@ -163,8 +160,9 @@ def pattern_at(recall: Recall, data: bytes, begin: int, end: int, is_client: boo
 
 
 def _settle(h2: Connection, useful: int, size: int) -> None:
-    """Count the bytes of a run. size: of its DATA, which goes back to the connection's window at once."""
+    """Count a run. useful: its bytes without the heads of frames. size: its DATA, which the window gets back."""
     h2.budgets.useful += useful
+    h2.budgets.empty_frames = 0
     h2.receive_window -= size
     h2.unreturned += size
     if h2.unreturned * 2 >= h2.connection_window:

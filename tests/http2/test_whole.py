@@ -26,6 +26,7 @@ from orbit_lite.http2.frames import (
     END_STREAM,
     HEAD,
     HEADERS,
+    PRIORITY,
     reset_frame,
     settings_frame,
     window_update_frame,
@@ -127,7 +128,9 @@ class Peer:
         h2 = self.connection
         left = h2.receive_window + h2.unreturned
         streams = [(one.id, one.can_send, one.can_receive, one.got_head, one.send_window) for one in open_streams(h2)]
-        return self.story, streams, h2.held, h2.highest_inbound, left, h2.has_failed
+        budgets = h2.budgets
+        spent = h2.unreturned, budgets.useful, budgets.finished, budgets.empty_frames
+        return self.story, streams, h2.held, h2.highest_inbound, left, spent, h2.has_failed
 
 
 @given(MESSAGES, st.booleans())
@@ -194,11 +197,13 @@ BETWEEN = {
         "reset": reset_frame(stream_id, 8),
         "window": window_update_frame(stream_id, 5),
         "no window": window_update_frame(stream_id, 0),
+        "empty data": frame(HEADERS, END_HEADERS, stream_id + 2, b"\x88") + frame(DATA, 0, stream_id + 2, b""),
         "data": frame(DATA, 0, stream_id, b"x"),
         "headers": frame(HEADERS, END_HEADERS | END_STREAM, stream_id, b"\x88"),
         "unfinished block": frame(HEADERS, 0, stream_id, b""),
         "unfinished block of a new stream": frame(HEADERS, 0, stream_id + 2, b""),
         "larger table": frame(HEADERS, END_HEADERS | END_STREAM, stream_id + 4, b"\x88\x40\x01a\x01b"),
+        "broken priority": frame(PRIORITY, 0, stream_id, b""),
         "settings": settings_frame([(INITIAL_WINDOW_SIZE, stream_id)]),
     }.items()
 }
@@ -287,3 +292,20 @@ def test_a_long_run_of_requests_leaves_other_connections_their_turn() -> None:
         events = peer.reader.receive(data, 0.0)
         assert sum(isinstance(event, RequestReceived) for event in one_by_one(events, peer.connection)) == 32
         assert peer.reader.has_more
+
+
+@pytest.mark.parametrize("has_ended", [True, False])
+def test_a_whole_response_ends_only_the_peers_side_of_a_stream_that_is_not_bare(has_ended: bool) -> None:
+    peer = Peer(client=True, streams=5)
+    stream = peer.connection.open(REQUEST, end=has_ended)
+    peer.hear(b"".join(calls_in_two_reads(to_client=True)))
+    assert (stream.can_send, stream.can_receive) == (not has_ended, False)
+    assert (stream.id in peer.connection.streams) != has_ended
+
+
+def test_a_reply_before_the_end_of_the_request_leaves_the_stream_open() -> None:
+    peer = Peer(client=False, streams=0)
+    peer.hear(b"".join(said([((), b"abc", False, False)], to_client=False)))
+    assert peer.connection.reply(1, RESPONSE, b"abc", TRAILERS)
+    peer.hear(frame(DATA, END_STREAM, 1, b"d"))
+    assert peer.state[:2] == ({1: [REQUEST, b"abcd", "end"]}, [])

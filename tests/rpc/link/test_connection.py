@@ -14,6 +14,7 @@ import pytest
 from orbit_lite.http2 import LAST_STREAM_ID, Http2Config
 from orbit_lite.http2.connection import Connection as Http2
 from orbit_lite.http2.fields import HeaderMemory
+from orbit_lite.http2.frames import window_update_frame
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.keepalive import KeepAlive
 from orbit_lite.rpc.link.settings import ConnectionSettings
@@ -419,3 +420,11 @@ async def test_a_retired_connection_is_closed_by_the_client_once_it_has_read_all
     await joined.settle()
     assert joined.client.has_closed
     assert joined.server.has_closed
+
+
+async def test_a_stream_that_breaks_a_rule_is_reset_with_the_reason(pair: MakePair) -> None:
+    joined = await pair()
+    stream = await joined.client.open_stream(lambda: REQUEST)
+    joined.to_client.write(window_update_frame(stream.id, 0))
+    with pytest.raises(StreamReset, match="by us: PROTOCOL_ERROR, WINDOW_UPDATE with an increment of 0"):
+        await stream.wait_head()

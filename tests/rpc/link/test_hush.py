@@ -81,6 +81,14 @@ async def test_what_a_call_sends_does_not_wait(pair: Any, act: str) -> None:
 
 
 @pytest.mark.usefixtures("_no_silence")
+async def test_larger_windows_wait_too(pair: Any) -> None:
+    joined, _ = await leaving(pair)
+    joined.client.h2.widen_windows(8 << 20)
+    joined.client.outbox.flush()
+    assert not joined.to_server.written
+
+
+@pytest.mark.usefixtures("_no_silence")
 async def test_many_pings_do_not_pile_up_until_they_look_like_a_flood(pair: Any) -> None:
     joined, _ = await leaving(pair)
     for _ in range(2 * joined.client.h2.config.max_queued_answers):
