@@ -21,7 +21,7 @@ from orbit_lite.raft.core.raft_config import RaftConfig
 from orbit_lite.raft.core.status import RaftStatus
 from orbit_lite.raft.driver import Driver, unix_ms
 from orbit_lite.raft.identity import Introduction
-from orbit_lite.raft.machines import Machines
+from orbit_lite.raft.machines import Machines, version_name
 from orbit_lite.raft.metrics import RaftMetrics
 from orbit_lite.raft.observers import Observers
 from orbit_lite.raft.opening import open_core
@@ -281,6 +281,7 @@ class RaftConsensus:
         client: str = "",
         seq: int = 0,
         since: int | None = None,
+        version: int = 1,
         timeout: float | None = 30.0,
     ) -> bytes:
         """Replicate a command for the named state machine, and return the result of its `apply`.
@@ -292,9 +293,10 @@ class RaftConsensus:
                 without it, only while it was certainly not made.
             since: the `applied_index` of any node from before the client's first proposal. By default this node's from
                 when it first heard of the client. Set it to retry a proposal safely through another node, however late.
+            version: the `command_version` that a machine needs for this command.
             timeout: seconds.
 
-        The first command of a state machine waits until every member has confirmed that it has that machine.
+        The first command of a state machine, or of a version, waits until every member has confirmed that it has it.
         Raises MachineMissing, ProposalLost (it may have been applied), NotLeader without a leader, ProposalDropped,
         SessionForgotten, StoreFailed, ParseError for a command that is too large.
         """
@@ -308,8 +310,13 @@ class RaftConsensus:
         if problem := self._machines.problem_with(command):
             # Once in the log, it would stop every node that lacks the machine, now and at each start.
             raise ConfigurationError(f"{self.node_id}: {problem}")
+        requests, deadline = Requests(driver), _deadline(timeout)
         try:
-            return await Requests(driver).propose(command, _deadline(timeout))
+            if version != 1 and (name := version_name(machine, version)) not in self._machines.used:
+                if name not in self._machines.kinds:
+                    raise ConfigurationError(f"{self.node_id}: state machine {machine!r} has no version {version}")
+                await requests.propose(LiteCommand(name, "", 0, b""), deadline)
+            return await requests.propose(command, deadline)
         except OrbitError:
             self.metrics.proposals_failed += 1
             raise

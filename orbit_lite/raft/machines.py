@@ -4,6 +4,10 @@ Only the state machines, which are the user's, may do I/O. A snapshot is a seque
 first the client sessions, then each machine that ever received a command. A machine without a piece is in its initial
 state, so a cluster can gain machines. For a large machine, a snapshot has only its last entry's index: the state is
 in the machine's own file.
+
+Each later version of a machine's commands is an empty machine of its own, such as `ledger.v2`, which gets one entry
+before the first such command. So the rules for a new machine hold for it, too: all members must have it first, and
+afterwards no node joins without it.
 """
 
 from __future__ import annotations
@@ -23,7 +27,7 @@ from orbit_lite.raft.core.messages import Configuration, SnapshotMeta
 from orbit_lite.raft.ports import LargeStateMachine, StateMachines
 from orbit_lite.raft.sessions import Sessions
 
-__all__ = ["Frozen", "Loaded", "Machines", "large_machines_in"]
+__all__ = ["Frozen", "Loaded", "Machines", "large_machines_in", "version_name"]
 
 _MAGIC = b"ORBS\x01"
 _HEAD = struct.Struct(">BQ")  # of a piece: its owner's number, its size in bytes
@@ -44,6 +48,40 @@ _PART = 1024 * 1024
 _OWN = frozenset({LiteKind.NOOP, LiteKind.CONFIG})
 #: The result of an entry without a machine: a configuration, or the first entry of a leader.
 _NOTHING = b""
+#: Highest `command_version`.
+_VERSIONS = 100
+
+
+class _Version:
+    """The machine that stands for a version of another one's commands. It has no state."""
+
+    def apply(self, index: int, data: bytes) -> bytes:
+        return _NOTHING
+
+    def snapshot(self) -> bytes:
+        return _NOTHING
+
+    def restore(self, data: bytes) -> None:
+        pass
+
+
+def version_name(machine: str, version: int) -> str:
+    """Return the name of the machine that stands for a version of another one's commands."""
+    return f"{machine}.v{version}"
+
+
+def _with_versions(machines: StateMachines) -> StateMachines:
+    """Return the machines, and one more for each later version of their commands. Raises ConfigurationError."""
+    complete = dict(machines)
+    for name, machine in machines.items():
+        newest = getattr(machine, "command_version", 1)
+        if type(newest) is not int or not 1 <= newest <= _VERSIONS:
+            raise ConfigurationError(f"machines: {name!r}: command_version must be from 1 to {_VERSIONS}")
+        for version in range(2, newest + 1):
+            if (taken := version_name(name, version)) in machines:
+                raise ConfigurationError(f"machines: {taken!r} is the name of version {version} of {name!r}")
+            complete[taken] = _Version()
+    return complete
 
 
 class Frozen:
@@ -124,6 +162,7 @@ class Machines:
 
     def __init__(self, machines: StateMachines, *, max_sessions: int) -> None:
         """machines: by name; a command for an unknown machine stops the node. Raises ConfigurationError."""
+        machines = _with_versions(machines)
         for name, machine in machines.items():
             if not is_kind(name) or name in _OWN:
                 raise ConfigurationError(

@@ -44,7 +44,11 @@ __all__ = [
 
 
 class StateMachine(Protocol):
-    """Replicated state. It must be deterministic: equal commands in equal order give equal states and results."""
+    """Replicated state. It must be deterministic: equal commands in equal order give equal states and results.
+
+    A machine that learns new commands may have an attribute `command_version`: 2, then 3 and so on. Propose those
+    commands with that `version`, and none reaches a member that does not know it.
+    """
 
     def apply(self, index: int, data: bytes) -> bytes:
         """Apply one committed command. The result goes to the proposer, and is kept in case the proposal is retried.

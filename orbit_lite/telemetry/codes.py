@@ -448,7 +448,7 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-3014": Explanation(
         "MachineMissing",
-        "A member does not have a state machine that the command is for, so the command was not begun.",
+        "A member lacks the command's state machine, or its version, so the command was not begun.",
         "The message names the member.",
         "Restart that member with the version of your program that has the machine.",
     ),

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.errors import InternalError, ParseError
+from orbit_lite.errors import ConfigurationError, InternalError, ParseError
 from orbit_lite.model import HeartBeat, LiteCommand, LiteKind, LogEntry, NodeId, RaftCommand
 from orbit_lite.raft import Configuration, Member, SessionForgotten
 from orbit_lite.raft.core.configurations import configuration_command
@@ -150,6 +150,37 @@ def test_a_snapshot_of_a_machine_that_this_node_lacks_is_refused() -> None:
     meta, data = snapshot_of(bench.machines, CONFIGURATION)
     with pytest.raises(ParseError, match="holds state machine 'directory', which this node does not have"):
         Bench().machines.load(meta, [data])
+
+
+def journal_of_version(version: object) -> Journal:
+    journal = Journal()
+    vars(journal)["command_version"] = version
+    return journal
+
+
+def test_a_snapshot_is_refused_by_older_programs_once_a_new_version_of_commands_is_in_use() -> None:
+    newer, restarted, older = Bench(), Bench(), Bench()
+    newer.machines, restarted.machines = (Machines({"data": journal_of_version(3)}, max_sessions=10) for _ in range(2))
+    newer.data(b"x")
+    meta, data = snapshot_of(newer.machines, CONFIGURATION)
+    older.machines.load(meta, [data])
+    newer.data(b"", kind="data.v2")
+    meta, data = snapshot_of(newer.machines, CONFIGURATION)
+    with pytest.raises(ParseError, match=r"holds state machine 'data\.v2'"):
+        older.machines.load(meta, [data])
+    restarted.machines.restore(restarted.machines.load(meta, [data]))
+    assert restarted.machines.used == {"data", "data.v2"}
+
+
+@pytest.mark.parametrize("version", [0, 101, "2", True])
+def test_a_version_of_commands_is_a_small_number(version: object) -> None:
+    with pytest.raises(ConfigurationError, match="command_version must be from 1 to 100"):
+        Machines({"data": journal_of_version(version)}, max_sessions=10)
+
+
+def test_no_machine_has_the_name_of_a_version() -> None:
+    with pytest.raises(ConfigurationError, match="is the name of version 2 of 'data'"):
+        Machines({"data": journal_of_version(2), "data.v2": Journal()}, max_sessions=10)
 
 
 def test_a_machine_without_a_section_begins_in_its_initial_state() -> None:

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from orbit_lite.errors import ClusterError
+from orbit_lite.errors import ClusterError, ConfigurationError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import (
     ChangeRefused,
@@ -269,3 +269,33 @@ async def test_a_machine_that_a_member_lacks_is_given_nothing(stack: AsyncExitSt
         await leader.consensus.propose("ledger", b"x")
     await leader.consensus.remove_node(newcomer.node_id)
     assert await leader.consensus.propose("ledger", b"x") == b"x"
+
+
+class NewerLedger(Ledger):
+    command_version = 3
+
+
+async def test_a_new_command_waits_for_all_members_and_then_keeps_older_programs_out(stack: AsyncExitStack) -> None:
+    leader = await Node("leader", stack, machines={"ledger": NewerLedger()}).start()
+    assert await leader.consensus.propose("ledger", b"old") == b"old"
+    older = await Node("older", stack, join=True, machines={"ledger": Ledger()}).start()
+    older.consensus.peers.believe(await who_is_at(leader.transport.pool, leader.url))
+    assert (await join(leader, older.claim)).is_settled
+    with pytest.raises(MachineMissing, match=r"older\) has no state machine 'ledger.v2': upgrade it"):
+        await leader.consensus.propose("ledger", b"new", version=2)
+    assert await leader.consensus.propose("ledger", b"old") == b"old"
+
+    await leader.consensus.remove_node(older.node_id)
+    assert await leader.consensus.propose("ledger", b"new", version=2) == b"new"
+    before = leader.consensus.applied_index
+    assert await leader.consensus.propose("ledger", b"new", version=2) == b"new"
+    assert leader.consensus.applied_index == before + 1
+    late = await Node("late", stack, join=True, machines={"ledger": Ledger()}).start()
+    assert "late) has no state machine 'ledger.v2'" in (await join(leader, late.claim)).waits
+
+
+@pytest.mark.parametrize("version", [0, 4])
+async def test_a_version_that_the_machine_lacks_here_is_a_mistake(stack: AsyncExitStack, version: int) -> None:
+    leader = await Node("leader", stack, machines={"ledger": NewerLedger()}).start()
+    with pytest.raises(ConfigurationError, match=f"'ledger' has no version {version}"):
+        await leader.consensus.propose("ledger", b"x", version=version)

@@ -182,8 +182,8 @@ class ActorHome(orbit_lite.codec.Message):
 @dataclass(eq=False, repr=False)
 class RecordsEntry(orbit_lite.codec.Message):
     """
-    The parts take effect in the order of their field numbers. A later version adds fields only here: older nodes stop at an
-     entry with a field that they do not know, but do not notice one deeper inside, and would get another state.
+    The parts take effect in the order of their field numbers. A new field needs a new `command_version` of the machine.
+     Add it only here: older nodes stop at an entry with a field that they do not know, but do not notice one deeper inside.
      journal, number: who wrote the entry, and its number there. An entry that comes again takes effect once.
      now_ms: the cluster's clock. claims: actors that begin a new life. aborts: transactions that end now, unless they have
      committed.
