@@ -82,7 +82,7 @@ def serve_node(
 
 def _invited(config: NodeConfig) -> NodeConfig:
     """Return the configuration with a token, if the cluster to join is one of this machine that wants one."""
-    from orbit_lite.node.settings.identity import identified
+    from orbit_lite.node.settings.naming import identified
     from orbit_lite.node.settings.values import Contact
     from orbit_lite.security.clusters import find
 

@@ -31,7 +31,7 @@ from orbit_lite.raft.core.messages import (
     TimeoutNowRequest,
     TimeoutNowResponse,
 )
-from orbit_lite.raft.identity import Introduction
+from orbit_lite.raft.trust import Introduction
 from orbit_proto.orbit import lite
 
 __all__ = [

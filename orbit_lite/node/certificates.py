@@ -17,7 +17,7 @@ from pathlib import Path
 
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, NodeId
-from orbit_lite.node.settings.identity import kept_identity
+from orbit_lite.node.settings.naming import kept_name
 from orbit_lite.node.settings.node_config import CLUSTER_FILE, NodeConfig, raft_directory
 from orbit_lite.rpc import Endpoint
 from orbit_lite.security import ClusterFile, SecurityRecord
@@ -92,7 +92,7 @@ def standing_of(config: NodeConfig, *, has_log: bool, has_file: bool) -> Standin
 
 def _had_cluster(folder: Path) -> bool:
     """Return whether the node was a member of a cluster before, rather than just trying to join."""
-    kept = kept_identity(folder)
+    kept = kept_name(folder)
     return raft_directory(folder).exists() and (kept is None or kept.is_member)
 
 

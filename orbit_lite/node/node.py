@@ -41,9 +41,9 @@ from orbit_lite.node.parts import DrainReport, Part, Parts
 from orbit_lite.node.process import process_samples, shard_count
 from orbit_lite.node.protection import Protection
 from orbit_lite.node.readiness import Facts, Verdict
-from orbit_lite.node.settings.identity import identified, with_raft
 from orbit_lite.node.settings.loading import Reload, reloadable
 from orbit_lite.node.settings.modules import load_actors
+from orbit_lite.node.settings.naming import identified, with_raft
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.signals import Signals
 from orbit_lite.node.state import STATUS, NodeState

@@ -20,7 +20,6 @@ from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.core.raft_config import RaftConfig
 from orbit_lite.raft.core.status import RaftStatus
 from orbit_lite.raft.driver import Driver, unix_ms
-from orbit_lite.raft.identity import Introduction
 from orbit_lite.raft.machines import Machines, version_name
 from orbit_lite.raft.metrics import RaftMetrics
 from orbit_lite.raft.observers import Observers
@@ -32,6 +31,7 @@ from orbit_lite.raft.ports import BoundTransport, LiteRaftTransport, LogStore, R
 from orbit_lite.raft.requests import Requests, check_size
 from orbit_lite.raft.sessions import FirstSeen
 from orbit_lite.raft.store_thread import StoreThread
+from orbit_lite.raft.trust import Introduction
 from orbit_lite.telemetry.metrics import Sample
 
 __all__ = ["RaftConsensus"]

@@ -32,8 +32,8 @@ from orbit_lite.raft.peers import Peers
 from orbit_lite.raft.ports import LogStore, RaftTransport
 from orbit_lite.raft.proposals import Proposals
 from orbit_lite.raft.replica import Replica
-from orbit_lite.raft.states import StateFetcher, StateSource
 from orbit_lite.raft.store_thread import StoreThread
+from orbit_lite.raft.transfer import StateFetcher, StateSource
 from orbit_lite.telemetry.tracing import Moment, finished, moment
 
 __all__ = ["Driver", "unix_ms"]

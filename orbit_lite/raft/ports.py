@@ -28,8 +28,8 @@ from orbit_lite.raft.core.messages import (
     TimeoutNowRequest,
     TimeoutNowResponse,
 )
-from orbit_lite.raft.identity import Introduction
 from orbit_lite.raft.pieces import StatePiece
+from orbit_lite.raft.trust import Introduction
 
 __all__ = [
     "AskingTransport",

@@ -21,7 +21,7 @@ from orbit_lite.raft.machines import Frozen, Machines
 from orbit_lite.raft.metrics import RaftMetrics
 from orbit_lite.raft.ports import LogStore
 from orbit_lite.raft.proposals import Proposals
-from orbit_lite.raft.states import StateFetcher, in_thread
+from orbit_lite.raft.transfer import StateFetcher, in_thread
 
 __all__ = ["Replica", "parts_of"]
 

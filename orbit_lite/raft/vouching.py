@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import NodeId
 from orbit_lite.raft.core.errors import ClusterMismatch, WipedNode
-from orbit_lite.raft.identity import Introduction, check_founding, check_peer, check_store
+from orbit_lite.raft.trust import Introduction, check_founding, check_peer, check_store
 
 __all__ = ["Vouching"]
 

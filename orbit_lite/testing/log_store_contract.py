@@ -17,8 +17,8 @@ from typing import Final, Protocol
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import HeartBeat, LiteCommand, LiteKind, LogEntry, NodeId, NodeJoin, RaftCommand
 from orbit_lite.raft import Configuration, HardState, LogStore, Member, SnapshotChunk, SnapshotMeta, Stored
-from orbit_lite.raft.identity import is_news, store_name
 from orbit_lite.raft.machines import Machines
+from orbit_lite.raft.trust import is_news, store_name
 
 __all__ = ["CONTRACT", "Shelf", "entries_of", "meta_of", "put_snapshot", "snapshot_of"]
 

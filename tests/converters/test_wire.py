@@ -17,7 +17,7 @@ from orbit_lite.converters import raft_lite
 from orbit_lite.converters.presence import fields
 from orbit_lite.errors import ConversionError
 from orbit_lite.model import InfoResponse, KeyKind
-from orbit_lite.raft.identity import Introduction
+from orbit_lite.raft.trust import Introduction
 from orbit_lite.testing import strategies as orbit
 from orbit_proto.orbit import consensus, lite, shared, transactions
 

@@ -28,7 +28,7 @@ from orbit_lite.model import (
     VoteResponse,
 )
 from orbit_lite.raft import ClusterMismatch, LogStore, PreVoteRequest, Request, Response
-from orbit_lite.raft.identity import Introduction, introduce
+from orbit_lite.raft.trust import Introduction, introduce
 from orbit_lite.services import GrpcRaftTransport, start_raft_server
 from orbit_lite.storage import MemoryLogStore
 

@@ -28,7 +28,7 @@ from orbit_lite.raft import (
     TransferFailed,
     bootstrap_state,
 )
-from orbit_lite.raft.identity import check_founding
+from orbit_lite.raft.trust import check_founding
 from orbit_lite.storage import MemoryLogStore
 
 CONFIG = RaftConfig(

@@ -11,7 +11,7 @@ import pytest
 from orbit_lite.errors import ConnectError, Executed, NodeNotFound
 from orbit_lite.model import NodeId
 from orbit_lite.raft import ClusterMismatch, MachineMissing, NotLeader, ProposalDropped, RaftConsensus, WipedNode
-from orbit_lite.raft.identity import Introduction, check_store, without_future
+from orbit_lite.raft.trust import Introduction, check_store, without_future
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import run
 from orbit_lite.testing.network import MemoryNetwork, MemoryTransport

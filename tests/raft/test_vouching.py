@@ -6,7 +6,7 @@ import pytest
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft import WipedNode
-from orbit_lite.raft.identity import Introduction
+from orbit_lite.raft.trust import Introduction
 from orbit_lite.raft.vouching import Vouching
 
 ME, MEMBER, NEW, STRANGER = (NodeId(name) for name in ("me", "member", "new", "stranger"))

@@ -23,7 +23,7 @@ from orbit_lite.raft import (
     StoreLocked,
     WipedNode,
 )
-from orbit_lite.raft.identity import check_store, store_name
+from orbit_lite.raft.trust import check_store, store_name
 from orbit_lite.storage import SqliteLogStore
 from orbit_lite.testing.log_store_contract import meta_of, put_snapshot
 

@@ -12,8 +12,7 @@ from typing import Any
 
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
-from orbit_lite.model import Identity as Certified
-from orbit_lite.model import LiteKind, NodeId
+from orbit_lite.model import Identity, LiteKind, NodeId
 from orbit_lite.node.cluster.backup import backup
 from orbit_lite.node.cluster.certification import CERTIFICATES
 from orbit_lite.node.cluster.joining import Joining
@@ -21,7 +20,7 @@ from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.cluster.voters import Voters
 from orbit_lite.node.parts import Part
 from orbit_lite.node.readiness import ConsensusFacts
-from orbit_lite.node.settings.identity import Identity, check_identity, keep_identity, kept_identity
+from orbit_lite.node.settings.naming import KeptName, check_name, keep_name, kept_name
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.node.settings.values import derived_seed_id
 from orbit_lite.raft import FoundedApart, JoinRefused, RaftConsensus, StateMachines
@@ -60,9 +59,9 @@ class NodeConsensus:
         self.store = SqliteLogStore.open(raft_directory(self._folder))
         try:
             if self.store.is_empty:
-                keep_identity(self._folder, Identity(node_id))  # the next start finds it, even if this one fails
+                keep_name(self._folder, KeptName(node_id))  # the next start finds it, even if this one fails
             else:
-                check_identity(self._folder, node_id)
+                check_name(self._folder, node_id)
             self._build(node_id, config, machines)
         except BaseException:
             self.store.close()
@@ -112,7 +111,7 @@ class NodeConsensus:
             self._node.refuse_to_run(failure)
 
     def _joined(self) -> None:
-        keep_identity(self._folder, Identity(self.consensus.node_id, is_member=True))
+        keep_name(self._folder, KeptName(self.consensus.node_id, is_member=True))
 
     def _services(self) -> list[Any]:
         """Return the services for peers and operators."""
@@ -129,14 +128,14 @@ class NodeConsensus:
     def _may_vote(self, node_id: NodeId) -> bool:
         """Return whether a node was invited as a voter, if the cluster has certificates."""
         record = self._node.certificates.record
-        voter = Certified.of_node(self._config.cluster_id, node_id, *INVITED["voter"])
+        voter = Identity.of_node(self._config.cluster_id, node_id, *INVITED["voter"])
         return not record.newest or record.has_valid(voter.uri)
 
     async def _lock_out(self, node_id: NodeId) -> None:
         """Revoke the certificates of a node that was removed, if the cluster has any."""
         if not self._node.certificates.record.newest:
             return
-        name = Certified.of_node(self._config.cluster_id, node_id).name
+        name = Identity.of_node(self._config.cluster_id, node_id).name
         try:
             await self.consensus.propose(CERTIFICATES, encode(Revoke(name, int(time.time()))), timeout=_HAND_OVER)
         except OrbitError as error:  # the leader has removed itself
@@ -166,7 +165,7 @@ class NodeConsensus:
         await asyncio.to_thread(restore_machines, self.store.directory, self._machines)
         await self.consensus.start(self.transport)
         self._voters.start()
-        kept = kept_identity(self._folder)
+        kept = kept_name(self._folder)
         self._joining.start(self._node.info.url, was_member=kept is not None and kept.is_member)
 
     async def _close(self) -> None:

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model import NodeId
 from orbit_lite.raft import ChangeRefused, ClusterMismatch, Member, NotLeader, RaftConsensus, WipedNode
-from orbit_lite.raft.identity import check_founding, check_store, is_copy, store_name
+from orbit_lite.raft.trust import check_founding, check_store, is_copy, store_name
 from orbit_lite.rpc import ConnectionPool, Endpoint, current_call
 from orbit_lite.services.callers import check_name
 from orbit_lite.services.raft.links import CALL_BACK, ask_once, who_is_at

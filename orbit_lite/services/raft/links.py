@@ -21,7 +21,7 @@ from orbit_lite.converters.raft_lite import IntroductionConverter
 from orbit_lite.errors import ConnectError, ConnectionLost, OrbitError, OverloadedError, Status, TimeoutError, quote
 from orbit_lite.model import Identity, NodeId
 from orbit_lite.raft import ClusterMismatch, LogStore, WipedNode
-from orbit_lite.raft.identity import (
+from orbit_lite.raft.trust import (
     Introduction,
     check_founding,
     check_peer,

@@ -29,8 +29,8 @@ from orbit_lite.raft import (
     TimeoutNowRequest,
     WipedNode,
 )
-from orbit_lite.raft.identity import Introduction, check_receiver, check_sender, is_news, store_name
 from orbit_lite.raft.pieces import StatePiece
+from orbit_lite.raft.trust import Introduction, check_receiver, check_sender, is_news, store_name
 from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, current_call
 from orbit_lite.services.callers import check_name, check_voter
 from orbit_lite.services.streaming import ClosingService

@@ -41,8 +41,8 @@ from orbit_lite.raft import (
     TimeoutNowRequest,
     TimeoutNowResponse,
 )
-from orbit_lite.raft.identity import Introduction
 from orbit_lite.raft.pieces import StatePiece
+from orbit_lite.raft.trust import Introduction
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.services.raft.links import PeerLink, Purpose, Self
 from orbit_lite.services.raft.service import MAX_RAFT_MESSAGE

@@ -33,7 +33,7 @@ from orbit_lite.raft import (
     Stored,
     decode_configuration,
 )
-from orbit_lite.raft.identity import has_forgotten
+from orbit_lite.raft.trust import has_forgotten
 from orbit_lite.testing.simulation.client import Attempt
 from orbit_lite.testing.simulation.host import Host
 from orbit_lite.testing.simulation.network import Rpc

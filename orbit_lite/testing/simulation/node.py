@@ -33,7 +33,7 @@ from orbit_lite.raft import (
     StoreFailed,
     decode_configuration,
 )
-from orbit_lite.raft.identity import Introduction
+from orbit_lite.raft.trust import Introduction
 from orbit_lite.raft.vouching import Vouching
 from orbit_lite.testing.simulation.client import LATENCY, Attempt
 from orbit_lite.testing.simulation.disk import SimulatedDisk, Write, checksum

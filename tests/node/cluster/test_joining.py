@@ -11,7 +11,7 @@ from orbit_lite.actors import actor
 from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.node import NodeConfig, OrbitNode
 from orbit_lite.node.cluster import consensus
-from orbit_lite.node.settings.identity import Identity, keep_identity, kept_identity
+from orbit_lite.node.settings.naming import KeptName, keep_name, kept_name
 from orbit_lite.raft import ClusterMismatch, JoinRefused, RaftConfig
 from orbit_lite.rpc import Endpoint
 
@@ -114,16 +114,16 @@ async def test_a_member_whose_disk_is_full_for_a_moment_notes_later_that_it_is_o
     """Without this note, a node that was removed meanwhile would join again at its next start."""
     attempts = 0
 
-    def keep(folder: Path, identity: Identity) -> None:
+    def keep(folder: Path, identity: KeptName) -> None:
         nonlocal attempts
         attempts += identity.is_member
         if identity.is_member and attempts == 1:
             raise IoError("No space left on device")
-        keep_identity(folder, identity)
+        keep_name(folder, identity)
 
-    monkeypatch.setattr(consensus, "keep_identity", keep)
+    monkeypatch.setattr(consensus, "keep_name", keep)
     async with OrbitNode(config("one", new_cluster=True, data_dir="data")):
-        while (kept := kept_identity(Path("data"))) is None or not kept.is_member:  # noqa: ASYNC110
+        while (kept := kept_name(Path("data"))) is None or not kept.is_member:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     assert attempts == 2
 

@@ -21,7 +21,7 @@ from orbit_lite.raft import (
     RaftConsensus,
     WipedNode,
 )
-from orbit_lite.raft.identity import store_name
+from orbit_lite.raft.trust import store_name
 from orbit_lite.services import GrpcRaftTransport, start_raft_server
 from orbit_lite.services.raft import admission as raft_admission
 from orbit_lite.services.raft.admission import AdmissionService, Claim, JoinHandler, Verdict, ask_to_join

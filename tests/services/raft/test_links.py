@@ -49,8 +49,8 @@ from orbit_lite.raft import (
     TimeoutNowResponse,
     WipedNode,
 )
-from orbit_lite.raft.identity import Introduction
 from orbit_lite.raft.pieces import StatePiece
+from orbit_lite.raft.trust import Introduction
 from orbit_lite.rpc import (
     Channel,
     Deadline,

@@ -50,8 +50,8 @@ from orbit_lite.raft import (
 )
 from orbit_lite.raft.core.configurations import configuration_command
 from orbit_lite.raft.exchange import Exchange
-from orbit_lite.raft.identity import Introduction, introduce
 from orbit_lite.raft.pieces import StatePiece
+from orbit_lite.raft.trust import Introduction, introduce
 from orbit_lite.rpc import Channel, Server
 from orbit_lite.services import GrpcRaftTransport, RaftServer, start_raft_server
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore

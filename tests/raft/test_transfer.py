@@ -22,10 +22,10 @@ from orbit_lite.raft import (
     Request,
     Response,
     StoreCorrupt,
-    states,
+    transfer,
 )
-from orbit_lite.raft.identity import Introduction
 from orbit_lite.raft.pieces import StatePiece, pieces_in
+from orbit_lite.raft.trust import Introduction
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import run
 from orbit_lite.testing.network import MemoryNetwork, MemoryTransport
@@ -441,7 +441,7 @@ def test_no_acknowledged_command_is_lost_with_files(seed: int) -> None:
 async def test_a_member_that_copies_a_very_large_state_shows_that_it_is_at_work(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(states, "_SIGN", 0.001)
+    monkeypatch.setattr(transfer, "_SIGN", 0.001)
     book, may_end = Book(File(7, (b"one",))), threading.Event()
 
     def copy() -> tuple[int, Iterator[bytes]]:
@@ -449,7 +449,7 @@ async def test_a_member_that_copies_a_very_large_state_shows_that_it_is_at_work(
         return 7, iter(book.lines)
 
     book.snapshot = copy  # type: ignore[method-assign]
-    source = states.StateSource(A, {"book": book}, lambda: None)
+    source = transfer.StateSource(A, {"book": book}, lambda: None)
 
     async def sent() -> AsyncGenerator[StatePiece, None]:
         async for piece in source.send("book", 7):
@@ -457,6 +457,6 @@ async def test_a_member_that_copies_a_very_large_state_shows_that_it_is_at_work(
                 may_end.set()
             yield piece
 
-    index, file = await states._received(sent(), 7)
+    index, file = await transfer._received(sent(), 7)
     with file:
         assert (index, list(pieces_in(file))) == (7, [b"one"])

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft import ClusterMismatch, FoundedApart, WipedNode
-from orbit_lite.raft.identity import (
+from orbit_lite.raft.trust import (
     CLUSTER,
     NODE,
     STORE,

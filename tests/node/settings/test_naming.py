@@ -9,13 +9,13 @@ import pytest
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig
-from orbit_lite.node.settings.identity import (
+from orbit_lite.node.settings.naming import (
     FILE,
-    Identity,
-    check_identity,
+    KeptName,
+    check_name,
     identified,
-    keep_identity,
-    kept_identity,
+    keep_name,
+    kept_name,
     with_raft,
 )
 
@@ -40,7 +40,7 @@ def test_a_node_without_a_name_draws_one_and_has_it_again_at_the_next_start(tmp_
     first = identified(NodeConfig(data_dir=tmp_path))
     assert first.node_id is not None
     assert identified(NodeConfig(data_dir=tmp_path)).node_id != first.node_id, "nothing was kept yet"
-    keep_identity(tmp_path, Identity(first.node_id))
+    keep_name(tmp_path, KeptName(first.node_id))
     assert identified(NodeConfig(data_dir=tmp_path)).node_id == first.node_id
     assert identified(NodeConfig(data_dir=tmp_path, node_id=ME)).node_id == ME
 
@@ -55,12 +55,12 @@ def test_a_folder_with_a_log_turns_raft_on_even_beside_seeds(tmp_path: Path) -> 
 
 
 def test_state_of_another_node_is_refused_with_the_way_out(tmp_path: Path) -> None:
-    check_identity(tmp_path, ME)
-    keep_identity(tmp_path, Identity(NodeId("me", "shop"), is_member=True))
-    assert kept_identity(tmp_path) == Identity(NodeId("me", "shop"), is_member=True)
-    check_identity(tmp_path, NodeId("me", "shop"))
+    check_name(tmp_path, ME)
+    keep_name(tmp_path, KeptName(NodeId("me", "shop"), is_member=True))
+    assert kept_name(tmp_path) == KeptName(NodeId("me", "shop"), is_member=True)
+    check_name(tmp_path, NodeId("me", "shop"))
     with pytest.raises(ConfigurationError, match=r"state of \(shop:me\), .* start it with --node-id shop:me"):
-        check_identity(tmp_path, ME)
+        check_name(tmp_path, ME)
 
 
 def test_a_log_without_a_name_needs_one(tmp_path: Path) -> None:
@@ -75,4 +75,4 @@ def test_a_log_without_a_name_needs_one(tmp_path: Path) -> None:
 def test_a_damaged_file_is_named(tmp_path: Path, content: bytes) -> None:
     (tmp_path / FILE).write_bytes(content)
     with pytest.raises(ConfigurationError, match=r"identity.json is damaged"):
-        kept_identity(tmp_path)
+        kept_name(tmp_path)

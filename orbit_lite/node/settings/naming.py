@@ -19,7 +19,7 @@ from orbit_lite.model import NodeId
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.storage.files import replacing
 
-__all__ = ["Identity", "check_identity", "identified", "keep_identity", "kept_identity", "with_raft"]
+__all__ = ["KeptName", "check_name", "identified", "keep_name", "kept_name", "with_raft"]
 
 FILE: Final = "identity.json"
 
@@ -28,7 +28,7 @@ _DRAWN_LENGTH = 8
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class KeptName:
     """The content of the file. is_member: the node is a member of a cluster."""
 
     node_id: NodeId
@@ -53,11 +53,11 @@ def identified(config: NodeConfig) -> NodeConfig:
 
     data_dir becomes a folder of the current directory, named after the node or else after its port. node_id becomes the
     name in that folder, or a new one. Raises ConfigurationError if the folder holds state without a name. Writes
-    nothing: see `keep_identity`.
+    nothing: see `keep_name`.
     """
     drawn = NodeId("node-" + "".join(secrets.choice(_ALPHABET) for _ in range(_DRAWN_LENGTH)))
     folder = config.data_dir or Path(_folder_name(config, drawn))
-    kept = kept_identity(folder)
+    kept = kept_name(folder)
     if config.node_id is None and kept is None and raft_directory(folder).exists():
         raise ConfigurationError(f"{folder} holds the state of a node and does not say which: name it with --node-id")
     return replace(config, data_dir=folder, node_id=config.node_id or (drawn if kept is None else kept.node_id))
@@ -70,12 +70,12 @@ def _folder_name(config: NodeConfig, drawn: NodeId) -> str:
     return "-".join(percent_encoded(name, safe="") for name in names if name != "default") + ".orbit"
 
 
-def kept_identity(folder: Path) -> Identity | None:
+def kept_name(folder: Path) -> KeptName | None:
     """Return the node whose state the folder holds; None if it has no name. Raises ConfigurationError, IoError."""
     file = folder / FILE
     try:
         document = json.loads(file.read_text(encoding="utf-8"))
-        return Identity(NodeId.parse(document["node_id"]), document["is_member"] is True)
+        return KeptName(NodeId.parse(document["node_id"]), document["is_member"] is True)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
@@ -84,9 +84,9 @@ def kept_identity(folder: Path) -> Identity | None:
         raise ConfigurationError(f"{file} is damaged: remove it, and name the node with --node-id") from error
 
 
-def check_identity(folder: Path, node_id: NodeId) -> None:
+def check_name(folder: Path, node_id: NodeId) -> None:
     """Check that the state in the folder is this node's. Raises ConfigurationError."""
-    kept = kept_identity(folder)
+    kept = kept_name(folder)
     if kept is not None and kept.node_id != node_id:
         raise ConfigurationError(
             f"{folder} holds the state of {kept.node_id}, and this node is {node_id}: start it with "
@@ -94,12 +94,12 @@ def check_identity(folder: Path, node_id: NodeId) -> None:
         )
 
 
-def keep_identity(folder: Path, identity: Identity) -> None:
+def keep_name(folder: Path, kept: KeptName) -> None:
     """Write the node's name into its folder. Only for the process that has its store open. Raises IoError."""
-    if kept_identity(folder) == identity:
+    if kept_name(folder) == kept:
         return
-    name = f"{identity.node_id.namespace}:{identity.node_id.key}"
-    document = {"node_id": name, "is_member": identity.is_member}
+    name = f"{kept.node_id.namespace}:{kept.node_id.key}"
+    document = {"node_id": name, "is_member": kept.is_member}
     try:
         with replacing(folder / FILE) as file:
             file.write(json.dumps(document, indent=2).encode() + b"\n")
