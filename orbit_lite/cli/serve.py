@@ -88,24 +88,22 @@ def _invited(config: NodeConfig) -> NodeConfig:
 
     if config.token is not None or config.cluster_file is not None or config.secure is False:
         return config
-    file = next(filter(None, map(find, config.join)), None)
-    if file is None or (config := identified(config)).has_cluster_file:
+    found = next(((url, file) for url in config.join if (file := find(url)) is not None), None)
+    if found is None or (config := identified(config)).has_cluster_file:
         return config
-    contact = Contact.invited(config.join[0], run(_ask_for_token(file)))
+    contact = Contact.invited(config.join[0], run(_ask_for_token(*found)))
     return replace(config, join=(contact, *config.join[1:]))
 
 
-async def _ask_for_token(file: Path) -> JoinToken:
-    """Invite one node to the cluster of a file on this machine."""
+async def _ask_for_token(url: str, file: Path) -> JoinToken:
+    """Ask the node at `url` to invite one node. file: the cluster's, on this machine."""
     from orbit_lite.rpc import ConnectionPool
-    from orbit_lite.security import ClusterFile
     from orbit_lite.security.clusters import credentials_of
     from orbit_lite.security.enrolment import EnrolmentClient
     from orbit_lite.security.registrar import INVITED
 
-    cluster, credentials = ClusterFile.read(file), credentials_of(file)[1]
-    async with ConnectionPool(ssl=credentials) as pool:
-        client = EnrolmentClient(pool.channel(cluster.endpoints[0]))
+    async with ConnectionPool(ssl=credentials_of(file)[1]) as pool:
+        client = EnrolmentClient(pool.channel(url))
         return await client.invite(INVITED["voter"], _INVITED, once=True)
 
 

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import signal
 import socket
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
+
+from orbit_lite import OrbitNode
+from orbit_lite.security import ClusterFile
+from orbit_lite.security.clusters import remember
+from orbit_lite.security.signing import can_sign
 
 Orbit = Callable[..., Any]
 Start = Callable[..., Any]
@@ -108,3 +115,16 @@ def test_a_taken_port_is_named(start: Start) -> None:
     assert process.returncode == 1
     assert f"127.0.0.1:{port}" in err
     assert "another process has it" in err
+
+
+@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+async def test_a_local_node_joins_through_the_one_that_it_names_while_others_are_down(
+    start: Start, tmp_path: Path
+) -> None:
+    async with OrbitNode(new_cluster=True, data_dir=tmp_path / "1", port=0, secure=True) as first:
+        file = tmp_path / "operator.pem"
+        replace(ClusterFile.read(first.certificates.file), endpoints=("https://127.0.0.1:1",)).write(file)
+        remember(file, first.url)
+        process = start(*NODE, "--json", "--data-dir", str(tmp_path / "2"), "--join", f"127.0.0.1:{first.port}")
+        assert '"event": "ready"' in await asyncio.to_thread(process.stdout.readline)
+        await first.wait_for_members(2)
