@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from orbit_lite.errors import ConfigurationError, Status, quote
 
@@ -73,6 +73,16 @@ class Config:
             if read is not value:
                 object.__setattr__(self, field.name, read)
         self._check_together()
+
+    def without_secrets(self) -> Self:
+        """Return a copy with the defaults of all settings that may contain a password or token, in sections too."""
+        values = {
+            field.name: getattr(self, field.name)
+            for field in dataclasses.fields(self)  # type: ignore[arg-type]  # each child is a dataclass
+            if "kind" not in field.metadata or not field.metadata["kind"].is_secret
+        }
+        sections = {name: value.without_secrets() for name, value in values.items() if isinstance(value, Config)}
+        return type(self)(**values | sections)
 
     def _check_together(self) -> None:
         """Raise ConfigurationError, beginning with `field=value`, if the fields contradict each other."""
@@ -196,7 +206,7 @@ def _within(kind: Kind, low: float, high: float, allowed: str, none: str | None 
             raise ValueError(allowed.format(low, high))
         return found
 
-    limited = Kind(kind.name, read, kind.show)
+    limited = dataclasses.replace(kind, read=read)
     return limited if none is None else optional(limited, word=none)
 
 
@@ -269,7 +279,7 @@ def optional(kind: Kind, *, word: str = "off") -> Kind:
         except ValueError as error:
             raise ValueError(f'{error}, or "{word}"') from error
 
-    return Kind(f'{kind.name}, or "{word}"', read, kind.show, word)
+    return dataclasses.replace(kind, name=f'{kind.name}, or "{word}"', read=read, none=word)
 
 
 # ---------------------------------------------------------------- durations and sizes

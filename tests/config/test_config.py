@@ -189,3 +189,18 @@ def test_a_section_holds_its_own_class() -> None:
 def test_optional_kinds_say_how_none_is_written() -> None:
     assert (OFF.none, config.DURATION.none) == ("off", None)
     assert OFF.read("off") is None
+
+
+def test_a_copy_without_secrets_has_none_in_its_sections_either() -> None:
+    secret = optional(Kind("password", str, str, is_secret=True))
+
+    @dataclass(frozen=True, slots=True, kw_only=True)
+    class Inner(Config):
+        password: str | None = config.setting(None, secret)
+        tries: int = whole(1, 1, 9)
+
+    @dataclass(frozen=True, slots=True, kw_only=True)
+    class Outer(Config):
+        inner: Inner = section(Inner)  # it returns a field
+
+    assert Outer(inner=Inner(password="open sesame", tries=3)).without_secrets() == Outer(inner=Inner(tries=3))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -224,11 +224,6 @@ class NodeConfig(Config):
     def token(self) -> JoinToken | None:
         """The token in `join`."""
         return next((token for contact in self.join if (token := getattr(contact, "token", None)) is not None), None)
-
-    def without_secrets(self) -> NodeConfig:
-        """Return a copy with the defaults of all settings that may contain a password or token."""
-        kept = (field.name for field in fields(self) if not field.metadata["kind"].is_secret)
-        return NodeConfig(**{name: getattr(self, name) for name in kept})
 
     def advertised_url(self, *, port: int, hostname: str) -> str:
         """Return the URL at which others reach the node.
