@@ -50,7 +50,7 @@ NOT_PYPY = (
 #: Ten times PyPy's defaults: most code of a test ends before compiling it pays.
 PYPY_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
 #: The packages that have fast paths, or choose between them and the plain ones.
-PLAIN = ("tests/http2", "tests/rpc", "tests/converters", "tests/actors", "tests/services", "tests/node/client")
+PLAIN = [f"tests/{name}" for name in ("http2", "rpc", "converters", "actors", "services", "etcd", "node/client")]
 LOCK = ROOT / "requirements-dev.txt"
 RUNNING = f"{sys.version_info.major}.{sys.version_info.minor}"
 

@@ -18,6 +18,8 @@ A tiny unary call takes about 70 Python calls at both ends together, and 740 wit
 | `actors.at_once` runs a method without `await` in one step; `actors.driver` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer |
 | `services.actors.peers` forwards calls to a node's last address for 10 ms | asks the directory for each call |
 | `converters.actors` and `converters.commands` parse our own encoding by position | the parsers of protobuf and JSON |
+| `etcd.methods` reads only the revision of a put's response | the codec |
+| `cli.quick` checks a node's health on a plain socket, without importing the client | the whole client |
 
 The codec's compiled functions have no plain path. Tests compare them with google.protobuf.
 """  # noqa: E501  # a table

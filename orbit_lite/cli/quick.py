@@ -1,4 +1,4 @@
-"""A health check that imports almost nothing.
+"""Fast path: a health check that imports almost nothing.
 
 Orchestrators run `orbit-lite health` every few seconds, and the answer is nearly always SERVING. So this uses a
 blocking socket, without an event loop or generated messages. For any other outcome, the caller retries with the full
@@ -8,6 +8,8 @@ client, which supports TLS and reports errors.
 from __future__ import annotations
 
 import re
+
+from orbit_lite.fast import FAST
 
 __all__ = ["is_serving"]
 
@@ -21,7 +23,7 @@ _PATIENCE = 1.0
 def is_serving(endpoint: str, service: str) -> bool:
     """Return whether the server certainly answers that it serves. False also means: not known."""
     place, name = _PLAIN.fullmatch(endpoint), service.encode()
-    if place is None or len(name) > 100:
+    if not FAST or place is None or len(name) > 100:
         return False
     try:
         return _ask(place[1], int(place[2]), name)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from orbit_lite.codec import decode
+from orbit_lite.fast import FAST
 from orbit_proto import etcdserverpb as pb
 
 R = TypeVar("R")
@@ -31,8 +32,8 @@ class Revision(int):
 
     @staticmethod
     def FromString(data: bytes) -> int:  # noqa: N802  # the name by which a channel decodes
-        """Return the revision. The codec reads each response that has not the usual form."""
-        if (match := _HEADER(data)) is None or data[1] != len(data) - 2:
+        """Return the revision. Fast path: it reads the usual form itself, and leaves others to the codec."""
+        if not FAST or (match := _HEADER(data)) is None or data[1] != len(data) - 2:
             return decode(pb.HeaderResponse, data).header.revision
         revision = 0
         for byte in match[1][::-1]:
