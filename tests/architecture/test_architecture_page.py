@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import tomllib
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -42,7 +43,8 @@ def test_files_that_it_and_the_recipes_name_exist(name: str) -> None:
 
 
 async def test_the_parts_of_a_node_stand_in_the_order_in_which_they_start(tmp_path: Path) -> None:
-    node = OrbitNode(new_cluster=True, node_id="node-1", data_dir=tmp_path)
+    more: dict[str, Any] = {"shards": 2, "actor_modules": ["orbit_lite.cli.demo.bank"], "secure": True}
+    node = OrbitNode(new_cluster=True, node_id="node-1", data_dir=tmp_path, directory="etcd://127.0.0.1:1", **more)
     try:
         assert ", ".join(part.name for part in node._parts._parts) in " ".join(PAGE.split())
     finally:

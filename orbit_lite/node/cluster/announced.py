@@ -36,6 +36,8 @@ _LEAVE = 0.5
 class AnnouncedMembership:
     """See `Membership`."""
 
+    agrees_on_homes = False
+
     def __init__(self, node: LocalNode) -> None:
         config = node.config
         self.directory = AnnouncedDirectory(

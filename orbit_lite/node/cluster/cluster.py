@@ -4,7 +4,7 @@
 - its directory: a `Membership`
 - where the records of durable actors are: a `Storage`
 
-No other code checks these choices.
+Only this module builds them. Calls, actors and transactions see nothing but their ports.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from collections.abc import Callable
 from importlib.util import find_spec
 
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.model import Directory
 from orbit_lite.node.cluster.announced import AnnouncedMembership
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.cluster.ports import LocalNode, Membership, Storage
@@ -41,7 +40,7 @@ class Cluster:
         try:
             self.membership = _membership(node, raft, lambda: self.storage.identity)
             self.directory = self.membership.directory
-            self.storage: Storage = _storage(node, raft, self.directory)
+            self.storage: Storage = _storage(node, raft, self.membership)
         except BaseException:
             if raft is not None:
                 raft.store.close()
@@ -67,7 +66,7 @@ class Cluster:
     def two_phase(self) -> TwoPhaseCommit:
         """Transactions with participants outside the log. Raises ConfigurationError when there is none."""
         if self._two_phase is None:
-            raise ConfigurationError("transactions with those outside need a log: start the node with data_dir")
+            raise ConfigurationError("a two-phase commit needs a log: start the node with data_dir")
         return self._two_phase.driver
 
     def facts(self, *, is_starting: bool, is_stopping: bool) -> Facts:
@@ -85,11 +84,11 @@ def _membership(node: LocalNode, raft: NodeConsensus | None, identity: Callable[
     return AnnouncedMembership(node) if raft is None else ReplicatedMembership(node, raft)
 
 
-def _storage(node: LocalNode, raft: NodeConsensus | None, directory: Directory) -> Storage:
+def _storage(node: LocalNode, raft: NodeConsensus | None, membership: Membership) -> Storage:
     if node.config.state is None:
-        return MemoryStorage(node, directory) if raft is None else RaftStorage(node, raft)
+        return MemoryStorage(node, membership.directory) if raft is None else RaftStorage(node, raft)
     if find_spec("pg8000") is None:
         raise ConfigurationError("`state` needs a driver for PostgreSQL: pip install 'orbit-lite[postgres]'")
     from orbit_lite.node.cluster.database import PostgresStorage  # noqa: PLC0415  (it needs the extra)
 
-    return PostgresStorage(node, raft, directory, node.config.state)
+    return PostgresStorage(node, raft, membership, node.config.state)

@@ -9,11 +9,9 @@ from dataclasses import replace
 from itertools import chain
 
 from orbit_lite.background import spawn
-from orbit_lite.directory import AnnouncedDirectory
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
-from orbit_lite.model import Directory
 from orbit_lite.node.cluster.consensus import NodeConsensus
-from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node.cluster.ports import LocalNode, Membership
 from orbit_lite.node.cluster.schema_lease import SchemaLease
 from orbit_lite.node.cluster.storage import delivering
 from orbit_lite.node.parts import Part
@@ -37,18 +35,18 @@ _POLL = 1.0
 class PostgresStorage:
     """See `Storage`. Every node writes its own entries, and delivers a share of the recorded calls."""
 
-    def __init__(self, node: LocalNode, raft: NodeConsensus | None, directory: Directory, url: str) -> None:
+    def __init__(self, node: LocalNode, raft: NodeConsensus | None, membership: Membership, url: str) -> None:
         try:
             address = Address.parse(url, os.environ)
         except ValueError as error:
             raise ConfigurationError(f"state, together with the variables PG…: must be {error}") from error
         self._node = node
         self._raft = raft
-        self._directory = directory
+        self._membership = membership
         self._database = Database(address, node.config.cluster_id)
         store = self._store = PostgresStore(self._database)
         etcd = node.config.directory
-        self._lease = None if etcd is None else SchemaLease(node, directory, etcd, self._database)
+        self._lease = None if etcd is None else SchemaLease(node, membership.directory, etcd, self._database)
         self._work: asyncio.Task[None] | None = None
         records = self.records = HoldingJournal(
             self,
@@ -83,7 +81,7 @@ class PostgresStorage:
 
     async def propose(self, machine: str, data: bytes, *, timeout: float | None = None) -> bytes:
         """See `Log`. Refuse if two nodes may run an actor: one of them would answer from stale state."""
-        if isinstance(self._directory, AnnouncedDirectory) and len(self._directory.members()) > 1:
+        if not self._membership.agrees_on_homes and len(self._membership.directory.members()) > 1:
             raise ConfigurationError(
                 "several nodes with durable actors must agree on where each one lives, which seed nodes do not: "
                 "use --directory etcd://…, or --new-cluster and --join",

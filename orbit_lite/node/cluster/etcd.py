@@ -36,6 +36,8 @@ _RETRY = 0.2
 class EtcdMembership:
     """See `Membership`; also the `Host` of its directory. identity: returns `Storage.identity`."""
 
+    agrees_on_homes = True
+
     def __init__(
         self, node: LocalNode, raft: NodeConsensus | None, url: str, identity: Callable[[], str | None]
     ) -> None:

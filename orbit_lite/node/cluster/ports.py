@@ -59,6 +59,10 @@ class Membership(_Component, Protocol):
     @property
     def directory(self) -> Directory: ...
 
+    @property
+    def agrees_on_homes(self) -> bool:
+        """Whether an actor never runs on two nodes, not even for a moment."""
+
     def tell(self) -> None:
         """Notify the other nodes that this node's actor types have changed."""
 

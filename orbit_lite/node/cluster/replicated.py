@@ -35,6 +35,8 @@ def directories_of(machine: DirectoryMachine) -> list[tuple[NodeId, str | None]]
 class ReplicatedMembership:
     """See `Membership`."""
 
+    agrees_on_homes = True
+
     def __init__(self, node: LocalNode, raft: NodeConsensus) -> None:
         config, lease = node.config, node.config.lease_duration
         self._node = node
