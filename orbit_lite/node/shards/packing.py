@@ -100,11 +100,12 @@ def _actor(addressable_type: str, kind: str, key: str) -> AddressableReference:
 
 
 def _error_parts(error: OrbitError) -> tuple[object, ...]:
-    return error.orb_code, error.message, error.code.value, error.executed.value, error.retryable, error.particulars
+    outcome = error.code.value, error.executed.value, error.retryable
+    return error.orb_code, error.message, *outcome, error.particulars, error.peer, error.method, error.attempt
 
 
 def _error(parts: list[Any]) -> OrbitError:
-    orb_code, message, code, executed, retryable, particulars = parts
+    orb_code, message, code, executed, retryable, particulars, peer, method, attempt = parts
     kind = kind_of(orb_code) or OrbitError
     error = kind.__new__(kind)
     OrbitError.__init__(
@@ -112,7 +113,7 @@ def _error(parts: list[Any]) -> OrbitError:
     )
     error.orb_code = orb_code
     error.complete()
-    return error
+    return error.at(peer=peer, method=method, attempt=attempt)
 
 
 #: Name → the type, the parts of a value, and the value of such parts.

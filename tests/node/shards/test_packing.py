@@ -48,7 +48,7 @@ def test_a_shard_gets_all_settings_but_those_with_secrets() -> None:
 
 
 def test_an_error_keeps_its_class_and_what_decides_a_retry() -> None:
-    error = AddressableNotFound("Account:a", retryable=True)
+    error = AddressableNotFound("Account:a", retryable=True).at(peer="http://b:1", method="/s/M", attempt=2)
     found = sent(error)
     assert (type(found), str(found), found.executed, found.retryable) == (type(error), str(error), error.executed, True)
 
