@@ -165,7 +165,7 @@ class Replica:
             if not applied.done():
                 applied.set_exception(error)
 
-    # ------------------------------------------------------------ snapshots of the own state
+    # ------------------------------------------------------------ snapshots of this node's state
 
     def begin_snapshot(self) -> None:
         """Take a snapshot, unless nothing is new, somebody holds the log, or another snapshot is written or restored.

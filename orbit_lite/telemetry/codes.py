@@ -375,7 +375,7 @@ CODES: dict[str, Explanation] = {
         "Changes come faster than a majority can save them, or a member that must have them is away. This one was not "
         "begun.",
         "`orbit-lite doctor` finds slow disks and silent members.",
-        "Repeat it later. If a disk is slow, give it to nobody else, or use a faster one.",
+        "Repeat it later. If a disk is slow, move other programs off it, or use a faster one.",
     ),
     "ORB-3003": Explanation(
         "ProposalLost",

@@ -167,7 +167,7 @@ class Partitions:
         return True
 
     async def _eject(self, table: Table, lives: Sequence[int]) -> None:
-        """End lives that reach etcd, but have not answered for a lease. Else one such node blocks every new owner.
+        """Eject nodes that reach etcd but have not answered us for a whole lease: they would block every new owner.
 
         The fault may be this node's. So most members must have answered, and it spares those that may have ejected it.
         """

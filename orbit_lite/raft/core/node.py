@@ -347,7 +347,7 @@ class RaftCore(RaftState):
         if self.role is Role.LEADER:
             leader.advance_commit(self)
 
-    # ------------------------------------------------------------ snapshots of the own state machine
+    # ------------------------------------------------------------ snapshots of this node's state
 
     def is_snapshot_due(self, since: int, index: int) -> bool:
         """Return whether to take a snapshot at `index` after one at `since`: not while a follower receives that."""

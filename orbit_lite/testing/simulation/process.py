@@ -137,7 +137,7 @@ def repeatable(world: World) -> Iterator[None]:
 
 
 class _Defects(logging.Handler):
-    """Takes an error in the log that no peer and no fault can cause for a broken rule."""
+    """Reports a logged error as a broken rule, unless a peer or a fault can cause it."""
 
     def __init__(self, broken: list[Violation], world: World) -> None:
         super().__init__(logging.ERROR)

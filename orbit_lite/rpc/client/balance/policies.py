@@ -63,7 +63,7 @@ class PickFirst(Policy[B]):
 
 
 class LeastRequest(Policy[B]):
-    """Of a few endpoints, the one with the fewest calls in flight wins (gRFC A48).
+    """Compares a few endpoints, and picks the one with the fewest calls in flight (gRFC A48).
 
     Three things differ from the gRFC. The first candidate rotates, so idle endpoints get equal shares. It is never
     compared with itself. And between endpoints of very different latency the expected wait decides, since a caller
