@@ -58,7 +58,7 @@ IN_FLIGHT = 64  # proposals, while a follower falls behind
 MIB = 1 << 20
 #: Allowed growth of memory and files. If the leader kept its history, 75,000 entries would take 30 and 4.5 MiB.
 MEMORY_GROWTH, FILE_GROWTH = 8 * MIB, 2 * MIB
-LIMIT = 2.0  # of the median fail-over, in upper election timeouts
+LIMIT = 2.0  # the longest allowed median fail-over, in upper election timeouts
 
 
 @dataclass

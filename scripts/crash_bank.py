@@ -55,7 +55,7 @@ KINDS = {**bank.KINDS, "export": 0, "import": 0}  # these need databases and ano
 
 @dataclass
 class Round:
-    """Some cycles with accounts of their own. operations: by number. books: by account, at the end."""
+    """Some cycles with accounts of their own. operations: number → operation. books: each account's final book."""
 
     name: str
     operations: dict[int, Operation] = field(default_factory=dict)

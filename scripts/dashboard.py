@@ -16,7 +16,7 @@ _DATASOURCE = {"type": "prometheus", "uid": "${datasource}"}
 
 
 class Panel(NamedTuple):
-    """A chart. queries: by each line's legend; `@` means the chosen nodes. unit: in Grafana's words."""
+    """A chart. queries: each line's legend → its query; `@` means the chosen nodes. unit: in Grafana's words."""
 
     title: str
     unit: str

@@ -75,7 +75,7 @@ def command_section(name: str, command: click.Command) -> str:
 
 
 def prose(text: str) -> str:
-    """Return a help text as paragraphs. What click must not wrap stays as it is."""
+    """Return a help text as paragraphs. Paragraphs that click must not wrap stay as they are."""
     paragraphs = []
     for paragraph in re.split(r"\n\s*\n", inspect.cleandoc(text)):
         if paragraph.startswith("\b"):

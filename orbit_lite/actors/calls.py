@@ -54,7 +54,7 @@ _BEGUN = (Stage.RUNNING, Stage.SAVING)
 
 
 class ActorCall(Call):
-    """One call. deadline: in loop time. arguments: their text, or immutable values.
+    """One call. deadline: a loop time. arguments: their text, or immutable values.
 
     caller: the call whose method makes this one, even if it does not wait for it. id, attempt: see `InvocationRequest`.
     hold: waits until the state that the method found is durable, before a call that it makes may leave.

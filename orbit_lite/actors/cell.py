@@ -78,7 +78,7 @@ class Surroundings:
 class Cell:
     """One actor, which its first call activates.
 
-    reference: as `ActorType.canonical` returns it. epoch: of the actor's life here; see `Homes.epoch_of`.
+    reference: as `ActorType.canonical` returns it. epoch: the actor's epoch here; see `Homes.epoch_of`.
 
     `DurableCell` is the only subclass. It extends these steps, and calls `_result`, `_close` and `_begin_anew`:
 

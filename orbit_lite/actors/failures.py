@@ -20,7 +20,7 @@ def method_failed(
 ) -> InvocationFailed:
     """Return the caller's error for what a method or hook raised. doing: put before an unexpected error's class.
 
-    It has the text of an InvocationFailed or of a registered exception. Of any other error it has only the class, and
+    It has the text of an InvocationFailed or of a registered exception. It has only the class of any other error;
     the log has the rest.
     """
     name = actor_type.name

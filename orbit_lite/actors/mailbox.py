@@ -260,7 +260,7 @@ class Mailbox(Generic[_Call]):
         return True
 
     def finish(self, call: _Call | None = None) -> _Call | None:
-        """End the turn of a running call; None: of the only one. Return the next call.
+        """End the turn of a running call; None means the only running call. Return the next call.
 
         Return None if no call waits, or if others still run.
         """

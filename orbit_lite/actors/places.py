@@ -35,7 +35,7 @@ class Places(Generic[_T]):
     def delay(self, taken: int, now: float, deadline: float) -> float | None:
         """Return the seconds that a new actor must wait; None if it could only come after its deadline.
 
-        taken: the number of actors now. now, deadline: by the same clock.
+        taken: the number of actors now. now, deadline: times on the same clock.
         """
         if taken * 2 < self.limit:
             return 0.0

@@ -153,7 +153,7 @@ class Population:
     async def move(self, references: Iterable[AddressableReference]) -> int:
         """End actors after their running call or transaction, and release their homes. Waiting calls follow them.
 
-        Return how many have left. One that stays busy for seconds is not counted, and leaves when it is free.
+        Return how many have left. An actor that stays busy for seconds is not counted, and leaves when it is free.
         Read-only calls wait only for these seconds: the running one may be a long stream, or may wait for them.
         """
         moves = {}

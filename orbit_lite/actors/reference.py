@@ -115,7 +115,7 @@ class ActorAccess:
         return await self._way().run_transaction(function, args, id=id, timeout=timeout)
 
     async def outcome(self, id: str) -> Outcome:
-        """Return how a transaction ended. One that has not committed by now never will, but its id may run again."""
+        """Return how a transaction ended. If it has not committed by now, it never will, but its id may run again."""
         return await self._way().outcome(id)
 
 

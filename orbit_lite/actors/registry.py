@@ -42,8 +42,8 @@ class ActorOptions(TypedDict, total=False):
 class ActorType:
     """One kind of actor. key: the only kind of key that its actors have; None = any kind.
 
-    errors: exceptions that keep their class on the way to the caller. upgrades: of its state. state: how its state is
-    kept; None: it has none. make: returns a new instance.
+    errors: exceptions that keep their class on the way to the caller. upgrades: migrate older states. state: how its
+    state is kept; None: it has none. make: returns a new instance.
 
     Registration reads the class's annotations and sets `state` and `make`. Any earlier, annotations might use names
     that are not yet defined, and instances might need objects that do not yet exist.

@@ -77,7 +77,7 @@ def state_type(actor: type, upgrades: Sequence[Upgrade] = ()) -> StateType | Non
 
 
 def show_state(data: bytes, states: StateType | None) -> str:
-    """Return a saved state as JSON text; empty if it cannot be read. states: those of its class; None: unknown here."""
+    """Return a saved state as JSON text; empty if it cannot be read. states: its StateType; None: unknown here."""
     if states is not None and (codec := codec_of(states.new)) is not None:
         return write_json(codec.to_json(states.load(data)))
     try:

@@ -36,7 +36,7 @@ USED_WRONGLY = 2
 INTERRUPTED = 130  # shells report this for a process that SIGINT ended,
 TERMINATED = 143  # and this for SIGTERM
 
-#: What the user of a command can do. For all other errors the catalogue of codes says it. The first match applies.
+#: Hints for the user of a command. The catalogue of codes has those for all other errors. The first match applies.
 _HINTS: tuple[tuple[type[OrbitError], str], ...] = (
     (ConnectError, "does a node listen there? `orbit-lite serve` starts one, --endpoint names another"),
     (AddressableNotFound, "`orbit-lite nodes` lists the actor types that each node hosts"),

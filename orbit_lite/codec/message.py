@@ -11,7 +11,7 @@ Here an unset field is not in the instance's `__dict__`, and reading it falls ba
 the other members of a oneof.
 
 Presence: a sub-message is present, and is sent even when empty, once it was constructed, decoded, assigned to or
-changed. One that a mere read created is not present until it is assigned or changed; `_serialized_on_wire`, which
+changed. A sub-message that a read created is not present until it is assigned or changed; `_serialized_on_wire`, which
 betterproto.serialized_on_wire returns, is False only for these. betterproto itself loses `Vote(yes=Yes())`.
 """
 

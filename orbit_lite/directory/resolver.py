@@ -16,7 +16,7 @@ __all__ = ["members_of"]
 def members_of(directory: Directory, *, hosting: str | None = None, port: int | None = None) -> Resolver:
     """Return a resolver that pushes the active members with their zones.
 
-    hosting: only the members that host this actor type. port: of a service of your own that runs beside each node; it
+    hosting: only the members that host this actor type. port: the port of your own service beside each node; it
     has TLS if the channel has credentials. None = the nodes themselves.
     """
 

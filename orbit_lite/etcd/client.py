@@ -235,7 +235,7 @@ class Etcd:
             await self._failover.call(methods.COMPACT, pb.CompactionRequest(revision, physical=True), timeout)
 
     async def status(self, *, timeout: float = 2.0) -> list[MemberStatus]:
-        """Ask each endpoint about itself. One that does not answer has the reason in its `problems`.
+        """Ask each endpoint about itself. If an endpoint does not answer, its `problems` say why.
 
         Recent versions of etcd tell the other fields only to root.
         """

@@ -21,7 +21,7 @@ PAGE = 2048
 
 
 async def read_range(failover: Failover, request: pb.RangeRequest, timeout: float | None) -> Snapshot:
-    """Read a range in pages, all at the revision of the first. timeout: for each page."""
+    """Read a range in pages, all at the revision of the first. timeout: seconds for each page."""
     page, size = replace(request), PAGE
     keys: dict[str, KeyValue] = {}
     while True:

@@ -81,7 +81,7 @@ class FrameReader:
         self._events = _NONE  # what the current call of `receive` or `handle_timer` returns
         self._requests = _NO_REQUESTS  # requests in `_events` that still take DATA from the same read
         self._decoder = HeaderDecoder(connection.memory)
-        self._pattern: Pattern | None = None  # of the last run
+        self._pattern: Pattern | None = None  # the last run's pattern
         self._gaps: tuple[range, ...] = ()  # ids that the peer skipped: closed, but never opened (RFC 9113 §5.1.1)
         self._pending = b""  # the beginning of an incomplete frame; with has_more, everything from _pending_at on
         self._pending_at = 0

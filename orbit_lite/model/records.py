@@ -80,7 +80,7 @@ class Life:
 class Change:
     """What a commit does to one actor.
 
-    epoch: of the actor's life. read: the record's version on which the change builds. version: the one afterwards; the
+    epoch: the actor's epoch. read: the record's version on which the change builds. version: the one afterwards; the
     same as `read` for an actor that was only read, whose record must not have changed. state: the new state; None: the
     record is deleted, which ends the life; the answers stay. later: calls to record; one of the same name is replaced.
     cancelled: names of recorded calls to drop.
@@ -128,7 +128,7 @@ class Outcome:
 class TransactionEnd:
     """The end of a transaction, as each node applies it.
 
-    index: of the log entry. changes: what it committed; None: it aborted all attempts that had begun before `index`.
+    index: the log entry's index. changes: what it committed; None: it aborted all attempts begun before `index`.
     """
 
     transaction: str
@@ -200,5 +200,5 @@ class Records(Protocol):
         ...
 
     async def settle(self, transaction: str) -> Outcome:
-        """Return how a transaction ended. One that has not committed by now is aborted, and never will."""
+        """Return how a transaction ended. If it has not committed by now, it is aborted and never commits."""
         ...

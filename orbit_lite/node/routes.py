@@ -34,7 +34,7 @@ class Located(NodeResolver, Homes, Protocol):
 
 
 class _Sharded(NamedTuple):
-    """A member with several shards. url: of its main port. ports: from shard 1 on."""
+    """A member with several shards. url: its main port's URL. ports: its shards' ports, from shard 1 on."""
 
     url: str
     numbers: tuple[int, ...]

@@ -143,7 +143,7 @@ class Exchange:
     # ------------------------------------------------------------ requests of peers
 
     def expect(self) -> asyncio.Future[Response]:
-        """Return a future as token for the core, which `answer` completes."""
+        """Return a future that serves the core as a token; `answer` completes it."""
         answer: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         self._expected.add(answer)
         answer.add_done_callback(self._expected.discard)

@@ -30,7 +30,7 @@ from orbit_lite.raft.sessions import Sessions
 __all__ = ["Frozen", "Loaded", "Machines", "large_machines_in", "version_name"]
 
 _MAGIC = b"ORBS\x01"
-_HEAD = struct.Struct(">BQ")  # of a piece: its owner's number, its size in bytes
+_HEAD = struct.Struct(">BQ")  # a piece's header: its owner's number, its size in bytes
 _SESSIONS = ""
 #: The owners that earlier versions know; they read one piece of each. All others have number 3, and their pieces begin
 #: with a byte for the length of the machine's name, and the name.
@@ -95,7 +95,7 @@ class Frozen:
         states: Mapping[str, bytes | Iterable[bytes]],
         large: Mapping[str, int],
     ) -> None:
-        """states: by name, sessions first. large: the last entry of each large machine."""
+        """states: the states by name, sessions first. large: the last entry of each large machine."""
         self.index = index
         self._term = term
         self._configuration = configuration
@@ -149,7 +149,7 @@ class Frozen:
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """A snapshot in memory. states: of the small machines, by name. last: the last entry of each large machine."""
+    """A snapshot in memory. states: the small machines' states, by name. last: each large machine's last entry."""
 
     meta: SnapshotMeta
     sessions: Sessions
@@ -158,10 +158,10 @@ class Loaded:
 
 
 class Machines:
-    """Applies entries. index, term: of the last applied entry."""
+    """Applies entries. index, term: the last applied entry's index and term."""
 
     def __init__(self, machines: StateMachines, *, max_sessions: int) -> None:
-        """machines: by name; a command for an unknown machine stops the node. Raises ConfigurationError."""
+        """machines: name → machine; a command for an unknown machine stops the node. Raises ConfigurationError."""
         machines = _with_versions(machines)
         for name, machine in machines.items():
             if not is_kind(name) or name in _OWN:

@@ -18,7 +18,7 @@ class RaftMetrics:
     """Counts since the start of the node; durations in seconds.
 
     heartbeat_send_failures: AppendEntries that failed or got no answer. proposals_failed: those made on this node.
-    entries_written: to the store. wal_fsync: duration of its writes. round_trips: of answered requests, by peer.
+    entries_written: entries stored. wal_fsync: duration of the store's writes. round_trips: answer times, by peer.
     """
 
     leader_changes_seen: int = 0

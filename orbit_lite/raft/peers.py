@@ -32,7 +32,7 @@ class Peers:
         spawn: Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]],
         kinds: frozenset[str] = frozenset(LiteKind),
     ) -> None:
-        """in_thread, spawn: as for `Replica`. kinds: of the entries that this node can apply."""
+        """in_thread, spawn: as for `Replica`. kinds: the kinds of entries that this node can apply."""
         self._core = core
         self._node_id = core.node_id
         self._cluster_id = cluster_id

@@ -21,7 +21,7 @@ class Proposals:
     """
 
     def __init__(self) -> None:
-        self._term = 0  # of the last applied entry
+        self._term = 0  # the last applied entry's term
         self._waiting: dict[int, list[tuple[int, asyncio.Future[bytes]]]] = {}
         self._recent: dict[int, tuple[int, bytes | OrbitError]] = {}
 

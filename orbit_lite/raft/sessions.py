@@ -58,7 +58,7 @@ class Sessions:
     def apply(self, client: str, seq: int, run: Callable[[], bytes], *, index: int, since: int) -> bytes:
         """Return the result of the client's proposal `seq`: run it, or return the earlier result.
 
-        seq: at least 1. index: of the entry in the log. since: an index before which the client had no entry. Raises
+        seq: at least 1. index: the entry's log index. since: an index before which the client had no entry. Raises
         SessionForgotten without running it when nobody knows whether it was applied before.
         """
         session = self._sessions.get(client)

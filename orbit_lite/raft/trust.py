@@ -83,8 +83,8 @@ class Introduction:
     """How a node introduces itself.
 
     store: see `store_name`. founding: see `check_founding`. position: its term and the durable end of its log, or None.
-    members: of its configuration, with the store of each, empty where unknown. kinds: of the entries that it can apply.
-    lacks: why it does not have the whole state yet; empty once it does.
+    members: its configuration's members, with the store of each, empty where unknown. kinds: the kinds of entries that
+    it can apply. lacks: why it does not have the whole state yet; empty once it does.
     """
 
     cluster_id: str

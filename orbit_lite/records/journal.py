@@ -117,7 +117,7 @@ class _Commit:
 
 @dataclass(slots=True)
 class _Question:
-    """A claim, an abort or an update. part: of an entry. answer: the new epoch, the outcome, or None."""
+    """A claim, an abort or an update. part: its bytes in an entry. answer: the new epoch, the outcome, or None."""
 
     part: bytes
     answer: asyncio.Future[Any]
@@ -154,7 +154,7 @@ class Journal:
     """See `Records`. Call `close` at the end.
 
     name: never used before in this cluster. clock: returns the cluster's clock in milliseconds, which never goes back.
-    now: see `Records.now`. max_bytes: of an entry.
+    now: see `Records.now`. max_bytes: the size limit of an entry.
     """
 
     def __init__(

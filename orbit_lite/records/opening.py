@@ -25,7 +25,7 @@ _FILE: Final = "actors.db"
 _ASIDE: Final = "actors.db.damaged"
 #: Describes damage found while the file was in use.
 _FINDING: Final = "damage.txt"
-#: What SQLite puts beside a database.
+#: The suffixes of a database's file and of the files that SQLite puts beside it.
 _COMPANIONS: Final = ("", "-wal", "-shm")
 
 

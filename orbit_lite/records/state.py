@@ -67,11 +67,11 @@ _OVERHEAD: Final = 400
 class Head:
     """The metadata stored with the rows.
 
-    index: of the last entry applied. now_ms: the cluster's clock. horizon: results of entries up to this one may be
-    forgotten. spans: number → index of the span's last entry. last_number: of the recorded calls. authors: recent
-    author → number and span of its last entry, and the reply. records, calls, parked: how many records and recorded
-    calls there are, and how many of the calls are no longer retried. moved_to: the id of the database that has the
-    records now; they do not change here any more.
+    index: the last applied entry's index. now_ms: the cluster's clock. horizon: results of entries up to this one may
+    be forgotten. spans: number → index of the span's last entry. last_number: the last number given to a recorded call.
+    authors: recent author → number and span of its last entry, and the reply. records, calls, parked: how many records
+    and recorded calls there are, and how many of the calls are no longer retried. moved_to: the id of the database that
+    has the records now; they do not change here any more.
     """
 
     index: int = 0
@@ -89,8 +89,8 @@ class Head:
 class Recent:
     """Rows that have changed since the tables were written; None: deleted. weight: bytes in memory, roughly.
 
-    numbers: of recorded calls, by actor and name. times: when a recorded call is tried, and its number, in order; it
-    may have changed since. since: index of the last entry before these changes.
+    numbers: the recorded calls' numbers, by actor and name. times: when a recorded call is tried, and its number, in
+    order; it may have changed since. since: index of the last entry before these changes.
     """
 
     __slots__ = ("calls", "numbers", "records", "repeated", "results", "since", "times", "weight")

@@ -70,7 +70,7 @@ class Damaged(Exception):
 
 
 class SqliteTables:
-    """The rows as of the last `write`. path: of the file; None: in memory."""
+    """The rows as of the last `write`. path: the database file; None: in memory."""
 
     def __init__(self, path: Path | None) -> None:
         """Raises sqlite3.Error, OSError."""

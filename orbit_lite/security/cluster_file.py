@@ -41,8 +41,8 @@ _BLOCK = re.compile(r"-----BEGIN ([A-Z ]{1,40})-----\s[A-Za-z0-9+/=\s]{1,65536}-
 class ClusterFile:
     """The content of a cluster file.
 
-    serial, issued, expires: of the certificate; times are seconds since 1970. endpoints: URLs of nodes. key: PEM.
-    chain: the certificate and its chain to an older CA. roots: the trusted CAs.
+    serial, issued, expires: the certificate's number and times, in seconds since 1970. endpoints: URLs of nodes. key:
+    PEM. chain: the certificate and its chain to an older CA. roots: the trusted CAs.
     """
 
     identity: Identity

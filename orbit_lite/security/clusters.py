@@ -45,7 +45,7 @@ def credentials_of(path: Path) -> tuple[ClusterFile | None, ClusterCredentials]:
 
 
 def remember(path: Path, url: str = "") -> None:
-    """Note where a cluster file is. url: of the node that it belongs to, which the file may not name yet.
+    """Note where a cluster file is. url: the URL of the node that it belongs to, which the file may not name yet.
 
     Failures are logged: the command line then needs --cluster-file.
     """

@@ -39,8 +39,8 @@ _SOON: Final = 30 * 86_400.0
 class CredentialFiles:
     """PEM files, which may all be the same file.
 
-    certificate: with the chain to the CA. key: of the certificate, without a password. roots: the trusted CAs. A client
-    that presents a token has only `roots`.
+    certificate: includes the chain to the CA. key: the certificate's key, without a password. roots: the trusted CAs. A
+    client that presents a token has only `roots`.
     """
 
     roots: Path

@@ -163,7 +163,7 @@ def _read(answer: lite.Credentials) -> ClusterFile | tuple[str, ...]:
 async def join(token: JoinToken, contacts: Sequence[str], name: str, hosts: Sequence[str] = ()) -> ClusterFile:
     """Return credentials from a cluster that this machine knows only by a token.
 
-    contacts: URLs of nodes; one running node is enough. name: of the node or client. hosts: addresses of the node.
+    contacts: URLs of nodes; one running node is enough. name: the node's or client's name. hosts: the node's addresses.
     Raises AuthenticationError if another cluster answers or the invitation is invalid, ConnectError, OrbitError.
     """
     waiting, asked, problem = list(contacts), set[str](), ""

@@ -27,7 +27,7 @@ class Trust:
 
 @dataclass(frozen=True, slots=True)
 class Withdraw:
-    """Stop trusting a CA. digest: of its certificate."""
+    """Stop trusting a CA. digest: its certificate's digest."""
 
     digest: str
 
@@ -44,9 +44,9 @@ class Invite:
 
 @dataclass(frozen=True, slots=True)
 class Enrol:
-    """Give an identity to somebody who knows a secret. serial, expires: of the certificate, which is signed after this.
+    """Give an identity to somebody who knows a secret. The certificate is signed after this.
 
-    name: the requested name. now: see above.
+    serial, expires: the certificate's serial number and expiry. name: the requested name. now: see above.
     """
 
     proof: str

@@ -37,7 +37,8 @@ _parse = lru_cache(1_000)(Identity.parse)
 class Guard:
     """The guard of a Server.
 
-    cluster: the name of the cluster. authenticate: checks tokens. rules: for actors. methods: as in `permissions`.
+    cluster: the name of the cluster. authenticate: checks tokens. rules: the rules for actors. methods: as in
+    `permissions`.
     """
 
     def __init__(

@@ -77,7 +77,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
 class Rule:
     """Lets some callers call some methods of an actor type.
 
-    actor: the type. methods: empty = all. names, roles: of the callers; empty = any.
+    actor: the type. methods: empty = all. names, roles: the callers' names and roles; empty = any.
     """
 
     actor: str

@@ -69,7 +69,7 @@ class Registrar:
         endpoints: Callable[[], Sequence[str]],
         is_member: Callable[[NodeId], bool],
     ) -> None:
-        """cluster_file: of this node. life: seconds that certificates are valid. endpoints: URLs of the nodes.
+        """cluster_file: this node's file. life: seconds that certificates are valid. endpoints: URLs of the nodes.
 
         is_member: whether a node is a member now; another machine cannot have its name. Call `open` next.
         """

@@ -42,7 +42,7 @@ _POLL: Final = 1.0
 
 
 def renewal_time(file: ClusterFile, draw: float) -> float:
-    """Return when to renew a certificate, in seconds since 1970. draw: from 0 to 1, random."""
+    """Return when to renew a certificate, in seconds since 1970. draw: a random number from 0 to 1."""
     return file.issued + (file.expires - file.issued) * (_EARLIEST + (_LATEST - _EARLIEST) * draw)
 
 
@@ -60,7 +60,7 @@ class Upkeep:
         leads: Callable[[], bool],
         changed: Callable[[], object],
     ) -> None:
-        """path: of the node's cluster file. hosts: the node's names and addresses. leads: whether this node is the one
+        """path: the node's cluster file. hosts: the node's names and addresses. leads: whether this node is the one
         that rotates an old CA. changed: called in a thread after each change of the file."""
         self._path = path
         self._record = record

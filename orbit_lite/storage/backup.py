@@ -90,7 +90,8 @@ class BackupReport:
 class StoreReport:
     """The content of a store. last_index: 0 when it is empty. configuration: the latest in the log, committed or not.
 
-    first_index: of the log; last_index + 1 when it is empty. writes: since its creation. file_bytes: by name.
+    first_index: the log's first index; last_index + 1 when it is empty. writes: the number of writes since the store's
+    creation. file_bytes: each file's size, by name.
     """
 
     store_id: str

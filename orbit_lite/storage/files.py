@@ -67,7 +67,7 @@ class Lock:
 
 
 def make_directory(path: Path, *, mode: int = 0o777) -> None:
-    """Create the directory and its missing parents, durably. mode: of the directory itself. Raises OSError."""
+    """Create the directory and its missing parents, durably. mode: not applied to the parents. Raises OSError."""
     if not path.is_dir():
         make_directory(path.parent)
         path.mkdir(mode, exist_ok=True)

@@ -37,7 +37,7 @@ __all__ = ["SqliteLogStore", "create_store"]
 
 @dataclass(slots=True)
 class _Draft:
-    """A snapshot of our own state that is being written. number: of its rows."""
+    """A snapshot of our own state that is being written. number: identifies its rows."""
 
     number: int
     size: int = 0

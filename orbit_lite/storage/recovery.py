@@ -31,9 +31,10 @@ __all__ = ["RecoveryReport", "recover_unsafe"]
 class RecoveryReport:
     """What a recovery does, or did.
 
-    before: the stored one. last_index, last_term: of its log. assumed: indices that were not known to be committed, and
-    count as committed now. former: the old membership, or None if unknown. configuration: the new one, which an entry
-    at `index` puts in force in `term`. left_out: former members that are not in it. is_done: False for a dry run.
+    before: the stored hard state. last_index, last_term: the end of the stored log. assumed: indices that were not
+    known to be committed, and count as committed now. former: the old membership, or None if unknown. configuration:
+    the new one, which an entry at `index` puts in force in `term`. left_out: former members that are not in it.
+    is_done: False for a dry run.
     """
 
     before: HardState

@@ -68,9 +68,9 @@ class Held:
 class State:
     """Everything about the store except the entries and the bytes of snapshots.
 
-    number: of the write that stored it. base: index before the first entry. base_checksum: where the chain begins.
-    last: index of the last entry, or base if there is none. next_number: the next free number of a snapshot. lives: how
-    often the store was opened for writing.
+    number: the number of the write that stored it. base: index before the first entry. base_checksum: where the chain
+    begins. last: index of the last entry, or base if there is none. next_number: the next free number of a snapshot.
+    lives: how often the store was opened for writing.
     """
 
     number: int

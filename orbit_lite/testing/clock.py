@@ -65,7 +65,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
 
     def wait(self) -> None:
         """Let time pass until the next timer. Nothing runs meanwhile."""
-        timers = self._scheduled  # type: ignore[attr-defined]  # of asyncio's own
+        timers = self._scheduled  # type: ignore[attr-defined]  # private to asyncio
         if not timers:
             raise Deadlock("nothing can happen any more; look at asyncio.all_tasks()")
         timer = timers[0].when()

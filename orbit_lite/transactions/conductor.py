@@ -61,7 +61,7 @@ CommitOwn: TypeAlias = Callable[[Change], Awaitable[None]]
 
 
 class _Run:
-    """A transaction in progress. outcome: for its caller."""
+    """A transaction in progress. outcome: the future that its caller awaits."""
 
     def __init__(self, begin: Begin, core: Coordinator) -> None:
         self.begin = begin
@@ -69,9 +69,9 @@ class _Run:
         self.operations: Mapping[AddressableReference, tuple[TransactionOperation, ...]] = {}
         self.deadline = 0.0
         self.own: CommitOwn | None = None
-        self.change: Change | None = None  # of the marker
+        self.change: Change | None = None  # the change to the marker
         self.news = asyncio.Event()
-        self.turns: defaultdict[AddressableReference, asyncio.Lock] = defaultdict(asyncio.Lock)  # of resources
+        self.turns: defaultdict[AddressableReference, asyncio.Lock] = defaultdict(asyncio.Lock)  # one per resource
         self.outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.outcome.add_done_callback(lambda outcome: outcome.cancelled() or outcome.exception())
         # Messages lose the kind of a key.
@@ -105,7 +105,7 @@ class _Run:
 
 
 class Conductor:
-    """The coordinator's side of a node. resources: by actor type, those that take part without messages."""
+    """The coordinator's side of a node. resources: the resources that take part without messages, by actor type."""
 
     def __init__(
         self,

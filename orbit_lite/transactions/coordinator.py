@@ -69,7 +69,7 @@ class Coordinator:
     """One transaction.
 
     state: decides the duties. unanswered: participants that owe an answer. refused: those that voted NO and so have
-    nothing to undo. reason: of an abort.
+    nothing to undo. reason: why it was aborted.
     """
 
     def __init__(self, participants: Iterable[AddressableReference], state: StateType = StateType.PREPARING) -> None:

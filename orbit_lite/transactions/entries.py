@@ -37,7 +37,7 @@ class Begin:
 
 @dataclass(frozen=True, slots=True)
 class Decide:
-    """The outcome of a transaction that has begun. id: of the transaction, without its coordinator."""
+    """The outcome of a transaction that has begun. id: the transaction's id, without its coordinator."""
 
     id: str
     is_commit: bool

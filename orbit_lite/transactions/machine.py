@@ -74,11 +74,11 @@ class DecisionMachine:
 
     def _clear(self) -> None:
         self._begun: dict[str, Begin] = {}
-        self._decided: dict[str, Decide] = {}  # of transactions in _begun
+        self._decided: dict[str, Decide] = {}  # the decisions for transactions in _begun
         self._ended: dict[str, Decide] = {}  # oldest first
         self._coordinators: set[NodeId] = set()
         self._held: dict[Branch, Hold] = {}
-        self._bytes = 0  # of all in _held
+        self._bytes = 0  # the encoded size of all entries in _held
         self._closed: dict[Branch, Close] = {}  # oldest first
         self._forgotten: dict[NodeId, int] = {}  # coordinator → when it began the latest forgotten transaction
         self._in_doubt: set[str] = set()  # the branches in _held, as `branch_name` calls them

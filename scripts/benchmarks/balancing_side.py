@@ -63,5 +63,5 @@ async def run(
 
 
 if __name__ == "__main__":
-    logging.disable(logging.WARNING)  # of the endpoint that is killed
+    logging.disable(logging.WARNING)  # hides the warnings about the killed endpoint
     asyncio.run(serve({"start": start, "run": run}))

@@ -54,7 +54,7 @@ class BenchClient(ABC):
     async def close(self) -> None: ...
 
     def callers(self, work: str, size: int) -> list[Callable[[], Any]]:
-        """Return a coroutine function for each connection, which builds the message and makes one call of that work."""
+        """Return a coroutine function for each connection. Each builds the message and makes one call of that work."""
         return [self._caller(methods, work, size) for methods in self.methods()]
 
     def _caller(self, methods: Any, work: str, size: int) -> Callable[[], Any]:

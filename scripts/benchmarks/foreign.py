@@ -73,7 +73,7 @@ def load(program: str, port: int, work: str, count: int) -> dict[str, float]:
 
 
 def figures(log: str) -> dict[str, float]:
-    """Read h2load's log: of each call when it began, its HTTP status and how long it took, all times in µs."""
+    """Read h2load's log: each call's start, HTTP status and duration, all times in µs."""
     rows = [(int(began), int(took)) for began, _, took in (line.split() for line in log.splitlines())]
     wall = max(began + took for began, took in rows) - min(began for began, _ in rows)
     ordered = sorted(took for _, took in rows)

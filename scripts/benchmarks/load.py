@@ -81,7 +81,7 @@ def threaded_loop(callers: Sequence[Callable[[], object]], in_flight: int, secon
 
 
 class Pacer:
-    """Makes a stream's messages until the time is over, and measures the latency of each reply."""
+    """Makes a stream's messages until the time is up, and measures the latency of each reply."""
 
     def __init__(self, make: Callable[[int], Any], read: Callable[[Any, int], None], seconds: float) -> None:
         self._make, self._read = make, read
@@ -91,7 +91,7 @@ class Pacer:
         self._end = self._started + seconds
 
     def next(self) -> Any | None:
-        """Return the next message to send, or None when the time is over."""
+        """Return the next message to send, or None when the time is up."""
         now = time.perf_counter()
         if now >= self._end:
             return None

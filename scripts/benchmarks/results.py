@@ -38,7 +38,7 @@ class Spread:
 
 
 def percentile(ordered: Sequence[float], part: float) -> float:
-    """Return the nearest-rank percentile of ascending values; NaN if there are none. part: from 0 to 1."""
+    """Return the nearest-rank percentile of ascending values; NaN if there are none. part: a fraction, 0 to 1."""
     if not ordered:
         return math.nan
     return ordered[min(len(ordered) - 1, max(0, math.ceil(part * len(ordered)) - 1))]

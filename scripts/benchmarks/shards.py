@@ -27,7 +27,7 @@ MANY = max(2, len(_OF_NODE))
 
 
 class Case(NamedTuple):
-    """work: a key of `shards_side.WORKS`. caller: "client" or "peer". in_flight: of all callers together.
+    """work: a key of `shards_side.WORKS`. caller: "client" or "peer". in_flight: open calls of all callers together.
 
     is_apart: each shard is a node of its own.
     """

@@ -142,8 +142,8 @@ class Transactions:
     async def begin(self, transaction: str | None, since: int | None = None, *, name: str = "") -> LocalRun | Outcome:
         """Begin an attempt, or return the outcome if the id has committed.
 
-        transaction: its id; None: the caller needs none. since: of the first attempt; None: this is the first. name: an
-        id that nobody has used, for a transaction that needs none; empty: generate one.
+        transaction: its id; None: the caller needs none. since: when the first attempt began, in Unix ms; None: this is
+        the first. name: an id that nobody has used, for a transaction that needs none; empty: generate one.
         """
         begun = self.records.index if transaction is None else await self.records.begin(transaction)
         if isinstance(begun, Outcome):
@@ -160,7 +160,7 @@ class Transactions:
         return known if known is not None and known.is_committed else None
 
     async def outcome(self, transaction: str) -> Outcome:
-        """Return how a transaction ended. One that has not committed by now is aborted, and never will."""
+        """Return how a transaction ended. If it has not committed by now, it is aborted and never commits."""
         return await self.recall(transaction) or await self.records.settle(transaction)
 
     def find(self, attempt: TransactionContext) -> LocalRun:

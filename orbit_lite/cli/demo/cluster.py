@@ -47,7 +47,7 @@ _LAST_WORDS = 4096  # bytes
 
 
 class NodeProcess:
-    """A node in its own process. folder: for its state and its log. url, page, pid: known once it has started.
+    """A node in its own process. folder: holds its state and its log. url, page, pid: known once it has started.
 
     settings: variables of its environment, as docs/reference/configuration.md names them.
     """

@@ -44,7 +44,7 @@ class Result:
 
     ended: number of transfers that have ended. refused: those that the bank refused, and why. failed: those with an
     unknown outcome, and why. balances: cents in each account at the end. rates: transfers a second before the first
-    kill, and after the recovery from the last. slowest, seconds: of the slowest transfer, and of all together.
+    kill, and after the recovery from the last. slowest: the slowest transfer's seconds. seconds: the total time.
     """
 
     ended: int = 0

@@ -15,7 +15,7 @@ from orbit_lite.model import Json
 
 __all__ = ["Report", "document", "print_report"]
 
-_SHOWN_ACCOUNTS = 5  # of the richest and of the poorest
+_SHOWN_ACCOUNTS = 5  # this many of the richest accounts, and as many of the poorest
 _SHOWN_ROWS = 15
 
 

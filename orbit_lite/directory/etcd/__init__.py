@@ -6,7 +6,7 @@ hashes to. The owner of the partition knows the actor's host, in memory only. Fo
 1. A node runs actors for less than a lease after it last read its own key in etcd. Then its *life* ends (`session`).
 2. A life whose key vanished without a goodbye keeps its actors for one more lease (`view`). So nothing depends on
    etcd's clock, or on why the key vanished. A node that has just listed the keys assumes that there are such lives.
-3. A new owner grants nothing until each life has reported its actors, or is over (`tables.Table`).
+3. A new owner grants nothing until each life has reported its actors, or has ended (`tables.Table`).
 4. A node reports only once it knows the new owner, and refuses grants of earlier ones from then on (`tables.Holdings`).
 
 docs/reference/etcd-keys.md describes the keys and values.

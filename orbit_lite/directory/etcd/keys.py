@@ -87,7 +87,7 @@ def encode_owners(owners: Sequence[Owner]) -> bytes:
 
 @dataclass(frozen=True)
 class Entry:
-    """A key without the cluster's prefix. value: None if it was deleted. revision: of its last change."""
+    """A key without the cluster's prefix. value: None if it was deleted. revision: the revision of its last change."""
 
     key: str
     value: bytes | None

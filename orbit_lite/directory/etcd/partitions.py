@@ -79,7 +79,7 @@ class Partitions:
                 self._rebuilds[owner] = self._spawn(self._rebuild(table), "rebuild partitions")
 
     async def purge(self) -> None:
-        """Free the entries of lives that are over, one partition in each turn of the event loop."""
+        """Free the entries of lives that have ended, one partition in each turn of the event loop."""
         if self._purged != self._view.endings:
             self._purged = self._view.endings
             for table, partition in [(own, each) for own in self.tables.values() for each in own.partitions]:

@@ -25,7 +25,7 @@ class Answer(NamedTuple):
 
 
 class Page(NamedTuple):
-    """A part of a host's report. actors: with their epochs. is_settled: see `View.is_settled`."""
+    """A part of a host's report. actors: (actor, epoch) pairs. is_settled: see `View.is_settled`."""
 
     actors: Sequence[tuple[str, int]]
     is_settled: bool

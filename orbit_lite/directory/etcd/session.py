@@ -79,7 +79,7 @@ class Session:
         self._lost = lost
         self._backoff = Backoff(lease_duration / 500, lease_duration / 20, growth=2.0, low=0.5, high=1.0)
         self._ended = 0  # the last life that had a key
-        self._revision = 0  # of the present life's key; 0: it has none
+        self._revision = 0  # the revision of the present life's key; 0: it has none
         self._unconfirmed: set[bytes] = set()  # values that were sent since, and may have been written
         self._conflict_since = math.inf
         self._watching: asyncio.Timeout | None = None

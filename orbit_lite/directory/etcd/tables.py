@@ -104,7 +104,7 @@ class Table:
             del entries[actor]
 
     def purge(self, partition: int) -> None:
-        """Free the entries of lives that are over."""
+        """Free the entries of lives that have ended."""
         entries, may_run = self.partitions.get(partition, {}), self._view.may_run
         for actor in [actor for actor, (life, _) in entries.items() if not may_run(life)]:
             del entries[actor]

@@ -41,7 +41,7 @@ class View:
         self.owners_revision = 0
         #: Whether all partitions need new terms, because etcd has no valid owners, or earlier ones.
         self.needs_terms = False
-        #: Counts the lives that are over.
+        #: Counts the lives that have ended.
         self.endings = 0
         self._lease_duration = lease_duration
         self._listed_term = 0

@@ -76,7 +76,7 @@ class NodeRecord:
 
 @dataclass(frozen=True, slots=True)
 class NodeChange:
-    """A node joined, changed, or left (None); a renewal is no change. index: of the log entry.
+    """A node joined, changed, or left (None); a renewal is no change. index: the log entry's index.
 
     It implies that all actors are gone from a node that left, stopped or restarted, and from any node the actors of
     types that it no longer hosts.
@@ -115,7 +115,7 @@ Change: TypeAlias = NodeChange | NodeFull | PlacementChange | Resync
 
 
 class DirectoryMachine:
-    """The StateMachine of the directory. index: of the last applied command. now_ms: the cluster's clock."""
+    """The StateMachine of the directory. index: the last applied command's index. now_ms: the cluster's clock."""
 
     def __init__(self, *, max_nodes: int = MAX_NODES, max_actors: int = MAX_ACTORS) -> None:
         """max_nodes, max_actors: must be the same on all nodes."""

@@ -37,7 +37,7 @@ WHERE until_ms <= {NOW_MS} + :left_ms::BIGINT
 
 
 class SchemaLease:
-    """url: of the node's etcd."""
+    """url: the URL of the node's etcd."""
 
     def __init__(self, node: LocalNode, directory: Directory, url: str, database: Database) -> None:
         from orbit_lite.etcd import EtcdConfig  # noqa: PLC0415  (only for nodes that use etcd)

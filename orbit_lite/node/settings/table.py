@@ -20,7 +20,7 @@ __all__ = ["SETTINGS", "Setting"]
 class Setting:
     """One setting.
 
-    key: dotted path in the file. attribute: of NodeConfig, `section.field` for the field of a section. env: its
+    key: dotted path in the file. attribute: its name in NodeConfig, `section.field` within a section. env: its
     variables; the first that is set wins. fallback_env: variables that other programs set; the file overrides them.
     reloadable: a running node can take a new value.
     """

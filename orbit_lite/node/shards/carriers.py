@@ -34,7 +34,7 @@ _BOOT: Final = (
 
 
 class Carrier(Protocol):
-    """One running shard. pid: of the process in which it runs."""
+    """One running shard. pid: the id of the process in which it runs."""
 
     pid: int
 

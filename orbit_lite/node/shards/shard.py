@@ -54,9 +54,9 @@ _TRIM: Final = 10
 class Plan:
     """All that a shard needs to start.
 
-    sockets: the Unix endpoints of all shards. ports: the TCP ports from shard 1 on. files, hosts: of the node's
-    certificate. authenticate: as `program.export` returns it. argv, thresholds, levels: the settings of shard
-    0's interpreter, garbage collector and loggers.
+    sockets: the Unix endpoints of all shards. ports: the TCP ports from shard 1 on. files, hosts: the files and host
+    names of the node's certificate. authenticate: as `program.export` returns it. argv, thresholds, levels: the
+    settings of shard 0's interpreter, garbage collector and loggers.
     """
 
     shard: NodeId
@@ -160,7 +160,7 @@ class Shard:
             self._directory.trim(self._actors.active)
 
     async def _enforce_lease(self) -> None:
-        """End the actors when the lease is over. Shard 0 asks for that, too, unless it is frozen."""
+        """End the actors when the lease expires. Shard 0 asks for that, too, unless it is frozen."""
         while True:
             left = self._directory.lease_ends - time.monotonic()
             if -math.inf < left <= 0:
@@ -231,7 +231,7 @@ async def _run(control: socket.socket, listeners: Sequence[socket.socket]) -> No
 
 
 def run(control: int, unix: int, tcp: int) -> None:
-    """Run a shard in this thread. It owns the descriptors: of its link, and of its two listening sockets."""
+    """Run a shard in this thread. It owns the descriptors of its link and of its two listening sockets."""
     with contextlib.ExitStack() as owned:
         sockets = [owned.enter_context(socket.socket(fileno=descriptor)) for descriptor in (control, unix, tcp)]
         for sock in sockets:

@@ -315,6 +315,6 @@ class Supervisor:
         return (*(slot.problem for slot in self.slots if slot.problem), *dict.fromkeys(self._refusals.values()))
 
     def merged(self, own: Iterable[Sample]) -> Iterator[Sample]:
-        """Yield the samples of the whole node. own: those of shard 0."""
+        """Yield the samples of the whole node. own: shard 0's samples."""
         up = Sample("orbit_shard_up", 1, {"shard": "0"})
         return merge(chain(own, [up], *(slot.samples() for slot in self.slots)))

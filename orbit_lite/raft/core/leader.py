@@ -171,7 +171,7 @@ def wants_to_send(raft: RaftState) -> bool:
 def _follow_configuration(raft: RaftState, leadership: Leadership, next_index: int) -> None:
     """Apply a new configuration: replicate to all its members, and count its voters.
 
-    next_index: of an entry that exists or is about to, so that new members are sent something at once.
+    next_index: the index of an entry that exists or is about to, so that new members are sent something at once.
     """
     configuration = raft.configuration
     for member in configuration.members:

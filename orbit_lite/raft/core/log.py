@@ -97,7 +97,7 @@ class RaftLog:
         self.base_index = base_index
         self.base_term = base_term
         self._entries: list[LogEntry] = []
-        self._terms: list[int] = []  # of the entries
+        self._terms: list[int] = []  # each entry's term
         self._sizes: list[int] = []  # wire bytes of everything up to and including the entry, from some origin
         self._base_size = 0
 

@@ -83,8 +83,8 @@ class Leadership:
 class IncomingSnapshot:
     """A snapshot that a leader is sending to this node.
 
-    term: the leader's. received: bytes taken so far, durable once `write` is. tokens: of the requests to answer once
-    the snapshot is installed.
+    term: the leader's. received: bytes taken so far, durable once `write` is. tokens: identify the requests to answer
+    once the snapshot is installed.
     """
 
     meta: SnapshotMeta

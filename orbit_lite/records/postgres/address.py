@@ -37,7 +37,7 @@ _VARIABLES: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Address:
-    """hosts: with their ports; one that begins with "/" is the folder of a Unix socket. Empty texts: not set."""
+    """hosts: (host, port) pairs; a host that begins with "/" is a Unix socket's folder. Empty texts: not set."""
 
     hosts: tuple[tuple[str, int], ...]
     user: str = "postgres"

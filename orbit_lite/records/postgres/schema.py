@@ -51,7 +51,7 @@ _NUMBER, _BYTES = "BIGINT", "BYTEA"
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Table:
-    """columns: with their types, the key first. checked: this many of them show whether a row has changed."""
+    """columns: name → type, the key first. checked: this many of them show whether a row has changed."""
 
     name: str
     columns: Mapping[str, str]

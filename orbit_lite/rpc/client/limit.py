@@ -5,7 +5,7 @@ by its square root. There is no limit before the first overload. The signs of ov
 tolerance is set, a latency far above the endpoint's best.
 
 Calls may hold their places without loading the endpoint: long polls, or calls that wait for nested ones. So a full
-limit also doubles each second in which no call succeeds, and each second once the overload is over.
+limit also doubles each second in which no call succeeds, and each second once the overload has ended.
 """
 
 from __future__ import annotations

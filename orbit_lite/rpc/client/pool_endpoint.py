@@ -206,7 +206,7 @@ class PoolEndpoint:
     ) -> float | None:
         """Return the seconds before a failed call is retried, or None if it has failed for good.
 
-        failures: of this call so far. deadline: for all attempts, in addition to the current one.
+        failures: this call's failures so far. deadline: a deadline for all attempts, in addition to the current one.
         """
         deadline = Deadline.min(deadline, current_deadline())
         delay = self._policy.delay(

@@ -197,7 +197,7 @@ class PooledChannel:
 class _PooledCaller:
     """The channel of one call on a pool: a `Caller` and a `Sender`.
 
-    at: the deadline, or inf. started: when the call began. stats: of the method; None for streams, whose
+    at: the deadline, or inf. started: when the call began. stats: the method's statistics; None for streams, whose
     duration says nothing about latency.
     """
 

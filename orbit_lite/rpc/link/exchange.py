@@ -33,9 +33,9 @@ class Exchange(Wakeup):
 
     __slots__ = ("_connection", "_id", "_stream", "expires", "max_size", "reply", "tail", "ticket")
 
-    #: What the connection reads of an open stream.
+    #: The connection reads this attribute of an open stream.
     failure = None
-    #: What the pool reads of a stream that has ended. It sees an exchange only once that has its reply.
+    #: The pool reads these attributes of a stream that has ended. It sees an exchange only after its reply.
     head, is_head_only, receive_ended = None, False, True
 
     def __init__(self, connection: Carrier, stream_id: int, max_size: int) -> None:

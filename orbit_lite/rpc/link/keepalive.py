@@ -50,7 +50,10 @@ class Watched(Protocol):
 
 
 class KeepAlive:
-    """Watches connections. interval, timeout: seconds of silence before and after a PING. shared: by connections."""
+    """Watches connections. interval, timeout: seconds of silence before and after a PING.
+
+    shared: whether several connections use it.
+    """
 
     __slots__ = ("_doubt", "_early", "_handle", "_interval", "_loop", "_next", "_slack", "_timeout", "_watched")
 

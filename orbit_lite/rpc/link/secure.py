@@ -43,7 +43,7 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
     ) -> None:
         """make: returns the connection; called after the handshake.
 
-        host, url: the server's name and address; None on the server's side. handshakes: those of the server.
+        host, url: the server's name and address; None on the server's side. handshakes: the server's handshakes.
         make_plain: returns the connection of a client that begins with HTTP/2 instead of a handshake; None = refuse it.
         """
         super().__init__()

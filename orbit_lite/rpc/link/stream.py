@@ -395,7 +395,7 @@ class Stream:
         return self._connection.backlog.is_too_much(size)
 
     async def wait_until_clear(self, code: ErrorCode = ErrorCode.CANCEL, size: int = 0) -> None:
-        """Wait until less output waits on this connection. size: of the waiting message. Raises what ended the stream.
+        """Wait until this connection's backlog drops. size: the waiting message's bytes. Raises what ended the stream.
 
         If the peer reads nothing for too long, this resets the stream with `code`. All callers on one connection wait
         for the same peer, so they all end together, not a few at a time.

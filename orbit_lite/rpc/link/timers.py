@@ -104,7 +104,7 @@ class Timers:
 
 
 class Expiring(Protocol):
-    """Something with a deadline. expires: in the loop's time, None = never. `expire` is called after that."""
+    """Something with a deadline. expires: a loop time, None = never. `expire` is called after that."""
 
     expires: float | None
 

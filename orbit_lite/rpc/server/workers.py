@@ -233,7 +233,7 @@ class _Supervisor:
             others = [other.control for other in self._places if other.control is not None]
             copies = [*others, ours, self._wake, self._waker, *([self._reserved] if self._is_shared else [])]
         try:
-            process = self._context.Process(  # type: ignore[attr-defined]  # of each kind of context, but not of the base
+            process = self._context.Process(  # type: ignore[attr-defined]  # only BaseContext lacks it
                 target=_work,
                 args=(self._main, place.index, sock, theirs),
                 kwargs={"copies": copies, "grace": self._grace},

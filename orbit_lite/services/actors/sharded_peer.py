@@ -26,7 +26,7 @@ _log = logging.getLogger("orbit_lite.shards")
 
 
 class ShardedPeer(ActorPeer):
-    """The main port of a node that may have shards. options: those of `ActorPeer`."""
+    """The main port of a node that may have shards. options: passed to `ActorPeer`."""
 
     def __init__(self, channel: PooledChannel, pool: ConnectionPool, probes: Probes, **options: Any) -> None:
         super().__init__(channel, **options)

@@ -35,7 +35,7 @@ _INDEXES: Final[Mapping[object, int]] = {str(index): index for index in range(1,
 
 
 class ShardsService(lite.ShardsBase):
-    """Says which shard answers. ports: those of the node's shards, from shard 1 on."""
+    """Says which shard answers. ports: the ports of the node's shards, from shard 1 on."""
 
     def __init__(self, shard: NodeId, ports: Sequence[int]) -> None:
         self._shard = shard
@@ -61,7 +61,7 @@ class Probes:
         return NodeId.parse(answer.shard_id), read_ports(answer.tags)
 
     def ports_of(self, node_id: NodeId, url: str, ports: tuple[int, ...]) -> list[ShardPort]:
-        """Return the ports of a node's shards, from shard 1 on. url: of its main port. Raises ParseError."""
+        """Return the ports of a node's shards, from shard 1 on. url: its main port's URL. Raises ParseError."""
         main = Endpoint.parse(url)
         return [
             ShardPort(shard_id(node_id, index), replace(main, port=port).url, ports, self)

@@ -1,6 +1,6 @@
 """`orbit.lite.Activity`: a node's recent activity, and the state of its whole cluster.
 
-Nodes poll each other for the first while somebody watches one of them; `orbit-lite top` asks for the second.
+Nodes poll each other for the activity while somebody watches one of them; `orbit-lite top` asks for the state.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class NodeActivity:
     """A node's recent activity and current state.
 
     now: its Unix time. methods: what the busiest ones did in the last minute. actors: how many are active, by type.
-    problems: why it is not ready. uptime, lag: seconds. page_port: of its admin page; 0: none. certificate_expires:
+    problems: why it is not ready. uptime, lag: seconds. page_port: its admin page's port; 0: none. certificate_expires:
     Unix time; 0: it has none. errors: recently logged errors, with their Unix times.
     """
 

@@ -197,7 +197,7 @@ class ProcessCluster:
     ) -> None:
         """config: fields of RaftConfig. module: the program of a node. path: further folders with modules.
 
-        addresses: of the nodes, if they are not on loopback. prefixes: programs that run the nodes' commands.
+        addresses: the nodes' addresses, if they are not on loopback. prefixes: programs that run the nodes' commands.
         """
         self._reserved = [] if addresses else [reserve() for _ in range(nodes)]
         found = addresses or [f"{HOST}:{held.getsockname()[1]}" for held in self._reserved]

@@ -33,7 +33,7 @@ class Attempt:
 
     def __init__(self, client: SimulatedClient, number: int) -> None:
         self.client = client
-        self.number = number  # of the client's operation
+        self.number = number  # the number of the client's operation
         self.operation = client.operation
         self.command = client.command
         self.seq = client.seq
@@ -147,7 +147,7 @@ class SimulatedClient:
             self._again()
 
     def done(self, attempt: Attempt, result: bytes) -> bool:
-        """Record a result. Return False if the operation was over already."""
+        """Record a result. Return False if the operation has already ended."""
         if not self._is_waiting or attempt.number != self._number:
             return False
         self.world.step(CLIENT, self._number)

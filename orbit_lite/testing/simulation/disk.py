@@ -27,7 +27,7 @@ def checksum(data: bytes) -> str:
 
 @dataclass(slots=True, eq=False)
 class Write:
-    """One transaction. snapshot: one of our own state, with its bytes and the first index that the log keeps."""
+    """One transaction. snapshot: a snapshot of our own state, with its bytes and the first index that the log keeps."""
 
     hard_state: HardState | None = None
     entries: Sequence[LogEntry] = ()

@@ -94,7 +94,7 @@ class _Mirror:
         self.base = 0  # index before terms[0]
         self.terms: list[int] = []
         self.snapshot: SnapshotMeta | None = None
-        self.configurations: list[tuple[int, Configuration]] = []  # of the log, by index
+        self.configurations: list[tuple[int, Configuration]] = []  # the log's configurations, each with its index
 
     @property
     def last_index(self) -> int:
@@ -399,7 +399,7 @@ class Invariants:
             self._fail("fresh read", node, f"reads at {index}; {attempt.floor} was acknowledged before the read began")
 
     def acknowledged(self, attempt: Attempt, index: int) -> None:
-        """Record an answer to a client. index: of the write; 0 for a read."""
+        """Record an answer to a client. index: the write's log index; 0 for a read."""
         if index:
             self.acknowledged_index = max(self.acknowledged_index, index)
             self.acknowledgements.append((index, attempt.client.name, attempt.seq))

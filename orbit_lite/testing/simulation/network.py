@@ -121,7 +121,7 @@ class Network:
             recent[place] = (rpc, carried)
 
     def replay(self, share: float) -> int:
-        """Deliver old requests again, and return how many. share: of those that were kept."""
+        """Deliver old requests again, and return how many. share: the fraction of the kept requests."""
         chosen = self._recent[: int(len(self._recent) * share) + 1]
         for rpc, carried in chosen:
             self.world.coverage["stale message"] += 1

@@ -43,7 +43,7 @@ class _Loop(VirtualTimeLoop):
         self.stop()
 
     def _run_once(self) -> None:
-        super()._run_once()  # type: ignore[misc]  # of asyncio's own
+        super()._run_once()  # type: ignore[misc]  # private to asyncio
         if not self._ready:  # type: ignore[attr-defined]
             self.stop()  # here rather than in `wait`, which would take another round
 

@@ -25,7 +25,7 @@ from orbit_lite.testing.simulation.world import Violation, World
 
 __all__ = ["Plan", "Report", "Simulation"]
 
-_MOST_ACTIONS = 2_000  # of a run; runs of ordinary length have fewer
+_MOST_ACTIONS = 2_000  # the limit for one run; runs of ordinary length have fewer
 
 
 @dataclass(frozen=True, slots=True)

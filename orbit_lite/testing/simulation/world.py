@@ -29,8 +29,8 @@ class Violation(InternalError):
 class World:
     """Time, events and chance of one run.
 
-    now: virtual seconds. steps: number of events with an effect. digest: of all steps; equal in equal runs. trace:
-    lines for people, or None if nobody reads them. coverage: how often each fault took effect.
+    now: virtual seconds. steps: number of events with an effect. digest: a hash of all steps; equal in equal runs.
+    trace: lines for people, or None if nobody reads them. coverage: how often each fault took effect.
     """
 
     __slots__ = ("_number", "_queue", "coverage", "digest", "now", "seed", "steps", "trace")

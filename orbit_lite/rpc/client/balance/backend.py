@@ -67,7 +67,7 @@ class Backend:
         return now < self._latency_until and self.latency > SLOW * other.latency > 0
 
     def note_latency(self, latency: float, now: float, *, is_complete: bool) -> None:
-        """Note the duration of a call. One that failed or was cancelled can only show that the endpoint is slow.
+        """Note the duration of a call. A failed or cancelled call can only show that the endpoint is slow.
 
         A call that later ones have overtaken, such as a long poll, says nothing about the endpoint.
         """

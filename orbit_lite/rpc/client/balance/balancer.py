@@ -1,7 +1,8 @@
 """Pick the endpoint for a call: from the nearest locality that has a usable one, by the policy. Without I/O.
 
 An endpoint gets no calls while it is down or unhealthy, or its breaker is open. One that is at its concurrency limit,
-is ejected, or was tried by the call, gets the call only if no other can take it. One that returns gets a growing share.
+is ejected, or was tried by the call, gets the call only if no other can take it. An endpoint that returns gets a
+growing share.
 """
 
 from __future__ import annotations

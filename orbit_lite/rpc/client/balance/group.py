@@ -136,7 +136,7 @@ class EndpointGroup:
         return f"no endpoint is ready: {'; '.join(problems[:_SHOWN]) or 'the resolver has given no address'}{more}"
 
     def eject(self, endpoint: Endpoint, at_least: float = 0.0) -> None:
-        """Prefer the other endpoints for a while, which grows if this happens again. at_least: seconds."""
+        """Prefer the other endpoints for a while, and for longer if this happens again. at_least: seconds."""
         if (member := self.members.get(endpoint)) is not None:
             self.counts["ejections"] += not member.ejection.is_open
             member.ejection.open(monotonic(), random.random(), at_least=at_least)

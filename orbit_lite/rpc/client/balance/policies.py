@@ -107,7 +107,7 @@ class Weighted(Policy[B]):
             taken.append(heapq.heappop(queue))
             if is_usable(backend := self.backends[taken[-1][1]]):
                 found = backend
-        for _, index, period in taken:  # those that were skipped must not save up their turns
+        for _, index, period in taken:  # endpoints that were skipped must not save up their turns
             heapq.heappush(queue, (taken[-1][0] + period, index, period))
         return found
 

@@ -75,7 +75,7 @@ class Account:
 
 @dataclass(slots=True)
 class Operation:
-    """What a customer does. accounts: those that take part. cents: what moves from the first one to the second one.
+    """What a customer does. accounts: the accounts involved. cents: the amount moved from the first to the second.
 
     begin, end: when it was asked for, and when it was answered. seen: how long the books were in the state that the
     answer tells of. is_done: whether it took effect; False: it was refused.

@@ -109,7 +109,7 @@ class Log:
         self.world.after(self._random.uniform(*_ELECTION), self.elect)
 
     def elect(self, *, anew: bool = False) -> None:
-        """Elect a leader if there is none. anew: in any case."""
+        """Elect a leader if there is none. anew: elect one in any case."""
         if not anew and self.leader is not None and self._reaches_majority(self.leader):
             self._commit(self.term)
             return
@@ -204,7 +204,7 @@ class Replica:
         self.term = log.term
         #: A leader that was replaced takes itself for the leader until then.
         self.leads_until = 0.0
-        #: Who waits for the result of an entry, by its index.
+        #: The futures that wait for an entry's result, by the entry's index.
         self.waiting: dict[int, asyncio.Future[bytes]] = {}
         self._readers: list[tuple[int, asyncio.Future[None]]] = []
         self._log = log

@@ -261,7 +261,7 @@ class Member:
         return any(view.node.id == node_id and view.is_active for view in self.directory.members())
 
     def kill(self) -> None:
-        """End the process. Those who wait for its answers learn that it is gone."""
+        """End the process. Callers that wait for its answers learn that it is gone."""
         self.process.kill()
         for call in self.serving:
             call.lose()

@@ -39,7 +39,7 @@ class Host(Protocol):
 
 
 class Network(Generic[_Host]):
-    """hosts: by name; those that restart are replaced. delay: mean seconds that a message takes. loss: the share of
+    """hosts: name → host; hosts that restart are replaced. delay: mean seconds that a message takes. loss: the share of
     messages that get lost. cut: pairs of hosts that do not hear each other."""
 
     def __init__(self, world: World, hosts: Mapping[NodeId, _Host]) -> None:

@@ -27,7 +27,7 @@ BANK_RULES = {
 
 
 class Witness:
-    """Follows the log, and compares what it does with what the customers wanted. operations: by number."""
+    """Follows the log, and compares what it does with what the customers wanted. operations: number → operation."""
 
     def __init__(self, world: World, operations: Mapping[int, Operation]) -> None:
         self.machine = RecordsMachine()

@@ -44,7 +44,7 @@ _TROUBLE, _PATIENCE = 12.0, 120.0
 _LONGEST = 10.0
 #: Share of the runs with another cluster.
 _ABROAD = 0.35
-#: Seconds between two looks whether all is over.
+#: Seconds between two checks whether the run has ended.
 _LOOK = 0.5
 
 
@@ -262,7 +262,7 @@ class BankSimulation:
             self._advance(lambda look=look: self.world.now >= look)  # type: ignore[misc]
 
     def _waits_for(self) -> str:
-        """Return what is not over yet."""
+        """Return what has not ended yet."""
         if self._customers.at_work:
             waiting = [str(operation) for operation in self._operations.values() if operation.end is None]
             return f"{self._customers.at_work} customers wait: {waiting[-self._customers.at_work :]}"
