@@ -225,15 +225,17 @@ class OrbitClient(ActorAccess):
             way = await self._nodes.pick(deadline)
             left = deadline - monotonic()
         while True:
+            peer = way.peer.shard_for(reference)
             try:
-                reply = await way.peer.shard_for(reference).invoke(call, timeout=left)
+                reply = await peer.ask(call, left)
                 break
             except OrbitError as error:
-                if doubt is None and error.executed is not Executed.NO:
-                    doubt, call = error, with_attempt(call, Attempt.IF_DURABLE if first is None else Attempt.AGAIN)
-                    deadline = min(deadline, monotonic() + ANSWERS_KEPT / 2)
-                failover = failover or Failover(self._nodes, reference, began)
-                way = await failover.after(way, error, deadline, doubt)
+                if not peer.must_resend(call, error):
+                    if doubt is None and error.executed is not Executed.NO:
+                        doubt, call = error, with_attempt(call, Attempt.IF_DURABLE if first is None else Attempt.AGAIN)
+                        deadline = min(deadline, monotonic() + ANSWERS_KEPT / 2)
+                    failover = failover or Failover(self._nodes, reference, began)
+                    way = await failover.after(way, error, deadline, doubt)
                 left = max(0.0, deadline - monotonic())
         value, home = read_result(reply)
         if home is not None:

@@ -360,14 +360,14 @@ class Connection(asyncio.BufferedProtocol):
 
         expires, max_size: see `Exchange`.
         """
-        outbox = self.outbox
-        if not FAST or outbox.is_paused or self.has_left or self._places.is_contended():
+        outbox, places = self.outbox, self._places
+        if not FAST or outbox.is_paused or self.has_left or places.waiters or places.offers:
             return None
         stream_id = self.h2.open_whole(headers, data)
         if stream_id is None:
             return None
-        exchange = self.streams[stream_id] = Exchange(self, stream_id, max_size)
-        if self._expiry is not None:
+        exchange = self.streams[stream_id] = Exchange(self, stream_id, expires, max_size)
+        if self._expiry is not None and expires < self._expiry.earliest:
             self._expiry.add(exchange, expires)
         if not self.is_hurried:
             self._hurry()

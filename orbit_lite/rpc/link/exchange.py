@@ -38,7 +38,7 @@ class Exchange(Wakeup):
     #: The pool reads these attributes of a stream that has ended. It sees an exchange only after its reply.
     head, is_head_only, receive_ended = None, False, True
 
-    def __init__(self, connection: Carrier, stream_id: int, max_size: int) -> None:
+    def __init__(self, connection: Carrier, stream_id: int, expires: float, max_size: int) -> None:
         self._loop = connection.loop  # set here, since calling the parent's __init__ would double the time
         self.is_done = self._asyncio_future_blocking = False
         self._callback = self._context = self._cancelled = None
@@ -46,7 +46,7 @@ class Exchange(Wakeup):
         self._stream: Stream | None = None
         self._id = stream_id
         self.max_size = max_size
-        self.expires: float | None = None
+        self.expires: float | None = expires
         self.reply: bytes | None = None
         self.tail: HeaderBlock | None = None
         #: For the channel that has opened it.

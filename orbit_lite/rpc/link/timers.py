@@ -117,28 +117,29 @@ class Expiry:
     This suits objects that are short-lived, numerous and hardly ever late. open_now: returns those that are open.
     """
 
-    __slots__ = ("_handle", "_loop", "_next", "_open")
+    __slots__ = ("_handle", "_loop", "_open", "earliest")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, open_now: Callable[[], Iterable[Expiring]]) -> None:
         self._loop = loop
         self._open = open_now
-        self._next = math.inf
+        #: The next scan serves this deadline. An open call with a later one in `expires` needs no `add`.
+        self.earliest = math.inf
         self._handle: asyncio.TimerHandle | None = None
 
     def add(self, one: Expiring, when: float) -> None:
         """Set the deadline of `one`. Its `expire` is called at `when` or up to TICK later."""
         one.expires = when
-        if when < self._next:
+        if when < self.earliest:
             self._look_at(when)
 
     def _look_at(self, when: float) -> None:
         self.stop()
-        self._next = when
+        self.earliest = when
         self._handle = self._loop.call_at(when + TICK, self._look, context=Context())
 
     def stop(self) -> None:
         """Cancel the timer: nothing expires any more."""
-        self._next = math.inf
+        self.earliest = math.inf
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None
@@ -157,7 +158,7 @@ class Expiry:
                 one.expire()
             elif when < earliest:
                 earliest = when
-        if earliest < self._next:
+        if earliest < self.earliest:
             self._look_at(max(earliest, now + len(still_open) * _SCAN))
 
 

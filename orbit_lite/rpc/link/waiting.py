@@ -16,22 +16,19 @@ PACE = 4096
 class Places:
     """Gives out places, first come, first served. free: returns how many places are free now."""
 
-    __slots__ = ("_free", "_offers", "waiters")
+    __slots__ = ("_free", "offers", "waiters")
 
     def __init__(self, free: Callable[[], int]) -> None:
         self._free = free
         #: The waiting calls. If there are none, `offer` does nothing.
         self.waiters: deque[asyncio.Future[None]] | tuple[()] = ()  # most connections never need one
-        self._offers = 0  # offered places that nobody has taken yet
-
-    def is_contended(self) -> bool:
-        """Return whether a new caller has to wait its turn."""
-        return bool(self.waiters or self._offers)
+        #: Offered places that nobody has taken yet. While there are such, or waiters, a new call must wait its turn.
+        self.offers = 0
 
     async def take(self) -> None:
         """Wait for a place. The caller must use it, or `offer` it again, before it awaits anything else."""
         was_offered = False
-        while self._free() - self._offers <= 0 or (self.waiters and not was_offered):
+        while self._free() - self.offers <= 0 or (self.waiters and not was_offered):
             await self._wait()
             was_offered = True
 
@@ -43,23 +40,23 @@ class Places:
             await place
         except BaseException:  # cancelled, or closed as a coroutine
             if place.done() and not place.cancelled():
-                self._offers -= 1
+                self.offers -= 1
                 self.offer()
             elif place in waiters:
                 waiters.remove(place)
             raise
-        self._offers -= 1
+        self.offers -= 1
 
     def offer(self) -> None:
         """Wake as many waiting calls as there are free places."""
         if not self.waiters:
             return
-        free = self._free() - self._offers
+        free = self._free() - self.offers
         while self.waiters and free > 0:
             place = self.waiters.popleft()
             if not place.done():
                 place.set_result(None)
-                self._offers += 1
+                self.offers += 1
                 free -= 1
 
 

@@ -7,7 +7,7 @@ When that stream is lost, another node may have the address, so we try gRPC call
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable
 from copy import copy
 from dataclasses import replace
 from time import monotonic
@@ -68,18 +68,30 @@ class ActorPeer:
         timeout: seconds; the deadline of the calling handler applies, too. Raises the node's error, or the reason why
         there is no answer; its `executed` says whether the call may have run.
         """
-        if not self._has_stream_only or self._stream.losses != self._losses:
-            began = monotonic()
+        deadline = monotonic() + timeout
+        while True:
             try:
-                pairs = NOTHING if metadata is None else as_metadata(metadata)
-                return await self._channel.ask(self._invoke, call, timeout, pairs)
+                return await self.ask(call, timeout, metadata)
             except OrbitError as error:
-                error.method = _method_of(call)
-                if not isinstance(error, Unimplemented):
+                if not self.must_resend(call, error):
                     raise
-                self._take_to_stream(error)
-                timeout = max(0.0, timeout - (monotonic() - began))
-        return await self._invoke_by_stream(call, timeout)
+            timeout = max(0.0, deadline - monotonic())
+
+    def ask(self, call: bytes, timeout: float, metadata: Metadata | None = None) -> Awaitable[bytes]:
+        """Make one attempt of `invoke`, and pass its error to `must_resend`. This saves a caller's loop a coroutine."""
+        if self._has_stream_only and self._stream.losses == self._losses:
+            return self._invoke_by_stream(call, timeout)
+        return self._channel.ask(self._invoke, call, timeout, NOTHING if metadata is None else as_metadata(metadata))
+
+    def must_resend(self, call: bytes, error: OrbitError) -> bool:
+        """Return whether the call did not run, and `ask` will take another way now. Name its method in the error."""
+        is_grpc = error.method == INVOKE  # errors of Orbit-RS's stream have the actor's method already
+        if is_grpc or error.method is None:
+            error.method = _method_of(call)
+        if not is_grpc or error.orb_code != Unimplemented.orb_code:  # an actor that lacks the method has another code
+            return False
+        self._has_stream_only, self._losses = True, self._stream.losses
+        return True
 
     async def stream(
         self, call: bytes, *, timeout: float, metadata: Metadata | None = None
@@ -100,13 +112,6 @@ class ActorPeer:
         except OrbitError as error:
             error.method = _method_of(call)
             raise
-
-    def _take_to_stream(self, error: OrbitError) -> None:
-        """Note that the peer has no such service. Raises the error if an actor said that it has no such method."""
-        if error.orb_code != Unimplemented.orb_code:
-            raise error
-        self._has_stream_only = True
-        self._losses = self._stream.losses
 
     async def _invoke_by_stream(self, call: bytes, timeout: float) -> bytes:
         request, attempts = read_call(call)

@@ -16,7 +16,7 @@ from typing import Any
 from orbit_lite.errors import ConnectError, OrbitError, ParseError
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.shards import node_of, shard_of, split_shard
-from orbit_lite.rpc import ConnectionPool, Deadline, Metadata, PooledChannel, deadline_scope
+from orbit_lite.rpc import ConnectionPool, Deadline, PooledChannel, deadline_scope
 from orbit_lite.services.actors.peer import ActorPeer
 from orbit_lite.services.actors.shards import PROBE_INTERVAL, Probes, ShardPort
 
@@ -92,15 +92,14 @@ class _Shard:
         self._peer = ActorPeer(self._channel)
         self._peer.limit(*main.limits)
         self._main = main
+        self.ask = self._peer.ask
 
-    async def invoke(self, call: bytes, *, timeout: float, metadata: Metadata | None = None) -> bytes:
-        """See `ActorPeer`."""
-        began = monotonic()
-        try:
-            return await self._peer.invoke(call, timeout=timeout, metadata=metadata)
-        except ConnectError:
+    def must_resend(self, call: bytes, error: OrbitError) -> bool:
+        """See `ActorPeer`. After a failed dial, `shard_for` returns the main port."""
+        if isinstance(error, ConnectError):
             self.port.failed()
-        return await self._main.invoke(call, timeout=max(0.0, began + timeout - monotonic()), metadata=metadata)
+            return True
+        return self._peer.must_resend(call, error)
 
     async def stream(self, call: bytes, *, timeout: float) -> AsyncGenerator[bytes, None]:
         """See `ActorPeer`."""

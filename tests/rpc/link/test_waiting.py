@@ -35,7 +35,7 @@ async def test_places_are_taken_in_the_order_of_asking() -> None:
     tasks = [asyncio.create_task(seats.take(name)) for name in "abc"]
     await settle()
     assert seats.taken == ["a"]
-    assert seats.places.is_contended()
+    assert seats.places.waiters
     seats.give_back()
     late = asyncio.create_task(seats.take("late"))
     await settle()
@@ -44,7 +44,8 @@ async def test_places_are_taken_in_the_order_of_asking() -> None:
     seats.give_back()
     await asyncio.gather(*tasks, late)
     assert seats.taken == ["a", "b", "c", "late"]
-    assert not seats.places.is_contended()
+    assert not seats.places.waiters
+    assert not seats.places.offers
 
 
 async def test_a_cancelled_waiter_passes_its_place_on() -> None:
