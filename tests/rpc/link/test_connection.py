@@ -428,3 +428,16 @@ async def test_a_stream_that_breaks_a_rule_is_reset_with_the_reason(pair: MakePa
     joined.to_client.write(window_update_frame(stream.id, 0))
     with pytest.raises(StreamReset, match="by us: PROTOCOL_ERROR, WINDOW_UPDATE with an increment of 0"):
         await stream.wait_head()
+
+
+@pytest.mark.fast_path
+async def test_a_whole_request_does_not_take_the_place_of_a_call_that_has_waited(pair: MakePair) -> None:
+    joined = await pair(max_streams=1)
+    first = await joined.client.open_stream(request)
+    waiting = asyncio.create_task(joined.client.open_stream(request))
+    await joined.settle()
+    first.reset(ErrorCode.CANCEL)
+    assert joined.client.open_at_once(REQUEST, b"x", inf, 0) is None
+    first.release()
+    assert joined.client.open_at_once(REQUEST, b"x", inf, 0) is None
+    await waiting

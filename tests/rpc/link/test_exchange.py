@@ -11,7 +11,7 @@ import pytest
 from hyperframe.frame import DataFrame, Frame, GoAwayFrame, HeadersFrame
 
 from orbit_lite.errors import BreakerOpen, OrbitError, Status
-from orbit_lite.rpc import ConnectionPool, PooledChannel, TransportConfig
+from orbit_lite.rpc import ConnectionPool, DeadlineExceeded, PooledChannel, TransportConfig
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.exchange import Exchange
@@ -167,3 +167,10 @@ async def test_a_breaker_refuses_a_call_that_was_prepared_before_it_opened(raw_s
             await ends.ask(REPLY, [("grpc-status", "14")])
         with pytest.raises(BreakerOpen):
             await prepared
+
+
+async def test_each_call_expires_whether_its_deadline_is_the_earliest_or_not(raw_server: Any) -> None:
+    async with connected(raw_server) as ends, asyncio.timeout(10):
+        calls = [ends.channel.unary_unary(PATH, b"", bytes, timeout=timeout) for timeout in (0.02, 0.06, 0.01)]
+        errors = await asyncio.gather(*calls, return_exceptions=True)
+        assert [type(error) for error in errors] == [DeadlineExceeded] * 3
