@@ -312,10 +312,10 @@ class RaftConsensus:
             raise ConfigurationError(f"{self.node_id}: {problem}")
         requests, deadline = Requests(driver), _deadline(timeout)
         try:
-            if version != 1 and (name := version_name(machine, version)) not in self._machines.used:
-                if name not in self._machines.kinds:
+            if version != 1:
+                if (name := version_name(machine, version)) not in self._machines.kinds:
                     raise ConfigurationError(f"{self.node_id}: state machine {machine!r} has no version {version}")
-                await requests.propose(LiteCommand(name, "", 0, b""), deadline)
+                await requests.introduce(name, deadline)
             return await requests.propose(command, deadline)
         except OrbitError:
             self.metrics.proposals_failed += 1

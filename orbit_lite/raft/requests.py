@@ -7,8 +7,8 @@ from collections.abc import Awaitable
 from typing import TypeVar
 
 from orbit_lite.errors import Executed, OrbitError, ParseError, quote
-from orbit_lite.model import LiteCommand
-from orbit_lite.raft.core.errors import MachineMissing, NotLeader, ProposalLost
+from orbit_lite.model import LiteCommand, LiteKind
+from orbit_lite.raft.core.errors import MachineMissing, NotLeader, ProposalDropped, ProposalLost
 from orbit_lite.raft.core.messages import Role
 from orbit_lite.raft.driver import Driver, unix_ms
 
@@ -20,6 +20,7 @@ T = TypeVar("T")
 PAUSE = 0.05
 #: Longest name of a client, in bytes. It is in each of the client's entries, and in every snapshot.
 _CLIENT_BYTES = 1024
+_BUILT_IN = frozenset(LiteKind)
 
 
 def check_size(data: bytes, client: str, limit: int) -> None:
@@ -78,10 +79,21 @@ class Requests:
                         raise ProposalLost(f"an earlier attempt may have been made; the last one: {error}") from error
                     raise
 
+    async def introduce(self, kind: str, deadline: float) -> None:
+        """Commit an empty entry for a machine, unless it has had one. Two such entries do no harm, so it is retried."""
+        while kind not in self._driver.replica.machines.used:
+            try:
+                await self.propose(LiteCommand(kind, "", 0, b""), deadline)
+            except ProposalLost as error:
+                if not await self.pause(deadline):
+                    raise ProposalDropped(f"state machine {kind!r} was not introduced in time: {error}") from error
+
     async def _propose_once(self, command: LiteCommand, deadline: float) -> bytes:
         driver = self._driver
         driver.check()
         if (kind := command.kind) not in driver.replica.machines.used:
+            if self._core.role is not Role.LEADER and kind not in _BUILT_IN:
+                await self.read(deadline)  # a node that joins or lags does not know all members yet
             late = f"not all members said in time whether they have state machine {kind!r}"
             await self._in_time(driver.peers.check_kind(kind), deadline, late)
         if self._core.role is Role.LEADER:

@@ -256,6 +256,23 @@ async def test_proposals_to_the_leader_travel_in_requests_that_a_peer_takes(lab:
 
 
 @in_virtual_time
+async def test_the_first_command_of_a_version_survives_a_lost_answer_of_the_leader(lab: Lab) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Ledger, "command_version", 2, raising=False)
+        leader = await lab.start()
+    take, losses = leader.propose_forwarded, [InternalError("the answer was lost")]
+
+    async def taking(commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
+        if losses:
+            raise losses.pop()
+        return await take(commands, sender)
+
+    leader.propose_forwarded = taking  # type: ignore[method-assign]
+    assert await lab.followers()[0].propose("data", b"new", version=2) == b"1"
+    assert not losses
+
+
+@in_virtual_time
 async def test_a_client_whose_name_cannot_be_stored_is_refused_before_it_harms_anyone(lab: Lab) -> None:
     leader = await lab.start()
     for name in ("\ud800", "x" * 10_000):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -14,7 +15,7 @@ from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, OrbitNode
 from orbit_lite.node.admin.health import LIVENESS
-from orbit_lite.raft import NotLeader, RaftConfig
+from orbit_lite.raft import MachineMissing, NotLeader, RaftConfig
 from orbit_lite.rpc import Channel, TransportConfig
 from orbit_lite.services import AdminClient, RaftAdminClient, RaftReport, ServingStatus
 
@@ -253,3 +254,22 @@ async def test_a_machine_cannot_take_the_name_of_a_built_in_one(tmp_path: Path, 
     for _ in range(2):  # the refusal releases the store
         with pytest.raises(ConfigurationError, match=f"the node itself uses the name '{name}'"):
             OrbitNode(data_dir=tmp_path, new_cluster=True, machines={name: Ledger()})
+
+
+class NewerLedger(Ledger):
+    command_version = 2
+
+
+async def test_a_node_that_is_still_joining_gives_older_members_no_new_command(tmp_path: Path) -> None:
+    def node(name: str, ledger: Ledger, **settings: Any) -> OrbitNode:
+        return OrbitNode(data_dir=tmp_path / name, port=0, secure=False, machines={"ledger": ledger}, **settings)
+
+    async with node("first", NewerLedger(), new_cluster=True) as first:
+        for _ in range(30):  # so that a newcomer knows the leader long before it knows the members
+            await first.consensus.propose("ledger", bytes(200_000))
+        async with node("older", Ledger(), join=[first.url]) as older:
+            await first.wait_for_members(2)
+            async with node("newcomer", NewerLedger(), join=[older.url]) as newcomer:
+                with pytest.raises(MachineMissing):
+                    await newcomer.consensus.propose("ledger", b"new", version=2)
+            assert older.consensus.failure is None
