@@ -117,6 +117,7 @@ def _read_goaway(h2: Connection, events: list[Event], stream_id: int, flags: int
     if len(payload) < 8:
         raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"GOAWAY of {len(payload)} bytes")
     last, code = UINT32.unpack_from(payload)[0] & LAST_STREAM_ID, UINT32.unpack_from(payload, 4)[0]
+    h2.probe = None  # the windows grow no more: a peer that leaves should get no needless frames
     events.append(GoAwayReceived(last, code, payload[8:]))
 
 

@@ -2,17 +2,18 @@
 
 grpcio closes the socket as soon as it has written its last reply, which may still wait in its system's buffer. If
 anything arrives then, that system resets the connection and drops the buffer. So one PING or WINDOW_UPDATE of ours
-would lose calls that have run. Such frames wait until the server is silent: then it has finished, or it needs them.
+would lose calls that have run. Such frames wait until the server has used up a window, or is silent.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from contextvars import Context
 
 from orbit_lite.http2.connection import Connection as Http2
-from orbit_lite.http2.frames import HEAD, PING, SETTINGS, WINDOW_UPDATE
+from orbit_lite.http2.frames import HEAD, PING, SETTINGS, UINT32, WINDOW_UPDATE
 
 __all__ = ["Hush"]
 
@@ -37,7 +38,7 @@ class Hush:
 
     def holds(self) -> bool:
         """Return whether the output has to wait. If not, the caller must send it."""
-        if self._is_due or not _may_wait(self._h2.out):
+        if self._is_due or not _may_wait(self._h2):
             self.stop()
             return False
         if self._timer is None:
@@ -63,8 +64,20 @@ class Hush:
             self._flush()
 
 
-def _may_wait(out: bytearray) -> bool:
-    at = 0
-    while at < len(out) <= MOST_BYTES and (word := HEAD.unpack_from(out, at)[0]) & 0xFF in _MAY_WAIT:
+def _may_wait(h2: Http2) -> bool:
+    """Return whether the output has nothing of a call, and the server can go on without it."""
+    out, at = h2.out, 0
+    if len(out) > MOST_BYTES:
+        return False
+    unsent: Counter[int] = Counter()  # by stream: bytes of its window that the server does not know of
+    while at < len(out):
+        word, _, stream_id = HEAD.unpack_from(out, at)
+        if word & 0xFF not in _MAY_WAIT:
+            return False
+        if word & 0xFF == WINDOW_UPDATE:
+            unsent[stream_id] += UINT32.unpack_from(out, at + HEAD.size)[0]
         at += HEAD.size + (word >> 8)
-    return at == len(out)
+    if unsent.pop(0, 0) >= h2.receive_window:
+        return False
+    streams = ((h2.streams.get(stream_id), size) for stream_id, size in unsent.items())
+    return all(stream is None or size < stream.receive_window for stream, size in streams)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from orbit_lite.http2 import Http2Config
 from orbit_lite.http2.errors import ErrorCode
-from orbit_lite.http2.frames import ping_frame
+from orbit_lite.http2.frames import ping_frame, settings_frame
 from orbit_lite.rpc.link import hush
 from orbit_lite.rpc.link.stream import Stream
 
@@ -19,9 +21,9 @@ REQUEST = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":autho
 PING, PONG = ping_frame(b"12345678"), ping_frame(b"12345678", ack=True)
 
 
-async def leaving(pair: Any) -> tuple[Pair, Stream]:
+async def leaving(pair: Any, **options: Any) -> tuple[Pair, Stream]:
     """Return a connection with one open call, whose server has sent GOAWAY and a PING."""
-    joined: Pair = await pair()
+    joined: Pair = await pair(client_options=options)
     stream = await joined.client.open_stream(lambda: REQUEST)
     await joined.settle()
     joined.to_server.written.clear()
@@ -81,10 +83,26 @@ async def test_what_a_call_sends_does_not_wait(pair: Any, act: str) -> None:
 
 
 @pytest.mark.usefixtures("_no_silence")
-async def test_larger_windows_wait_too(pair: Any) -> None:
+@pytest.mark.parametrize("window", ["stream_window", "connection_window"])
+async def test_a_window_reopens_only_when_the_server_has_used_it_up(pair: Any, window: str) -> None:
+    size = 1 << 16
+    joined, stream = await leaving(pair, http2=replace(Http2Config(), **{window: size}))  # type: ignore[arg-type]
+    (theirs,) = joined.accepted
+    theirs.send_headers(((":status", "200"),))
+    for piece in (size - 1, 1):
+        assert not joined.to_server.written
+        await theirs.send_data(bytes(piece))
+        await joined.settle()
+        assert len(await stream.read()) == piece
+        await joined.settle()
+    assert joined.server.h2.room(theirs.h2) >= size - 1
+
+
+@pytest.mark.usefixtures("_no_silence")
+async def test_the_acknowledgement_of_settings_waits_too(pair: Any) -> None:
     joined, _ = await leaving(pair)
-    joined.client.h2.widen_windows(8 << 20)
-    joined.client.outbox.flush()
+    joined.to_client.write(settings_frame(()))
+    await joined.settle()
     assert not joined.to_server.written
 
 
