@@ -179,7 +179,7 @@ class Connection:
         if stream is None:
             stream = self.streams[stream_id] = Stream(stream_id, self.peer.initial_window_size, self.stream_window)
             if self.is_client:
-                stream.can_send = False
+                stream.can_send, stream.send_window = False, 0  # the peer may return what the request has used
             else:
                 stream.got_head, stream.can_receive = True, False
         return None if stream is CLOSED else stream

@@ -127,7 +127,10 @@ class Peer:
     def state(self) -> tuple[object, ...]:
         h2 = self.connection
         left = h2.receive_window + h2.unreturned
-        streams = [(one.id, one.can_send, one.can_receive, one.got_head, one.send_window) for one in open_streams(h2)]
+        streams = [
+            (one.id, one.can_send, one.can_receive, one.got_head, one.can_send and one.send_window)
+            for one in open_streams(h2)
+        ]
         budgets = h2.budgets
         spent = h2.unreturned, budgets.useful, budgets.finished, budgets.empty_frames
         return self.story, streams, h2.held, h2.highest_inbound, left, spent, h2.has_failed
@@ -309,3 +312,11 @@ def test_a_reply_before_the_end_of_the_request_leaves_the_stream_open() -> None:
     assert peer.connection.reply(1, RESPONSE, b"abc", TRAILERS)
     peer.hear(frame(DATA, END_STREAM, 1, b"d"))
     assert peer.state[:2] == ({1: [REQUEST, b"abcd", "end"]}, [])
+
+
+def test_a_server_with_the_largest_window_may_return_the_bytes_of_a_whole_request() -> None:
+    peer = Peer(client=True, streams=0)
+    peer.hear(settings_frame([(INITIAL_WINDOW_SIZE, (1 << 31) - 1)]))
+    assert peer.connection.open_whole(REQUEST, b"abc") == 1
+    peer.hear(window_update_frame(1, 3))
+    assert 1 in peer.connection.streams
