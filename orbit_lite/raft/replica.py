@@ -224,6 +224,7 @@ class Replica:
         except _Replaced:
             return False
         for name, machine in self.machines.lacking(loaded).items():
+            self.machines.used.add(name)  # already now, so that its proposals need not wait for the transfer
             await self._fetcher.fetch(name, machine, loaded.last[name])
         if self._wanted is not None:
             return False
