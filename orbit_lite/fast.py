@@ -9,6 +9,7 @@ A tiny unary call takes about 70 Python calls at both ends together, and 740 wit
 |---|---|
 | `http2.whole` reads a run of requests or responses, each of two or three frames, in one step | `http2.reading`, frame by frame |
 | `http2.fields` caches header blocks for each state of the HPACK table | HPACK for each block |
+| `http2.connection` makes no object for a stream that carries only a whole request and its response | an `http2.streams.Stream` for each |
 | `http2.connection` joins small messages in one DATA frame | a frame for each |
 | `rpc.client.unary` runs a call in one coroutine, with an `rpc.link.exchange` instead of a stream | `ClientCall` |
 | `rpc.link.connection`, `rpc.link.stream`, `rpc.client.call` and `rpc.server.call` send and receive without a coroutine unless they must wait | `open_stream`, `send_data`, `read` |
