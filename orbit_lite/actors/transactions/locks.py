@@ -28,23 +28,28 @@ _LOOK = 0.05
 #: An older transaction gives a younger one this multiple of the usual duration to finish, within these limits in
 #: seconds. That is nearly always enough: only a cycle of waiting transactions has to be broken.
 _PATIENCE, _LEAST, _MOST = 4.0, 0.05, 1.0
-#: Seconds after which we ask whether an attempt still runs: when anybody waits for its locks, and when nobody does.
+#: Seconds between questions whether an attempt still runs: when anybody waits for its locks, and when nobody does.
+#: No pause may grow with a lock's age. Locks age while they wait for each other, so each wait would double the next.
 _SHORT, _LONG = 0.25, 5.0
 #: Seconds for which the records surely remember a commit.
 _REMEMBERED = ANSWERS_KEPT / 2
 
 
 class _Holding:
-    """The actors that one attempt has locked here. patience: the age at which we ask about it; it doubles."""
+    """The actors that one attempt has locked here.
 
-    __slots__ = ("began", "cells", "is_asked", "number", "patience")
+    patience: the age until which we leave it alone. asked: the age at which we last asked about it.
+    """
+
+    __slots__ = ("asked", "began", "cells", "is_asked", "is_in_doubt", "number", "patience")
 
     def __init__(self, number: int, began: float, patience: float) -> None:
         self.number = number
         self.cells: dict[Lockable, None] = {}
         self.began = began
         self.patience = patience
-        self.is_asked = False
+        self.asked = 0.0
+        self.is_asked = self.is_in_doubt = False
 
 
 class Locks:
@@ -160,10 +165,11 @@ class Locks:
                 if holding.is_asked or age < holding.patience:
                     continue
                 is_wanted = any(cell.mailbox.is_wanted for cell in holding.cells)
-                longest = _SHORT if any(cell.mailbox.depth for cell in holding.cells) else _LONG
-                if is_wanted or age >= longest:
-                    holding.is_asked = True
-                    holding.patience = 2 * age
+                if is_wanted:
+                    holding.patience = age + min(age, _SHORT)
+                pause = _SHORT if any(cell.mailbox.depth for cell in holding.cells) else _LONG
+                if is_wanted or age >= holding.asked + pause:
+                    holding.is_asked, holding.asked = True, age
                     self._spawn(self._follow_up(attempt, holding, is_wanted), f"ask for {attempt.id}")
         if self._held:
             self._look_later()
@@ -177,7 +183,9 @@ class Locks:
             elif state is None:
                 self._settled(attempt, is_committed=(await self._records.settle(attempt.id)).is_committed)
         except OrbitError as error:
-            _log.warning("transaction %s holds actors here, and is in doubt: %s", quote(attempt.id), error)
+            if not holding.is_in_doubt:
+                _log.warning("transaction %s holds actors here, and is in doubt: %s", quote(attempt.id), error)
+            holding.is_in_doubt = True
         finally:
             holding.is_asked = False
 

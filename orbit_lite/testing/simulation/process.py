@@ -15,7 +15,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Protocol
 from unittest.mock import patch
 
 from orbit_lite.errors import OrbitError
@@ -110,8 +110,18 @@ class Process:
         self.loop.close()
 
 
+class _Seeded(Protocol):
+    """A World, or anything else with a seed and a virtual clock."""
+
+    @property
+    def seed(self) -> int: ...
+
+    @property
+    def now(self) -> float: ...
+
+
 @contextmanager
-def repeatable(world: World) -> Iterator[None]:
+def repeatable(world: _Seeded) -> Iterator[None]:
     """Draw all that is random in the program from the world's seed, and take the time of day from its clock."""
     state = random.getstate()
     random.seed(f"{world.seed}/program")

@@ -7,6 +7,7 @@ import contextvars
 import copy
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import ExitStack
 from typing import Any, TypeVar
 
 import pytest
@@ -28,6 +29,7 @@ from orbit_lite.model import (
     TransactionContext,
     TransactionEnd,
 )
+from orbit_lite.testing.simulation.process import repeatable
 
 _Result = TypeVar("_Result")
 
@@ -278,6 +280,10 @@ class Cluster:
         message: float = 0.001,
         **options: Any,
     ) -> None:
+        self.seed = seed
+        self._loop = asyncio.get_running_loop()
+        self._chance = ExitStack()
+        self._chance.enter_context(repeatable(self))  # the library draws pauses and ids, and reads the time of day
         self._options = options
         self.random = random.Random(seed)
         self.log = Log(lambda: self.random.uniform(0, 2 * entry))
@@ -290,6 +296,10 @@ class Cluster:
         self._classes = classes
         self.homes = {node_id: Homes(node_id, self.ids) for node_id in (*self.ids, self.client)}
         self.systems = {node_id: self._begin(node_id) for node_id in (*self.ids, self.client)}
+
+    @property
+    def now(self) -> float:
+        return self._loop.time()
 
     def _begin(self, node_id: NodeId) -> ActorSystem:
         registry = ActorRegistry()
@@ -339,8 +349,9 @@ class Cluster:
         for hanging in self._hanging:
             hanging.cancel()
         self.dead.clear()
-        for system in self.systems.values():
-            await system.close()
+        with self._chance:
+            for system in self.systems.values():
+                await system.close()
 
 
 @pytest.fixture
@@ -353,5 +364,5 @@ async def cluster() -> AsyncIterator[Callable[..., Cluster]]:
         return made[-1]
 
     yield make
-    for one in made:
+    for one in reversed(made):
         await one.close()

@@ -16,7 +16,7 @@ import pytest
 from orbit_lite.actors import ActorContext, ActorSystem, actor
 from orbit_lite.actors.proxy import proxy_to
 from orbit_lite.backoff import FAILOVER, Backoff
-from orbit_lite.errors import ConnectError, DrainingError, InvocationFailed
+from orbit_lite.errors import ConnectError, DrainingError, InvocationFailed, StateUnavailable
 from orbit_lite.model import AddressableReference, Json
 
 if TYPE_CHECKING:
@@ -129,6 +129,34 @@ async def test_transfers_in_opposite_directions_all_commit(cluster: Cluster) -> 
     assert not world.locked
 
 
+@pytest.mark.parametrize("age", [0.3, 3.5, 14.0])
+async def test_a_cycle_ends_at_once_however_long_the_younger_transaction_has_run(cluster: Cluster, age: float) -> None:
+    world = cluster(Account)
+    node, closed = world.any, asyncio.Event()
+    alice, bob = node.ref("Account", "alice"), node.ref("Account", "bob")
+
+    async def older() -> float:
+        await alice.invoke("add", 1)
+        await closed.wait()
+        began = world.now
+        await bob.invoke("add", 1)
+        return world.now - began
+
+    async def younger() -> None:
+        await bob.invoke("add", 1)
+        await alice.invoke("add", 1)
+
+    async with asyncio.TaskGroup() as group:
+        waited = group.create_task(node.run_transaction(older, []))
+        await asyncio.sleep(0.02)
+        group.create_task(node.run_transaction(younger, []))
+        await asyncio.sleep(0.02)
+        group.create_task(node.run_transaction(bob.invoke, ["get"]))  # makes bob's node ask about the holder
+        await asyncio.sleep(age)
+        closed.set()
+    assert waited.result() < 0.1
+
+
 async def test_an_actor_takes_part_in_the_transaction_that_its_method_begins(cluster: Cluster) -> None:
     world = cluster(Account)
     alice, bob = (world.any.ref("Account", key) for key in ("alice", "bob"))
@@ -196,6 +224,55 @@ async def test_a_dead_coordinator_leaves_no_lock(cluster: Cluster) -> None:
     assert await world.any.ref("Account", "alice").invoke("get") == 0
     assert asyncio.get_running_loop().time() - began < 1
     assert not world.locked
+    dying.cancel()
+
+
+@pytest.mark.parametrize(("is_awaited", "most"), [(True, 0.5), (False, 5.5)])
+async def test_a_dead_coordinators_lock_ends_soon_however_old_it_is(
+    cluster: Cluster, is_awaited: bool, most: float
+) -> None:
+    world = cluster(Account)
+    client = world.systems[world.client]
+
+    async def hold() -> None:
+        await client.ref("Account", "alice").invoke("add", 1)
+        await asyncio.Event().wait()
+
+    holding = asyncio.create_task(client.run_transaction(hold, []))
+    await asyncio.sleep(21)
+    world.dead.add(world.client)
+    async with asyncio.TaskGroup() as group:
+        if is_awaited:
+            group.create_task(world.any.ref("Account", "alice").invoke("get"))
+        await asyncio.sleep(most)
+        assert not world.locked
+    holding.cancel()
+
+
+async def test_a_lock_in_doubt_is_logged_once_and_ends_soon_after_the_log_is_back(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    world = cluster(Account)
+    client = world.systems[world.client]
+
+    async def die() -> None:
+        await client.ref("Account", "alice").invoke("add", 1)
+        world.dead.add(world.client)
+        await asyncio.Event().wait()
+
+    def refuse(_: str) -> None:
+        raise StateUnavailable("there is no majority")
+
+    with monkeypatch.context() as outage:
+        outage.setattr(world.log, "settle", refuse)
+        dying = asyncio.create_task(client.run_transaction(die, []))
+        await asyncio.sleep(1)
+        reading = asyncio.create_task(world.any.ref("Account", "alice").invoke("get"))
+        await asyncio.sleep(20)
+        assert world.locked
+    async with asyncio.timeout(0.5):
+        assert await reading == 0
+    assert caplog.text.count("is in doubt") == 1
     dying.cancel()
 
 
@@ -303,7 +380,7 @@ class Bank:
                 self.ends["cancelled"] += 1
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.seeds(8, of=500)
 async def test_the_sum_is_constant_for_all_who_look_whatever_happens(cluster: Cluster, seed: int) -> None:
     world = cluster(Account, seed=seed)
     bank = Bank(world, accounts=world.random.randint(2, 6))
