@@ -185,6 +185,7 @@ class Node:
             if not receiver.is_up or receiver.is_cut_off or self.is_cut_off:
                 raise ConnectionLost(f"{receiver.node_id} is away", executed=Executed.NO)
             work = asyncio.ensure_future(receiver.driver.handle(target, message, sender=self.node_id))
+            work.add_done_callback(lambda _: work.cancelled() or work.exception())  # its sender may have crashed
             await asyncio.wait([work], timeout=30.0)
             if not work.done():
                 work.cancel()
