@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from orbit_lite.http2 import LAST_STREAM_ID, Connection, Fields, FrameReader, Http2Config, reading, whole
@@ -137,6 +137,7 @@ class Peer:
 
 
 @given(MESSAGES, st.booleans())
+@example([((), b"abc", True, False)] * 4 + [((), b"", True, False)] * 2, True)  # empty DATA has a budget
 def test_frames_that_arrive_together_mean_the_same_as_one_by_one(
     messages: list[tuple[Fields, bytes, bool, bool]], to_client: bool
 ) -> None:
