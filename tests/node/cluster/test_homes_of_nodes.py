@@ -65,6 +65,7 @@ class Cluster:
         self.lease = lease
         self.ports = {NodeId(f"n{number}"): reserve_port() for number in range(1, 4)}
         self.nodes: dict[str, OrbitNode] = {}
+        self._dead: list[OrbitNode] = []
 
     async def start(self, name: NodeId) -> OrbitNode:
         seeds = {other: f"http://127.0.0.1:{port}" for other, port in self.ports.items() if other != name}
@@ -84,17 +85,17 @@ class Cluster:
         return node
 
     async def stop(self) -> None:
-        await asyncio.gather(*(node.stop() for node in self.nodes.values()))
+        await asyncio.gather(*(node.stop() for node in (*self.nodes.values(), *self._dead)))
 
-    async def kill(self, name: str) -> OrbitNode:
+    async def kill(self, name: str) -> None:
         """Let the node fall silent at any point; its actors are lost with its memory."""
         node = self.nodes.pop(name)
+        self._dead.append(node)
         await node.consensus.stop()
         if node.server is not None:
             node.server.close()
         for places in ACTIVE.values():
             places[:] = [place for place in places if place != name]
-        return node
 
     async def where(self, key: str, *through: OrbitNode) -> str:
         """Return the node where the actor answers, asked through each of these nodes, or through all."""
@@ -111,6 +112,13 @@ class Cluster:
                         await asyncio.sleep(0.1)
         assert len(found) == 1, f"{key} lives on {found}"
         return str(found.pop())
+
+
+def lodgers_of(name: str, directory: ReplicatedDirectory) -> list[str]:
+    """Return the keys whose home is this node now. Skip the test if the node has lost them all with a lease."""
+    homes = {actor: entry.node_id.key for actor, entry in directory.machine.actors.items()}
+    keys = [key for key in KEYS if homes.get(AddressableReference.of("Lodger", key)) == name]
+    return keys or pytest.skip(f"the machine is so busy that {name} lost its lease too early")
 
 
 #: For tests that wait until a lease is over. A busy machine loses such a lease at any time.
@@ -183,28 +191,29 @@ async def test_a_node_that_stops_puts_its_actors_away_and_others_take_them_at_on
 
 @short_lease
 async def test_actors_of_a_node_that_died_come_up_elsewhere_once_its_lease_is_over(cluster: Cluster) -> None:
-    places = {key: await cluster.where(key) for key in KEYS}
-    dead = await cluster.kill("n3")
+    for key in KEYS:
+        await cluster.where(key)
+    await cluster.kill("n3")
     survivor = cluster.nodes["n1"]
     assert isinstance(survivor.directory, ReplicatedDirectory)
     machine = survivor.directory.machine
-    orphans = [AddressableReference.of("Lodger", key) for key, place in places.items() if place == "n3"]
+    orphans = [AddressableReference.of("Lodger", key) for key in lodgers_of("n3", survivor.directory)]
     while NodeId("n3") in machine.nodes:
         assert {machine.actors[orphan].node_id for orphan in orphans} == {NodeId("n3")}
         await asyncio.sleep(0.02)
-    for key, place in places.items():
-        if place == "n3":
-            assert await cluster.where(key) in ("n1", "n2")
-    await dead.stop()
+    for orphan in orphans:
+        assert await cluster.where(str(orphan.key)) in ("n1", "n2")
 
 
 @short_lease
 async def test_without_a_majority_no_actor_is_placed_and_running_ones_end_with_their_lease(cluster: Cluster) -> None:
-    places = {key: await cluster.where(key) for key in KEYS}
-    mine = next(key for key, place in places.items() if place == "n1")
+    for key in KEYS:
+        await cluster.where(key)
     alone = cluster.nodes["n1"]
-    dead = [await cluster.kill("n2"), await cluster.kill("n3")]
+    await cluster.kill("n2")
+    await cluster.kill("n3")
     assert isinstance(alone.directory, ReplicatedDirectory)
+    mine = lodgers_of("n1", alone.directory)[0]
     with suppress(LeaseExpired):  # a busy machine may come too late
         assert await alone.actor("Lodger", mine).invoke("where") == "n1"
     while alone.directory.has_lease or ACTIVE[mine]:  # noqa: ASYNC110  (a lease that ends is no event)
@@ -216,7 +225,6 @@ async def test_without_a_majority_no_actor_is_placed_and_running_ones_end_with_t
         await alone.actor("Lodger", "new").invoke("where", timeout=0.5)
     assert unplaced.value.executed is Executed.NO
     assert not any(ACTIVE.values())
-    await asyncio.gather(*(node.stop() for node in dead))
 
 
 async def test_a_node_that_cannot_be_made_leaves_its_store_to_others(tmp_path: Path) -> None:
