@@ -94,11 +94,11 @@ class Joining:
         store = store_name(consensus.store.store_id, consensus.store.life)
         claim = Claim(consensus.cluster_id, consensus.node_id, store, consensus.founding, self._was_member, address)
         if not consensus.is_leader():
-            return await self._ask_all(claim)
+            return await self._ask_all(claim, as_leader=False)
         member = consensus.core.configuration.member(consensus.node_id)
         if member is not None and member.address == address:
             return ""
-        if len(consensus.get_cluster_nodes()) > 1 and (reason := await self._ask_all(claim)):
+        if len(consensus.get_cluster_nodes()) > 1 and (reason := await self._ask_all(claim, as_leader=True)):
             return reason  # no other node has reached this one at its new address
         try:
             await consensus.move_node(consensus.node_id, address, timeout=_PAUSE.longest)
@@ -106,8 +106,11 @@ class Joining:
             return error.message
         return ""
 
-    async def _ask_all(self, claim: Claim) -> str:
+    async def _ask_all(self, claim: Claim, *, as_leader: bool) -> str:
         """Ask each contact in turn, the leader first, until one confirms. Return the reasons if none does.
+
+        A contact that takes this node for the leader only checks the address, and leaves it to this node to record it.
+        So its answer counts only `as_leader`.
 
         Raises JoinRefused when no contact is left that could let this node in. One refusal is not enough, because it
         may come from a contact that is not a member.
@@ -133,7 +136,8 @@ class Joining:
             if verdict is None:
                 continue
             if verdict.is_settled:
-                return ""
+                is_valid = as_leader or verdict.leader != claim.node_id
+                return "" if is_valid else f"{contact} takes this node for the leader"
             reasons[contact] = verdict.waits
             is_awaited = is_awaited or bool(verdict.waits)
             if leader := await self._note_leader(verdict):

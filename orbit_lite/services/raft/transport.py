@@ -125,7 +125,7 @@ class GrpcRaftTransport:
         """Ask who answers at the node's address. Raises NodeNotFound when the address is not known."""
         link = self._links.get(target)
         if link is None:
-            raise NodeNotFound(f"{target}")
+            raise NodeNotFound(f"no address of {target} is known")
         return await link.introduction()
 
     def heard_from(self, target: NodeId) -> Introduction | None:
@@ -164,7 +164,7 @@ class GrpcRaftTransport:
             raise ConfigurationError("the transport has no node: start a RaftConsensus with it, or `bind` it")
         link = self._links.get(target)
         if link is None:
-            raise NodeNotFound(f"{target}")
+            raise NodeNotFound(f"no address of {target} is known")
         return link, self._node if self._require_identity else None
 
     def _check_name(self, target: NodeId, name: NodeId) -> None:

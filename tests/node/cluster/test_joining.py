@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,8 @@ from orbit_lite.node import NodeConfig, OrbitNode
 from orbit_lite.node.cluster import consensus
 from orbit_lite.node.settings.naming import KeptName, keep_name, kept_name
 from orbit_lite.raft import ClusterMismatch, JoinRefused, RaftConfig
-from orbit_lite.rpc import Endpoint
+from orbit_lite.rpc import ConnectionPool, Endpoint
+from orbit_lite.services.raft.admission import Claim, Verdict, ask_to_join
 
 
 @actor("Greeter")
@@ -27,8 +29,8 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-def config(name: str, **said: object) -> NodeConfig:
-    return NodeConfig(node_id=name, port=0, consensus=RaftConfig.orbit_rs(), **said)  # type: ignore[arg-type]
+def config(name: str, port: int = 0, **said: object) -> NodeConfig:
+    return NodeConfig(node_id=name, port=port, consensus=RaftConfig.orbit_rs(), **said)  # type: ignore[arg-type]
 
 
 async def addresses(node: OrbitNode, *members: OrbitNode) -> None:
@@ -52,6 +54,26 @@ async def test_nodes_join_by_an_address_and_are_found_where_they_come_back() -> 
             assert back.url != two.url
             await addresses(one, one, back)
             assert await back.actor("Greeter", "y").invoke("greet") == "hello"
+
+
+async def test_a_founder_that_is_elected_while_it_asks_to_join_still_records_its_address(
+    monkeypatch: pytest.MonkeyPatch, reserve_port: Callable[[], int]
+) -> None:
+    """Without that address, no later node could ever send it a proposal."""
+    ports = {name: reserve_port() for name in ("one", "two")}
+    one, two = (
+        OrbitNode(config(name, port=ports[name], raft=True, seed_nodes=f"{other}@http://127.0.0.1:{ports[other]}"))
+        for name, other in (("one", "two"), ("two", "one"))
+    )
+
+    async def ask_late(pool: ConnectionPool, contact: str, claim: Claim) -> Verdict:
+        while not (one.consensus.get_leader() and two.consensus.get_leader()):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        return await ask_to_join(pool, contact, claim)
+
+    monkeypatch.setattr("orbit_lite.node.cluster.joining.ask_to_join", ask_late)
+    async with one, two:
+        await addresses(one, one, two)
 
 
 async def test_a_node_that_is_told_nothing_founds_nothing() -> None:
