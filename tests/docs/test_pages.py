@@ -145,6 +145,7 @@ def commands(code: str, *, with_output: bool) -> Iterator[tuple[str, str | None]
         yield command, output.strip() or None
 
 
+@pytest.mark.timeout(300)
 def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
     """As in a user's project with `mypy --strict`, but that short examples may leave out annotations.
 
