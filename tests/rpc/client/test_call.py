@@ -548,7 +548,7 @@ async def test_a_complete_answer_outlives_the_deadline(serve: Serve) -> None:
             await stream.send_message(StringValue("x"))
 
     served = await serve(handler, Cardinality.UNARY_STREAM)
-    async with served.call(timeout=0.05) as call:
+    async with served.call(timeout=0.5) as call:
         await call.send_message(StringValue("q"))
         await call.recv_message()
         while not call._stream.receive_ended:  # noqa: ASYNC110

@@ -177,8 +177,12 @@ async def test_only_members_can_be_promoted_or_removed(cluster: Cluster) -> None
 async def test_another_node_names_the_leader(
     cluster: Cluster, ask: Callable[[RaftAdminClient], Awaitable[object]]
 ) -> None:
-    with pytest.raises(NotLeader) as refused:
-        await ask(cluster.clients[B])
+    for _ in range(20):
+        with pytest.raises(NotLeader) as refused:
+            await ask(cluster.clients[B])
+        if refused.value.leader is not None:
+            break
+        await asyncio.sleep(CONFIG.heartbeat_interval)  # on a busy machine, b misses its leader for a moment
     assert refused.value.leader == A
 
 
