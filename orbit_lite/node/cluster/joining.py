@@ -97,7 +97,7 @@ class Joining:
             return await self._ask_all(claim, as_leader=False)
         member = consensus.core.configuration.member(consensus.node_id)
         if member is not None and member.address == address:
-            return ""
+            return "the last change of the members is not committed yet" if consensus.core.is_changing else ""
         if len(consensus.get_cluster_nodes()) > 1 and (reason := await self._ask_all(claim, as_leader=True)):
             return reason  # no other node has reached this one at its new address
         try:
@@ -110,7 +110,7 @@ class Joining:
         """Ask each contact in turn, the leader first, until one confirms. Return the reasons if none does.
 
         A contact that takes this node for the leader only checks the address, and leaves it to this node to record it.
-        So its answer counts only `as_leader`.
+        So its answer counts only if this node asked as the leader.
 
         Raises JoinRefused when no contact is left that could let this node in. One refusal is not enough, because it
         may come from a contact that is not a member.

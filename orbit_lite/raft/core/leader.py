@@ -231,7 +231,7 @@ def change_under_way(raft: RaftState) -> str | None:
     leadership = leadership_of(raft)
     if leadership.transfer is not None:
         return f"{raft.node_id} hands over to {leadership.transfer.target}"
-    if raft.log.configuration_index > raft.commit:
+    if raft.is_changing:
         return f"the change in entry {raft.log.configuration_index} is not committed yet"
     if leadership.first_index > raft.commit:
         return f"{raft.node_id} has not committed an entry of term {raft.term} yet"

@@ -176,13 +176,18 @@ class RaftState:
         """The latest configuration in the log, committed or not: the one in force (thesis 4.1)."""
         return self.log.configuration
 
+    @property
+    def is_changing(self) -> bool:
+        """Whether the latest configuration is not committed yet."""
+        return self.log.configuration_index > self.commit
+
     def is_member(self, node_id: NodeId) -> bool:
         """Return whether to trust a node: it is in the configuration in force or, until that is committed, in the one
         before."""
         log = self.log
         if node_id in log.configuration.voters or node_id in log.configuration.learners:
             return True
-        return log.configuration_index > self.commit and log.configuration_at(self.commit).member(node_id) is not None
+        return self.is_changing and log.configuration_at(self.commit).member(node_id) is not None
 
     @property
     def is_voter(self) -> bool:
@@ -193,7 +198,7 @@ class RaftState:
         """
         log = self.log
         return self.node_id in log.configuration.voters or (
-            log.configuration_index > self.commit and self.node_id in log.configuration_at(self.commit).voters
+            self.is_changing and self.node_id in log.configuration_at(self.commit).voters
         )
 
     # ------------------------------------------------------------ duties

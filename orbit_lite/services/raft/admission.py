@@ -157,6 +157,8 @@ class JoinHandler:
             else:
                 await consensus.move_node(node_id, claim.address, timeout=_STEP)
             await consensus.remember_peer(node_id, claim.store)
+        elif consensus.core.is_changing:  # it may be this node's entry, which the next leader may drop
+            return self._not_yet("the last change of the members is not committed yet")
         return self._verdict(is_settled=True)
 
     def _check_known(self, claim: Claim, member: Member | None) -> None:

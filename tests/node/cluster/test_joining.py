@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from orbit_lite.actors import actor
-from orbit_lite.errors import ConfigurationError, IoError
+from orbit_lite.errors import ClusterError, ConfigurationError, IoError
+from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, OrbitNode
 from orbit_lite.node.cluster import consensus
 from orbit_lite.node.settings.naming import KeptName, keep_name, kept_name
-from orbit_lite.raft import ClusterMismatch, JoinRefused, RaftConfig
+from orbit_lite.raft import ClusterMismatch, JoinRefused, RaftConfig, RaftConsensus
 from orbit_lite.rpc import ConnectionPool, Endpoint
 from orbit_lite.services.raft.admission import Claim, Verdict, ask_to_join
 
@@ -74,6 +75,20 @@ async def test_a_founder_that_is_elected_while_it_asks_to_join_still_records_its
     monkeypatch.setattr("orbit_lite.node.cluster.joining.ask_to_join", ask_late)
     async with one, two:
         await addresses(one, one, two)
+
+
+async def test_a_leader_is_not_done_before_its_address_is_committed(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def leave_early(self: RaftConsensus, node_id: NodeId, address: str, *, timeout: float) -> None:
+        await move_node(self, node_id, address, timeout=timeout)
+        monkeypatch.setattr(type(self.core), "is_changing", True)
+        raise ClusterError("it was not committed in time")
+
+    move_node = RaftConsensus.move_node
+    monkeypatch.setattr(RaftConsensus, "move_node", leave_early)
+    async with OrbitNode(config("one", new_cluster=True)) as one:
+        while one.consensus.waits and "not committed yet" not in one.consensus.waits:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        assert one.consensus.waits
 
 
 async def test_a_node_that_is_told_nothing_founds_nothing() -> None:

@@ -130,6 +130,16 @@ async def test_a_member_that_has_moved_is_found_at_its_new_address(leader: Node,
     assert leader.transport.addresses()[newcomer.node_id] == newcomer.url
 
 
+async def test_a_request_is_not_settled_by_an_entry_that_may_still_be_lost(
+    leader: Node, newcomer: Node, stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    third = await Node("third", stack, join=True).start()
+    await leader.admission.add(newcomer.node_id, newcomer.url)
+    await newcomer.consensus.stop()  # the leader has no majority now
+    monkeypatch.setattr(raft_admission, "_STEP", 0.01)
+    assert [(await leader.admission.join(third.claim)).is_settled for _ in range(2)] == [False, False]
+
+
 async def test_a_follower_names_the_leader(leader: Node, newcomer: Node, stack: AsyncExitStack) -> None:
     await leader.consensus.move_node(leader.node_id, leader.url)
     await join(leader, newcomer.claim)
