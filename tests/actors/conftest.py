@@ -99,7 +99,7 @@ class MemoryRecords:
         rows = [self.rows[change.actor] for change in changes.changes]
         if any((row.epoch, row.version) != (c.epoch, c.read) for row, c in zip(rows, changes.changes, strict=True)):
             done.set_exception(CommitRefused("the actor has a newer life or record"))
-            done.exception()  # nobody need wait for a commit
+            done.exception()  # marks it as read: the caller may not await it
             return
         for row, change in zip(rows, changes.changes, strict=True):
             row.version, row.state = change.version, change.state

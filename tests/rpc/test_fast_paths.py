@@ -133,7 +133,7 @@ async def story() -> list[object]:
             wishes += ["x" * 60_000, "x" * LIMIT]
             # The second time much is remembered.
             told += [await outcome(check(HealthCheckRequest(wish), timeout=20.0)) for wish in wishes * 2]
-            told.append(await outcome(check(HealthCheckRequest("for ever"), timeout=0.5)))  # time to begin
+            told.append(await outcome(check(HealthCheckRequest("for ever"), timeout=0.5)))  # the handler must start
             told.append(await outcome(check(HealthCheckRequest("late"), timeout=0.0)))
             health.waits.clear()
             cancelled = asyncio.create_task(check(HealthCheckRequest("for ever"), timeout=20.0))

@@ -31,8 +31,9 @@ __all__ = ["Circles", "victim_of"]
 _log = logging.getLogger("orbit_lite.actors")
 
 #: Seconds between checks of actors with waiting calls. An actor that runs the same call at two consecutive checks may
-#: be stuck. The interval between further searches doubles each time.
+#: be stuck. The interval between further searches doubles, up to `_MOST_LOOKS` checks.
 _LOOK = 0.05
+_MOST_LOOKS = 20
 #: Maximum waits that a search follows.
 _LONGEST = 32
 
@@ -129,7 +130,7 @@ class Circles:
             last.count += 1
             if last.count >= last.next and not last.is_searched and mailbox.has_plain_calls:
                 last.is_searched = True
-                last.next = 2 * last.count
+                last.next = last.count + min(last.count, _MOST_LOOKS)
                 self._spawn(self._search(actor, last), f"search for a cycle at {actor.reference}")
         if self._looks:
             self._look_later()

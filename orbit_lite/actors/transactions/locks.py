@@ -29,8 +29,10 @@ _LOOK = 0.05
 #: seconds. That is nearly always enough: only a cycle of waiting transactions has to be broken.
 _PATIENCE, _LEAST, _MOST = 4.0, 0.05, 1.0
 #: Seconds between questions whether an attempt still runs: when anybody waits for its locks, and when nobody does.
-#: No pause may grow with a lock's age. Locks age while they wait for each other, so each wait would double the next.
+#: Every pause needs such a limit: locks age while they wait for each other, so pauses that grow with age compound.
 _SHORT, _LONG = 0.25, 5.0
+#: A coordinator may be silent for this share of a lock's age, and for `_MOST` at most. Long work is worth a wait.
+_SILENCE = 0.25
 #: Seconds for which the records surely remember a commit.
 _REMEMBERED = ANSWERS_KEPT / 2
 
@@ -38,10 +40,11 @@ _REMEMBERED = ANSWERS_KEPT / 2
 class _Holding:
     """The actors that one attempt has locked here.
 
-    patience: the age until which we leave it alone. asked: the age at which we last asked about it.
+    patience: the age until which we leave it alone. asked: the age at which we last asked about it. lost: the age
+    at which we give up its silent coordinator; None: it answered the last question.
     """
 
-    __slots__ = ("asked", "began", "cells", "is_asked", "is_in_doubt", "number", "patience")
+    __slots__ = ("asked", "began", "cells", "is_asked", "is_in_doubt", "lost", "number", "patience")
 
     def __init__(self, number: int, began: float, patience: float) -> None:
         self.number = number
@@ -49,6 +52,7 @@ class _Holding:
         self.began = began
         self.patience = patience
         self.asked = 0.0
+        self.lost: float | None = None
         self.is_asked = self.is_in_doubt = False
 
 
@@ -167,8 +171,8 @@ class Locks:
                 is_wanted = any(cell.mailbox.is_wanted for cell in holding.cells)
                 if is_wanted:
                     holding.patience = age + min(age, _SHORT)
-                pause = _SHORT if any(cell.mailbox.depth for cell in holding.cells) else _LONG
-                if is_wanted or age >= holding.asked + pause:
+                is_urgent = holding.lost is not None or any(cell.mailbox.depth for cell in holding.cells)
+                if is_wanted or age >= holding.asked + (_SHORT if is_urgent else _LONG):
                     holding.is_asked, holding.asked = True, age
                     self._spawn(self._follow_up(attempt, holding, is_wanted), f"ask for {attempt.id}")
         if self._held:
@@ -177,7 +181,7 @@ class Locks:
     async def _follow_up(self, attempt: TransactionContext, holding: _Holding, wound: bool) -> None:
         """Ask the coordinator about an attempt. If it does not know the attempt, the log decides."""
         try:
-            state = await self._state_of(attempt, wound)
+            state = await self._state_of(attempt, holding, wound)
             if state is State.ABORTED:
                 self.roll_back(attempt)
             elif state is None:
@@ -189,12 +193,17 @@ class Locks:
         finally:
             holding.is_asked = False
 
-    async def _state_of(self, attempt: TransactionContext, wound: bool) -> State | None:
+    async def _state_of(self, attempt: TransactionContext, holding: _Holding, wound: bool) -> State | None:
+        """Return the attempt's state; None if its coordinator does not know it, or has been silent for too long."""
         try:
-            return await self._ask(attempt, wound)
+            state = await self._ask(attempt, wound)
         except OrbitError as error:
-            _log.info("the coordinator of %s does not answer: %s", quote(attempt.id), error)
-            return None
+            if holding.lost is None:
+                _log.info("the coordinator of %s does not answer: %s", quote(attempt.id), error)
+                holding.lost = holding.asked + min(holding.asked * _SILENCE, _MOST)
+            return State.RUNNING if asyncio.get_running_loop().time() - holding.began < holding.lost else None
+        holding.lost = None
+        return state
 
     def close(self) -> None:
         """Stop checking the locks."""

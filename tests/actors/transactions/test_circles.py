@@ -74,6 +74,23 @@ async def test_two_actors_that_call_each_other_do_not_wait_for_their_time_to_end
         assert answers in ([[LOST], [one]], [[other], [LOST]])
 
 
+@pytest.mark.parametrize("seconds", [3.5, 14.0, 26.0])
+async def test_a_circle_ends_soon_however_long_its_actors_worked_before(cluster: Cluster, seconds: float) -> None:
+    @actor("Friend")
+    class Slow(Friend):
+        async def work(self, other: str) -> list[str]:
+            await asyncio.sleep(seconds)
+            return await self.greet(other)
+
+    node = cluster(Slow, nodes=1).any
+    working = asyncio.gather(node.ref("Friend", "a").invoke("work", "b"), node.ref("Friend", "b").invoke("work", "a"))
+    await asyncio.sleep(0.1)
+    waiting = asyncio.gather(*(node.ref("Friend", key).invoke("greet") for key in "ab"))  # they start the searches
+    (answers, _), took = await timed(asyncio.gather(working, waiting))
+    assert [LOST] in answers
+    assert took < seconds + 1.5
+
+
 @pytest.mark.parametrize("nodes", [1, 3])
 async def test_one_call_of_a_long_circle_fails(cluster: Cluster, nodes: int) -> None:
     world = cluster(Friend, nodes=nodes)

@@ -6,6 +6,7 @@ import asyncio
 import builtins
 import contextlib
 import contextvars
+import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -227,7 +228,7 @@ async def test_a_dead_coordinator_leaves_no_lock(cluster: Cluster) -> None:
     dying.cancel()
 
 
-@pytest.mark.parametrize(("is_awaited", "most"), [(True, 0.5), (False, 5.5)])
+@pytest.mark.parametrize(("is_awaited", "most"), [(True, 2.0), (False, 7.0)])
 async def test_a_dead_coordinators_lock_ends_soon_however_old_it_is(
     cluster: Cluster, is_awaited: bool, most: float
 ) -> None:
@@ -247,13 +248,48 @@ async def test_a_dead_coordinators_lock_ends_soon_however_old_it_is(
         await asyncio.sleep(most)
         assert not world.locked
     holding.cancel()
+    await asyncio.wait([holding])
 
 
-async def test_a_lock_in_doubt_is_logged_once_and_ends_soon_after_the_log_is_back(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("at", [3.0, 14.0])
+async def test_a_long_transaction_survives_a_few_questions_that_get_no_answer(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, at: float
 ) -> None:
     world = cluster(Account)
-    client = world.systems[world.client]
+    client, attempts = world.systems[world.client], []
+
+    async def hold() -> None:
+        attempts.append("one")
+        await client.ref("Account", "alice").invoke("add", 1)
+        await asyncio.sleep(18)
+
+    async def fail(*_: object, **__: object) -> None:
+        raise ConnectError("the network is down")
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(client.run_transaction(hold, []))
+        await asyncio.sleep(0.1)
+        group.create_task(world.any.ref("Account", "alice").invoke("get"))
+        await asyncio.sleep(at)
+        for _ in range(2):  # an answer in between makes the node forget the first fault
+            with monkeypatch.context() as fault:
+                fault.setattr(world.home_of("Account", "alice").transactions.others, "ask", fail)
+                await asyncio.sleep(0.5)
+            await asyncio.sleep(1.0)
+    assert len(attempts) == 1
+
+
+@pytest.mark.parametrize("is_wanted", [False, True])
+async def test_a_lock_in_doubt_is_logged_once_and_ends_soon_after_the_log_is_back(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, is_wanted: bool
+) -> None:
+    caplog.set_level(logging.INFO, "orbit_lite.actors")
+    world = cluster(Account)
+    client, node = world.systems[world.client], world.any
+
+    async def read() -> Json:
+        await asyncio.sleep(1)
+        return await node.ref("Account", "alice").invoke("get")
 
     async def die() -> None:
         await client.ref("Account", "alice").invoke("add", 1)
@@ -265,15 +301,16 @@ async def test_a_lock_in_doubt_is_logged_once_and_ends_soon_after_the_log_is_bac
 
     with monkeypatch.context() as outage:
         outage.setattr(world.log, "settle", refuse)
+        reading = asyncio.create_task(node.run_transaction(read, []) if is_wanted else read())
+        await asyncio.sleep(0.01)
         dying = asyncio.create_task(client.run_transaction(die, []))
-        await asyncio.sleep(1)
-        reading = asyncio.create_task(world.any.ref("Account", "alice").invoke("get"))
-        await asyncio.sleep(20)
+        await asyncio.sleep(21)
         assert world.locked
     async with asyncio.timeout(0.5):
         assert await reading == 0
-    assert caplog.text.count("is in doubt") == 1
+    assert caplog.text.count("does not answer") == caplog.text.count("is in doubt") == 1
     dying.cancel()
+    await asyncio.wait([dying])
 
 
 async def test_a_function_runs_again_if_an_actor_loses_its_place(cluster: Cluster) -> None:
