@@ -61,6 +61,10 @@ def test_a_broken_rule_ends_it_with_the_seed_and_a_short_trace(orbit: Orbit, mon
 def test_sigterm_ends_it_without_a_word(start: Start, jobs: int) -> None:
     process = start("sim", "--json", "--seeds", 100_000, "--steps", 50, "--jobs", jobs)
     time.sleep(3.0)  # it says nothing before its end; where it has not begun by now, the signal itself ends it
+    # A worker of multiprocessing complains if its parent ends while it is spawned. The pool's threads start after that.
+    threads = Path(f"/proc/{process.pid}/task")
+    while jobs > 1 and threads.exists() and len(list(threads.iterdir())) < 4:
+        time.sleep(0.05)
     process.terminate()
     out, err = process.communicate(timeout=30)
     assert (out, err) == ("", "")

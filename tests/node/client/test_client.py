@@ -392,7 +392,7 @@ async def test_the_service_config_limits_the_size_of_messages(start: Any, field:
 async def test_the_service_config_limits_the_time_of_streams(start: Any) -> None:
     node = await start("n1")
     node.hangs = 1
-    async with OrbitClient(node.url, service_config=for_actors(timeout="0.1s"), request_timeout=3600) as client:
+    async with OrbitClient(node.url, service_config=for_actors(timeout="1s"), request_timeout=3600) as client:
         with pytest.raises(TimeoutError):
             await anext(client.actor("Account", "a").stream("all"))
 
