@@ -1,7 +1,8 @@
 """The locks that transactions hold on the actors of one node, and how each of them ends.
 
 Usually the log reports a commit, or the coordinator reports an abort. If neither arrives, because the coordinator or
-the message is lost, this node asks. If nobody knows the attempt, a log entry aborts it.
+the message is lost, this node asks. If the coordinator does not know the attempt, or stays silent, a log entry aborts
+the attempt.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _PATIENCE, _LEAST, _MOST = 4.0, 0.05, 1.0
 #: Seconds between questions whether an attempt still runs: when anybody waits for its locks, and when nobody does.
 #: Every pause needs such a limit: locks age while they wait for each other, so pauses that grow with age compound.
 _SHORT, _LONG = 0.25, 5.0
-#: A coordinator may be silent for this share of a lock's age, and for `_MOST` at most. Long work is worth a wait.
+#: A coordinator may be silent for this share of a lock's age, `_MOST` at most: a long attempt costs more to repeat.
 _SILENCE = 0.25
 #: Seconds for which the records surely remember a commit.
 _REMEMBERED = ANSWERS_KEPT / 2
@@ -41,7 +42,7 @@ class _Holding:
     """The actors that one attempt has locked here.
 
     patience: the age until which we leave it alone. asked: the age at which we last asked about it. lost: the age
-    at which we give up its silent coordinator; None: it answered the last question.
+    at which we stop waiting for its silent coordinator; None: it answered the last question.
     """
 
     __slots__ = ("asked", "began", "cells", "is_asked", "is_in_doubt", "lost", "number", "patience")
