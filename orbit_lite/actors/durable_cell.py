@@ -25,7 +25,7 @@ from orbit_lite.actors.held import held_state
 from orbit_lite.actors.mailbox import MailboxState
 from orbit_lite.actors.registry import ActorType, Method
 from orbit_lite.actors.routing import Moved
-from orbit_lite.actors.state import StateType, inherit
+from orbit_lite.actors.state import StateCodec, StateType
 from orbit_lite.errors import (
     CommitRefused,
     Executed,
@@ -69,7 +69,7 @@ class DurableCell(Cell):
     `life.change()`, hand it to the records, let the life accept it, and `follow` the commit.
     """
 
-    __slots__ = ("_claimed", "_commit", "_entered", "_given", "_records", "_state_type", "life")
+    __slots__ = ("_claimed", "_codec", "_commit", "_entered", "_records", "_state_type", "life")
 
     def __init__(
         self,
@@ -83,7 +83,6 @@ class DurableCell(Cell):
     ) -> None:
         super().__init__(actor_type, reference, around, epoch=epoch)
         self._state_type = state_type
-        self._given: Any = None  # the state object that we last gave the actor or saw on it
         self._records = records
         self._claimed = Life(0)
         self._commit: asyncio.Future[None] | None = None  # the last one, until it is durable
@@ -266,7 +265,7 @@ class DurableCell(Cell):
                 method.has_counted = True
         elif method is not None and method is self.mailbox.current:
             life.roll_back()
-            self.instance.state = self._given = self._read(state)  # the method resumes with its earlier state
+            self.instance.state = self._read(state)  # the method resumes with its earlier state
         elif life.has_changed:
             life.roll_back()
             self._restore()
@@ -280,23 +279,20 @@ class DurableCell(Cell):
             state = self.instance.state
         except AttributeError:
             return None
-        if state is not self._given:
-            inherit(self._given, state)
-            self._given = state
-        written = self._state_type.dump(state)
+        written = self._codec.write(state, None if self.life is None else self.life.state)
         if len(written) > _LARGEST:
             problem = f"the state would have {len(written):,} bytes, and at most {_LARGEST:,} are possible"
             raise InvocationFailed.because(f"{problem}: give large things actors of their own")
         return written
 
     def _read(self, state: bytes | None) -> Any:
-        return self._state_type.new() if state is None else self._state_type.load(state)
+        return self._codec.read(state)
 
     def _restore(self) -> None:
         """Give the actor the state that it had before the call."""
         if self.life is not None:
             self.life.forget_recorded()
-            self.instance.state = self._given = self._read(self.life.state)
+            self.instance.state = self._read(self.life.state)
 
     def new_name(self) -> str:
         """See Recorder."""
@@ -393,9 +389,12 @@ class DurableCell(Cell):
     def _make(self) -> None:
         super()._make()
         self.instance.context.recorder = self
-        self.instance.state = self._given = state = self._read(self._claimed.state)
-        written, now = self._state_type.dump(state), asyncio.get_running_loop().time()
-        self.life = DurableLife(self.reference, self._claimed, written, now=now)
+        self._codec = StateCodec(self._state_type)
+        state, written = self._codec.begin(self._claimed.state, getattr(self.instance, "state", None))
+        self.instance.state = state
+        self.life = DurableLife(self.reference, self._claimed, written or b"", now=self.loop.time())
+        if written is None:  # the next activation would make other defaults
+            self._keep()
 
     async def _begin_life(self) -> None:
         await super()._begin_life()

@@ -24,7 +24,7 @@ from orbit_lite.actors.plain import UNKNOWN
 from orbit_lite.errors import ClusterError, ConfigurationError, InternalError, SerializationError
 from orbit_lite.model.json import parse_strictly, write_json
 
-__all__ = ["StateType", "Upgrade", "inherit", "show_state", "state_type"]
+__all__ = ["StateCodec", "StateType", "Upgrade", "inherit", "show_state", "state_type"]
 
 #: Changes the fields of a state, which are JSON values, from one version to the next.
 Upgrade = Callable[[dict[str, Any]], None]
@@ -45,6 +45,41 @@ class StateType:
     new: Callable[[], Any]
     dump: Callable[[Any], bytes]
     load: Callable[[bytes], Any]
+
+
+class StateCodec:
+    """Reads and writes the state of one active actor."""
+
+    __slots__ = ("_given", "_type")
+
+    def __init__(self, states: StateType) -> None:
+        self._type = states
+        self._given: Any = None
+
+    def begin(self, record: bytes | None, initial: object) -> tuple[Any, bytes | None]:
+        """Return the actor's first state, and its bytes; None instead of them: it must be saved before anyone sees it.
+
+        record: the saved state, if any. initial: the value that the actor's `__init__` has given to `state`, if any.
+        """
+        if record is None and type(initial) is self._type.new:
+            return self.read(self._type.dump(initial)), None
+        state = self.read(record)
+        return state, self._type.dump(state)
+
+    def read(self, record: bytes | None) -> Any:
+        """Return the state that these bytes stand for; None stands for a new one."""
+        self._given = self._type.new() if record is None else self._type.load(record)
+        return self._given
+
+    def write(self, state: Any, last: bytes | None) -> bytes:
+        """Return the bytes of a state. last: those of the state before it. Raises SerializationError."""
+        if state is not self._given:
+            inherit(self._given, state)
+            self._given = state
+        written = self._type.dump(state)
+        if written != last and written.startswith(b"{"):
+            self._type.load(written)
+        return written
 
 
 def state_type(actor: type, upgrades: Sequence[Upgrade] = ()) -> StateType | None:
