@@ -362,11 +362,15 @@ class TransactionId:
             raise ParseError(f"transaction id: created_at {self.created_at} is finer than a millisecond")
 
     @classmethod
-    def new(cls, coordinator: NodeId, *, id: uuid.UUID | str, created_at: datetime) -> TransactionId:
-        """Return an id for a coordinator's transaction, with `created_at` truncated to milliseconds.
+    def new(
+        cls, coordinator: NodeId, *, id: uuid.UUID | str | None = None, created_at: datetime | None = None
+    ) -> TransactionId:
+        """Return an id for a coordinator's transaction.
 
-        The caller supplies the random id and the time.
+        id: None = a random one. created_at: None = now; it is truncated to milliseconds.
         """
+        id = uuid.uuid4() if id is None else id
+        created_at = datetime.now(UTC) if created_at is None else created_at
         if created_at.tzinfo is None:
             raise ParseError("transaction id: created_at must be an aware datetime")
         whole = created_at.astimezone(UTC)

@@ -185,7 +185,10 @@ class HealthWatch:
 
 
 class OrbitHealthService(ClosingService, shared.HealthServiceBase):
-    """`orbit.shared.HealthService`: Check and Watch of "" and of every name that the state knows."""
+    """`orbit.shared.HealthService`: Check and Watch of "" and of every name that the state knows.
+
+    Clients of Orbit-RS ask for "orbit". That means the whole process, too, unless the state has a service of this name.
+    """
 
     def __init__(self, state: HealthState | None = None) -> None:
         self.state = HealthState() if state is None else state
@@ -196,15 +199,18 @@ class OrbitHealthService(ClosingService, shared.HealthServiceBase):
 
     async def check(self, health_check_request: shared.HealthCheckRequest) -> shared.HealthCheckResponse:
         """Return the status; SERVICE_UNKNOWN for a name that was never set."""
-        return _orbit_response(self.state.get(health_check_request.service))
+        return _orbit_response(self.state.get(self._name(health_check_request)))
 
     async def watch(
         self, health_check_request: shared.HealthCheckRequest
     ) -> AsyncGenerator[shared.HealthCheckResponse, None]:
         """Yield the status now and at every change, until the state is closed. Orbit-RS ends after one message."""
-        with self.state.subscribe(health_check_request.service, connection=_connection()) as watch:
+        with self.state.subscribe(self._name(health_check_request), connection=_connection()) as watch:
             async for status in watch:
                 yield _orbit_response(status)
+
+    def _name(self, request: shared.HealthCheckRequest) -> str:
+        return "" if request.service == "orbit" and self.state.get("orbit") is None else request.service
 
 
 class GrpcHealthService(ClosingService, v1.HealthBase):

@@ -274,6 +274,14 @@ def test_a_transaction_id_that_the_wire_cannot_carry_is_refused(text: str, momen
         TransactionId(text, NODE, moment)
 
 
+def test_a_new_transaction_id_needs_only_its_coordinator() -> None:
+    before = datetime.now(UTC) - timedelta(milliseconds=1)
+    first, second = TransactionId.new(NODE), TransactionId.new(NODE)
+    assert first.id != second.id
+    assert (uuid.UUID(first.id).version, first.coordinator) == (4, NODE)
+    assert before <= first.created_at <= datetime.now(UTC)
+
+
 def test_a_new_transaction_id_needs_an_aware_time() -> None:
     with pytest.raises(ParseError, match="aware"):
         TransactionId.new(NODE, id="x", created_at=NOON.replace(tzinfo=None))

@@ -155,9 +155,17 @@ async def test_orbit_check_answers_the_status_and_service_unknown_for_names_neve
     assert answers == [NOT_SERVING, SERVING, SERVICE_UNKNOWN]
 
 
-async def test_orbit_watch_stays_open_and_sends_each_change() -> None:
+async def test_the_name_orbit_means_the_whole_process_unless_a_service_has_it() -> None:
     service = OrbitHealthService()
-    async with aclosing(service.watch(shared.HealthCheckRequest())) as answers:
+    assert (await service.check(shared.HealthCheckRequest("orbit"))).status == SERVING
+    service.state.set("orbit", NOT_SERVING)
+    assert (await service.check(shared.HealthCheckRequest("orbit"))).status == NOT_SERVING
+
+
+@pytest.mark.parametrize("name", ["", "orbit"])
+async def test_orbit_watch_stays_open_and_sends_each_change(name: str) -> None:
+    service = OrbitHealthService()
+    async with aclosing(service.watch(shared.HealthCheckRequest(name))) as answers:
         assert (await anext(answers)).status == SERVING
         waiting = next_of(answers)
         assert await is_silent(waiting)
