@@ -11,6 +11,7 @@ import json
 import operator
 import re
 from collections.abc import Callable, Iterator
+from importlib import import_module
 from pathlib import Path
 
 import click
@@ -95,24 +96,42 @@ def option_row(option: click.Option, context: click.Context) -> str:
 
 
 def all_settings() -> str:
-    """Return a section for each table of the file, in the order of the fields."""
+    """Return the table of classes, and a section for each table of the file, in the order of the fields."""
     rows: dict[str, list[str]] = {}
     for setting in SETTINGS:
         table, _, name = setting.key.rpartition(".")
         variables = "<br>".join(f"`{variable}`" for variable in setting.env + setting.fallback_env) or "–"
         value = operator.attrgetter(setting.attribute)(NodeConfig())
         default = "–" if value is None else f"`{json.dumps(setting.kind.show(value))}`"
-        rows.setdefault(table, []).append(f"| `{name}` | {variables} | {default} | {setting_meaning(setting)} |\n")
-    head = "| key | variable | default | meaning |\n|---|---|---|---|\n"
-    return "".join(f"\n## [{table}]\n\n{head}{''.join(lines)}" for table, lines in rows.items())
+        holder, _, field = setting.attribute.rpartition(".")
+        cells = (f"`{name}`", variables, f"`{class_at(holder).__name__}.{field}`", default, setting_meaning(setting))
+        rows.setdefault(table, []).append(f"| {' | '.join(cells)} |\n")
+    head = "| key | variable | in Python | default | meaning |\n|---|---|---|---|---|\n"
+    return all_classes() + "".join(f"\n## [{table}]\n\n{head}{''.join(lines)}" for table, lines in rows.items())
+
+
+def all_classes() -> str:
+    """Return a section that says where each class of settings comes from, and which argument takes it."""
+    rows = ""
+    for path in dict.fromkeys(setting.attribute.rpartition(".")[0] for setting in SETTINGS):
+        cls, (holder, _, field) = class_at(path), path.rpartition(".")
+        package = ".".join(cls.__module__.split(".")[:2])
+        home = package if cls.__name__ in import_module(package).__all__ else cls.__module__
+        argument = f"{class_at(holder).__name__}({field}=…)" if path else "OrbitNode(config)"
+        rows += f"| `{cls.__name__}` | `{home}` | `{argument}` |\n"
+    return f"\n## Classes in Python\n\n| class | import it from | give it to |\n|---|---|---|\n{rows}"
+
+
+def class_at(path: str) -> type[Config]:
+    """Return the class of a section of NodeConfig, such as `server.http2`. The empty path is NodeConfig itself."""
+    return type(operator.attrgetter(path)(NodeConfig())) if path else NodeConfig
 
 
 def setting_meaning(setting: Setting) -> str:
     """Return the docstring of a setting's field, with `None` as a file writes it."""
     holder, _, name = setting.attribute.rpartition(".")
-    cls = type(operator.attrgetter(holder)(NodeConfig())) if holder else NodeConfig
     none = "unset" if setting.kind.none is None else f"`{setting.kind.none}`"
-    return " ".join(docstrings(cls)[name].split()).replace("None", none).replace("|", "\\|")
+    return " ".join(docstrings(class_at(holder))[name].split()).replace("None", none).replace("|", "\\|")
 
 
 def docstrings(cls: type[Config]) -> dict[str, str]:

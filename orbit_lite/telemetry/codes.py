@@ -30,7 +30,7 @@ def without_links(text: str) -> str:
 
 
 #: The first digits of a code → what its family is about.
-FAMILIES = {
+FAMILIES: dict[str, str] = {
     "ORB-10": "Other errors",
     "ORB-11": "Connections",
     "ORB-12": "Time limits",
@@ -41,12 +41,6 @@ FAMILIES = {
     "ORB-17": "Identity and permission",
     "ORB-18": "Files",
     "ORB-19": "Bugs",
-    "ORB-1331": Explanation(
-        "StateUnavailable",
-        "The database that `state` names does not answer, is read-only, or does not have all records yet.",
-        "`orbit-lite doctor` shows what each node gets from the database.",
-        "Bring the database back. Nodes reconnect by themselves, and the call can be retried.",
-    ),
     "ORB-20": "Statuses of gRPC servers",
     "ORB-30": "Consensus",
 }

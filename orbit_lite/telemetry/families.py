@@ -90,7 +90,7 @@ HELP: Mapping[str, str] = {
     "orbit_tx_wounded_total": "Aborted attempts that had to make room for an older transaction.",
     "orbit_tx_committed_total": "Transactions that were committed.",
     "orbit_tx_aborted_total": "Attempts of transactions that were aborted.",
-    "orbit_tx_open": "Transactions with others outside the cluster that have no decision yet.",
+    "orbit_tx_open": "Two-phase commits of this cluster that lack a decision, or a participant's confirmation of it.",
     "orbit_tx_in_doubt": "Transactions for whose decision this node holds locks.",
     "orbit_tx_in_doubt_oldest_seconds": "Age of the oldest transaction in doubt.",
 }

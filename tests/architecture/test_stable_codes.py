@@ -47,4 +47,4 @@ def test_every_code_is_explained_under_the_name_of_its_class(kinds: list[type[Or
     own = {kind.orb_code: kind.__name__ for kind in kinds if "orb_code" in vars(kind)}
     assert {code: explanation.name for code, explanation in CODES.items()} == own
     assert list(CODES) == sorted(CODES)
-    assert all(any(code.startswith(family) for family in FAMILIES) for code in CODES)
+    assert {code[: len("ORB-10")] for code in CODES} == FAMILIES.keys()

@@ -132,7 +132,9 @@ class NodeConfig(Config):
     """Time between two announcements to one node."""
 
     lease_duration: float = seconds(15.0, 0.2, 86_400.0, key="cluster.lease_duration")
-    """How long an announcement stays valid. At least twice `announce_interval`, so that one may get lost."""
+    """How long the cluster trusts a node that it does not hear from. With Raft or etcd, a node that cannot renew its
+    lease stops its actors by then, and they fail over after it. So a shorter lease means a quicker failover, but
+    shorter pauses of a node stop its actors. At least twice `announce_interval`."""
 
     expected_nodes: int = whole(1, 1, 100_000, key="cluster.expected_nodes")
     """Nodes that start together. In its first 10 s a node places no actor until this many have joined, so that the
