@@ -6,6 +6,7 @@ Clients and servers ask it at each handshake, so certificates can change while c
 from __future__ import annotations
 
 import ssl
+import threading
 from collections.abc import Mapping
 from functools import cached_property
 from typing import Any, Protocol
@@ -35,10 +36,11 @@ class Caller(Protocol):
     def roles(self) -> frozenset[Any]: ...
 
 
-class Sessions:
+class Sessions(threading.local):
     """The last full handshake with each server. The next connection can resume its session, which takes less time.
 
-    A session ends with the context that it began with, and so with the certificates of both sides.
+    A session ends with the context that it began with, and so with the certificates of both sides. Each thread has its
+    own, because OpenSSL does not let two threads use one connection's state.
     """
 
     def __init__(self) -> None:

@@ -10,11 +10,12 @@ import asyncio
 import logging
 import os
 import random
+import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, IoError, OrbitError
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security.cluster_file import ClusterFile
@@ -27,52 +28,51 @@ __all__ = ["FileRenewal"]
 
 _log = logging.getLogger("orbit_lite.security")
 
-#: Seconds between two checks of the file.
-_INTERVAL: Final = 60.0
+#: Least seconds between two checks of the file.
+_INTERVAL: Final = 55.0
 
 
 class FileRenewal:
-    """The renewal of one file. credentials: those in the file. pool: uses them."""
+    """The renewal of one file. credentials: those in the file. make_pool: returns a pool that uses them."""
 
-    def __init__(self, path: Path, credentials: ClusterCredentials, pool: ConnectionPool) -> None:
+    def __init__(self, path: Path, credentials: ClusterCredentials, make_pool: Callable[[], ConnectionPool]) -> None:
         self._path = path
         self._credentials = credentials
-        self._pool = pool
+        self._make_pool = make_pool
         self._draw = random.random()
-        self._tasks = Tasks()
+        self._due = time.monotonic() + _INTERVAL  # most programs end before that
+        self._thread: threading.Thread | None = None
 
-    def start(self) -> None:
-        """Check the file once a minute from now on."""
-        self._tasks.spawn(self._run(), "cluster file")
+    def look_if_due(self) -> None:
+        """Start a `look` unless the last one is recent. It has a thread, since the caller's loop may end first."""
+        if time.monotonic() >= self._due and (self._thread is None or not self._thread.is_alive()):
+            self._due = time.monotonic() + _INTERVAL
+            self._thread = threading.Thread(target=self._run, name="orbit-lite cluster file", daemon=True)
+            self._thread.start()
 
-    async def close(self) -> None:
-        """Stop renewing."""
-        await self._tasks.cancel()
-
-    async def _run(self) -> None:
-        while True:
-            await asyncio.sleep(_INTERVAL)  # first: most programs end before anything is due
-            try:
-                await self.look(time.time())
-            except OrbitError as error:
-                _log.warning("%s: the certificate could not be renewed: %s", self._path, error)
+    def _run(self) -> None:
+        try:
+            asyncio.run(self.look(time.time()))
+        except OrbitError as error:
+            _log.warning("%s: the certificate could not be renewed: %s", self._path, error)
 
     async def look(self, now: float) -> None:
-        """Renew the certificate if it is due, and use what is in the file. Raises OrbitError."""
-        await asyncio.to_thread(self._credentials.refresh)
-        file, _ = await asyncio.to_thread(credentials_of, self._path)
+        """Renew the certificate if it is due, and use what is in the file. Blocks on files. Raises OrbitError."""
+        self._credentials.refresh()
+        file, _ = credentials_of(self._path)
         if file is None or file.identity.node_id is not None:  # another CA renews it, or the node that owns it
             return
-        renewed = await self._renew(file, is_due=now >= renewal_time(file, self._draw))
+        async with self._make_pool() as pool:
+            renewed = await self._renew(pool, file, is_due=now >= renewal_time(file, self._draw))
         if renewed is not None:
-            await asyncio.to_thread(renewed.write, self._path)
-            await asyncio.to_thread(self._credentials.refresh)
+            renewed.write(self._path)
+            self._credentials.refresh()
 
-    async def _renew(self, file: ClusterFile, *, is_due: bool) -> ClusterFile | None:
+    async def _renew(self, pool: ConnectionPool, file: ClusterFile, *, is_due: bool) -> ClusterFile | None:
         """Return new credentials, or None if the old ones are not due and no node has other CAs."""
         problem = "no node can sign certificates"
         for url in file.endpoints:
-            client = EnrolmentClient(self._pool.channel(url, retry=False))
+            client = EnrolmentClient(pool.channel(url, retry=False))
             try:
                 if not is_due and await client.roots() in ((), file.roots):
                     return None

@@ -61,6 +61,7 @@ SHELLS = {
     "orbit_lite.raft.proposals",
     "orbit_lite.raft.transfer",
     "orbit_lite.raft.store_thread",
+    "orbit_lite.rpc.client._loops",
     "orbit_lite.rpc.client.admission",
     "orbit_lite.rpc.client.balance.call",
     "orbit_lite.rpc.client.balance.channel",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -28,13 +29,12 @@ async def test_a_file_is_renewed_when_it_is_due_and_not_before(tmp_path: Path) -
         token = JoinToken.parse((await node.invite("client")).partition("@")[0])
         (await join(token, [node.url], "web")).write(path)
         first, credentials = ClusterFile.read(path), credentials_of(path)[1]
-        async with ConnectionPool(ssl=credentials) as pool:
-            renewal = FileRenewal(path, credentials, pool)
-            await renewal.look(now + 40 * DAY)
-            assert ClusterFile.read(path) == first
-            await renewal.look(now + 80 * DAY)
-            assert ClusterFile.read(path).serial != first.serial
-            assert ClusterFile.read(path).identity == first.identity
+        renewal = FileRenewal(path, credentials, partial(ConnectionPool, ssl=credentials))
+        await renewal.look(now + 40 * DAY)
+        assert ClusterFile.read(path) == first
+        await renewal.look(now + 80 * DAY)
+        assert ClusterFile.read(path).serial != first.serial
+        assert ClusterFile.read(path).identity == first.identity
 
 
 async def test_a_running_client_follows_a_new_ca_if_it_can_write_its_file(tmp_path: Path) -> None:
@@ -44,7 +44,7 @@ async def test_a_running_client_follows_a_new_ca_if_it_can_write_its_file(tmp_pa
         (await join(token, [node.url], "web")).write(path)
         credentials, record = credentials_of(path)[1], node.certificates.record
         async with ConnectionPool(ssl=credentials) as pool:
-            renewal = FileRenewal(path, credentials, pool)
+            renewal = FileRenewal(path, credentials, partial(ConnectionPool, ssl=credentials))
             newest = await EnrolmentClient(pool.channel(node.url)).rotate(finish=False)
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr("os.access", lambda *_: False)  # root may write everywhere
@@ -61,7 +61,6 @@ async def test_without_a_node_the_old_certificate_stays(tmp_path: Path) -> None:
         token = JoinToken.parse((await node.invite("client")).partition("@")[0])
         (await join(token, [node.url], "web")).write(path)
     before, credentials = credentials_of(path)
-    async with ConnectionPool(ssl=credentials) as pool:
-        with pytest.raises(ConnectError):
-            await FileRenewal(path, credentials, pool).look(time.time() + 80 * DAY)
+    with pytest.raises(ConnectError):
+        await FileRenewal(path, credentials, partial(ConnectionPool, ssl=credentials)).look(time.time() + 80 * DAY)
     assert ClusterFile.read(path) == before

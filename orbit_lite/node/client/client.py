@@ -14,15 +14,16 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
 from orbit_lite.actors.arguments import parse_result
-from orbit_lite.actors.calls import call_ids
 from orbit_lite.actors.transactions.running import current_run, join_run, refuse_stream, run_transaction
 from orbit_lite.converters.actors import read_result, with_attempt, write_call
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, Json, Outcome
+from orbit_lite.node.client._sessions import Session, Sessions
 from orbit_lite.node.client.homes import Way
 from orbit_lite.node.client.nodes import Failover, Nodes
 from orbit_lite.node.tracing import in_span, in_transaction_span
-from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, PooledChannel, RetryConfig, TransportConfig
+from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, RetryConfig, TransportConfig
+from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security.bookmarks import local_node
@@ -101,7 +102,8 @@ class OrbitClient(ActorAccess):
       those even if they may have run, and hedges them through another node after `hedging_delay`.
     - trace_ratio: fraction of calls that start a trace, from 0 to 1; None = no traces, even if the program has one.
 
-    Use as an async context manager, or call `close`.
+    Create it anywhere, even at import: any event loop of any thread may use it, also after a fork. Each loop has its
+    own connections, which close with that loop. `close`, or the end of `async with`, closes them all for good.
     """
 
     def __init__(
@@ -135,7 +137,6 @@ class OrbitClient(ActorAccess):
         if not server_urls:
             raise ConfigurationError("server_urls is empty: name at least one node")
         self.namespace = namespace
-        self._wrap_arguments = wrap_arguments
         self._request_timeout = request_timeout
         transport = config or TransportConfig(
             connect_timeout=connection_timeout,
@@ -145,31 +146,39 @@ class OrbitClient(ActorAccess):
         )
         self._tracing = None if trace_ratio is None else Tracing(trace_ratio)
         tracing = None if trace_ratio is None else CallTracing(0.0)
-        shown = None if token is None else {"authorization": f"Bearer {token}"}
-        self._pool = ConnectionPool(
-            transport,
-            retry=retry,
-            pool=PoolConfig(policy=policy),
-            breaker=breaker,
-            zone=zone,
-            ssl=credentials or ssl,
-            metadata=shown,
-            tracing=tracing,
-        )
-        self._probes = Probes(self._pool)
-        self._renewal: FileRenewal | None = None
-        if cluster_file is not None and credentials is not None:
-            self._renewal = FileRenewal(Path(cluster_file), credentials, self._pool)
-        entrances = _entrances(server_urls, self._pool, service_config)
-        self._nodes = Nodes(entrances, self._pool, self._peer, connection_timeout)
-        longest = None if self._nodes.rules is None else self._nodes.rules.timeout
-        self._call_timeout, self._longest = longest or request_timeout, longest or inf
-        self._idempotent = _idempotent(self._pool.policy.config, self._nodes.config)
-        self._ids = call_ids()
-        self._attendance = Attendance(self._pool)
+        shown = Credentials(credentials or ssl, None if token is None else {"authorization": f"Bearer {token}"})
+        target = tuple(server_urls) if isinstance(server_urls, list) else server_urls
 
-    def _peer(self, channel: PooledChannel) -> ShardedPeer:
-        return ShardedPeer(channel, self._pool, self._probes, wrap_arguments=self._wrap_arguments)
+        def make_pool() -> ConnectionPool:
+            pool = ConnectionPool(
+                transport, retry=retry, pool=PoolConfig(policy=policy), breaker=breaker, zone=zone, tracing=tracing
+            )
+            pool.credentials = shown  # shared, since loading certificates takes longer than many calls
+            return pool
+
+        def make_nodes() -> tuple[Nodes, Probes]:
+            pool = make_pool()
+            probes = Probes(pool)
+            peer = partial(ShardedPeer, pool=pool, probes=probes, wrap_arguments=wrap_arguments)
+            return Nodes(_entrances(target, pool, service_config), pool, peer, connection_timeout), probes
+
+        renew: Callable[[], None] = lambda: None  # noqa: E731
+        if cluster_file is not None and credentials is not None:
+            renew = FileRenewal(Path(cluster_file), credentials, make_pool).look_if_due
+        nodes, _ = make_nodes()  # checks the settings; it never connects
+        self._name = nodes.name
+        longest = None if nodes.rules is None else nodes.rules.timeout
+        self._call_timeout, self._longest = longest or request_timeout, longest or inf
+        self._idempotent = _idempotent(nodes.pool.policy.config, nodes.config)
+        self._sessions = Sessions(lambda: Session(*make_nodes(), renew), nodes.name)
+
+    @property
+    def _nodes(self) -> Nodes:
+        return self._sessions.current().nodes
+
+    @property
+    def _attendance(self) -> Attendance:
+        return self._sessions.current().attendance
 
     def _way(self) -> ActorCaller:
         return self
@@ -216,13 +225,15 @@ class OrbitClient(ActorAccess):
         run = current_run.get()
         if run is not None and run.owner is self and not run.is_over:
             return await run.invoke(reference, method, args, timeout=timeout)
-        call = write_call(reference, method, render_arguments(args), next(self._ids))
+        session = self._sessions.current()
+        nodes = session.nodes
+        call = write_call(reference, method, render_arguments(args), next(session.ids))
         doubt: OrbitError | None = None  # the first error after which the call may have run
         began, failover = monotonic(), None
         left = self._call_timeout if timeout is None else min(timeout, self._longest)
         deadline = began + left
-        if (way := first or self._nodes.known(reference, began)) is None:
-            way = await self._nodes.pick(deadline)
+        if (way := first or nodes.known(reference, began)) is None:
+            way = await nodes.pick(deadline)
             left = deadline - monotonic()
         while True:
             peer = way.peer.shard_for(reference)
@@ -234,12 +245,12 @@ class OrbitClient(ActorAccess):
                     if doubt is None and error.executed is not Executed.NO:
                         doubt, call = error, with_attempt(call, Attempt.IF_DURABLE if first is None else Attempt.AGAIN)
                         deadline = min(deadline, monotonic() + ANSWERS_KEPT / 2)
-                    failover = failover or Failover(self._nodes, reference, began)
+                    failover = failover or Failover(nodes, reference, began)
                     way = await failover.after(way, error, deadline, doubt)
                 left = max(0.0, deadline - monotonic())
         value, home = read_result(reply)
         if home is not None:
-            self._nodes.passed_on(reference, way, *home)
+            nodes.passed_on(reference, way, *home)
         return parse_result(value)
 
     async def stream(
@@ -248,11 +259,11 @@ class OrbitClient(ActorAccess):
         """Call a method that is an async generator; see `ActorRef.stream`. timeout: seconds for all values."""
         refuse_stream(self, reference, method)
         call = write_call(reference, method, render_arguments(args))
-        sent = monotonic()
-        failover = Failover(self._nodes, reference, sent)
-        longest = None if self._nodes.config is None else self._nodes.config.of_method(STREAM).timeout
+        nodes, sent = self._nodes, monotonic()
+        failover = Failover(nodes, reference, sent)
+        longest = None if nodes.config is None else nodes.config.of_method(STREAM).timeout
         deadline = sent + ((longest or self._request_timeout) if timeout is None else min(timeout, longest or inf))
-        way = self._nodes.known(reference, sent) or await self._nodes.pick(deadline)
+        way = nodes.known(reference, sent) or await nodes.pick(deadline)
         has_begun = False
         while True:
             try:
@@ -262,7 +273,7 @@ class OrbitClient(ActorAccess):
                         has_begun = True
                         value, home = read_result(reply)
                         if home is not None:
-                            self._nodes.passed_on(reference, way, *home)
+                            nodes.passed_on(reference, way, *home)
                         yield parse_result(value)
                 return
             except OrbitError as error:
@@ -334,18 +345,11 @@ class OrbitClient(ActorAccess):
                 way = await failover.after(way, error, deadline)
 
     async def close(self) -> None:
-        """Close the connections. Calls in flight fail with an error that says whether they may have run."""
-        if self._renewal is not None:
-            await self._renewal.close()
-        await self._probes.close()
-        await self._attendance.close()
-        await self._nodes.close()
-        await self._pool.close()
+        """Close the connections of all event loops. Calls in flight fail, and say whether they may have run."""
+        await self._sessions.close()
 
     async def __aenter__(self) -> Self:
-        self._pool.start_background_tasks()
-        if self._renewal is not None:
-            self._renewal.start()
+        self._sessions.current()
         return self
 
     async def __aexit__(
@@ -354,4 +358,4 @@ class OrbitClient(ActorAccess):
         await self.close()
 
     def __repr__(self) -> str:
-        return f"<OrbitClient {self._nodes.name}>"
+        return f"<OrbitClient {self._name}>"

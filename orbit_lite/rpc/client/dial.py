@@ -90,9 +90,11 @@ class Dialer:
         loop, endpoint = asyncio.get_running_loop(), self.endpoint
         if endpoint.host is None or endpoint.port is None:
             _, protocol = await loop.create_unix_connection(make, endpoint.path)
-        else:
-            delay = ATTEMPT_DELAY if endpoint.has_host_name else None
-            _, protocol = await loop.create_connection(make, endpoint.host, endpoint.port, happy_eyeballs_delay=delay)
+        elif endpoint.has_host_name and isinstance(loop, asyncio.BaseEventLoop):
+            host, port = endpoint.host, endpoint.port
+            _, protocol = await loop.create_connection(make, host, port, happy_eyeballs_delay=ATTEMPT_DELAY)
+        else:  # uvloop lacks that keyword, and tries the addresses of a name one after the other
+            _, protocol = await loop.create_connection(make, endpoint.host, endpoint.port)
         return protocol
 
     def make(self, on_leave: OnLeave | None = None) -> Connection:

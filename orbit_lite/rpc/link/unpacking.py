@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from weakref import WeakKeyDictionary
+from weakref import WeakValueDictionary
 
 from orbit_lite.rpc.wire.compression import STEP, decompress
 
@@ -55,7 +55,8 @@ class _Turns:
                 return
 
 
-_turns: WeakKeyDictionary[asyncio.AbstractEventLoop, _Turns] = WeakKeyDictionary()
+#: By the id of the loop. A weak key would never die, since its value refers to it.
+_turns: WeakValueDictionary[int, _Turns] = WeakValueDictionary()
 
 
 class Unpacker:
@@ -65,9 +66,9 @@ class Unpacker:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._lock = asyncio.Lock()
-        turns = _turns.get(loop)
+        turns = _turns.get(id(loop))
         if turns is None:
-            turns = _turns[loop] = _Turns(loop)
+            turns = _turns[id(loop)] = _Turns(loop)
         self._turns = turns
 
     async def unpack(self, packed: bytes, max_size: int) -> bytes:

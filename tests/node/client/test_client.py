@@ -314,8 +314,8 @@ async def test_a_shed_call_is_retried_for_as_long_as_it_has_time(start: Any, mon
 async def test_a_call_waits_for_the_breaker_of_the_only_node(start: Any) -> None:
     node = await start("n1")
     async with OrbitClient(node.url, breaker=BreakerConfig(open_time=0.02)) as client:
-        client._pool._endpoint(node.url).admission.breaker.open(time.monotonic(), 1.0)
-        client._pool._endpoint(node.url).admission.is_active = True
+        client._nodes.pool._endpoint(node.url).admission.breaker.open(time.monotonic(), 1.0)
+        client._nodes.pool._endpoint(node.url).admission.is_active = True
         assert await call(client) == "n1"
 
 
@@ -490,7 +490,7 @@ async def test_the_pool_forgets_the_ports_of_replaced_shards_and_nodes(
     start: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def call_until_the_pool_has(*ports: int) -> None:
-        while {int(one.endpoint.rpartition(":")[2]) for one in client._pool.stats.endpoints} != set(ports):
+        while {int(one.endpoint.rpartition(":")[2]) for one in client._nodes.pool.stats.endpoints} != set(ports):
             await call(client)
             await asyncio.sleep(0.005)
 

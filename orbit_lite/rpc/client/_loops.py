@@ -1,0 +1,70 @@
+"""Close connections before their event loop closes: afterwards asyncio can neither use nor close them.
+
+asyncio has no hook for that, so this module wraps the `close` method of each loop that needs one. A task would not do:
+`asyncio.run` cancels it while other tasks still make calls, and a plain `loop.close()` never runs it again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from weakref import WeakSet
+
+__all__ = ["before_close", "in_forked_child"]
+
+
+def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]) -> Callable[[], object]:
+    """Await `close()` in the loop when the program closes the loop. Return a function that cancels this.
+
+    The loop keeps `close` alive. Nothing runs if the loop is only dropped, or closed in a forked child.
+    """
+    hook = loop.close
+    if not isinstance(hook, _Hook) or hook not in _hooks:
+        hook = _Hook(loop)
+        with suppress(AttributeError):  # a loop without a __dict__ leaves its sockets to the garbage collector
+            loop.close = hook  # type: ignore[method-assign]
+    hook.closers[close] = None
+    return partial(hook.closers.pop, close, None)
+
+
+def in_forked_child(reset: Callable[[], object]) -> None:
+    """Call a function in the child after each fork."""
+    if hasattr(os, "register_at_fork"):  # Windows does not fork
+        os.register_at_fork(after_in_child=reset)
+
+
+class _Hook:
+    """Takes the place of a loop's `close`."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.closers: dict[Callable[[], Awaitable[None]], None] = {}
+        self._loop = loop
+        self._close_loop = loop.close
+        _hooks.add(self)
+
+    def __call__(self) -> None:
+        loop = self._loop
+        try:
+            if self.closers and self in _hooks and not loop.is_running() and asyncio._get_running_loop() is None:
+                closing = loop.create_task(self._close_all(), name="close connections")
+                closing.add_done_callback(lambda _: loop.stop())
+                while not closing.done():  # a `stop` of the program may be pending
+                    loop.run_forever()
+                closing.result()
+        finally:
+            self._close_loop()
+            _hooks.discard(self)
+
+    async def _close_all(self) -> None:
+        while self.closers:
+            close = next(iter(self.closers))
+            del self.closers[close]
+            await close()
+
+
+#: The hooks that may run their loops. The garbage collector removes a hook before it closes a dropped loop.
+_hooks: WeakSet[_Hook] = WeakSet()
+in_forked_child(_hooks.clear)
