@@ -29,6 +29,7 @@ from orbit_lite.model import (
     TransactionContext,
     Wait,
 )
+from orbit_lite.model._limits import LONGEST_ID
 from orbit_proto.orbit import lite
 
 __all__ = [
@@ -42,7 +43,7 @@ __all__ = [
 ]
 
 #: Most characters of a transaction's id.
-MAX_ID = 255
+MAX_ID = LONGEST_ID
 
 
 class TransactionContextConverter:

@@ -6,7 +6,7 @@ this way on every node, so there is one message for a change, and answers are a 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from orbit_lite.errors import ParseError, quote
@@ -89,8 +89,33 @@ def change_to_proto(change: Change, actor: str) -> lite.RecordChange:
     return proto
 
 
+def check_fields(entry: lite.RecordsEntry) -> None:
+    """Raise ParseError if an entry has fields of a newer version, at any depth."""
+    present = vars(entry)  # reading an absent list creates it
+    commits = present.get("commits", ())
+    _check_own([entry, entry.move, *commits, *present.get("updates", ())])
+    for commit in commits:
+        _check_changes(commit.changes)
+        _check_own(vars(commit).get("nested", ()))
+
+
+def _check_changes(changes: Sequence[lite.RecordChange]) -> None:
+    _check_own(changes)
+    for change in changes:
+        if later := vars(change).get("later"):
+            _check_own(later)
+
+
+def _check_own(messages: Iterable[object]) -> None:
+    for message in messages:
+        if vars(message).get("_unknown_fields"):
+            name = type(message).__name__
+            raise ParseError(f"a {name} has fields that this version does not know: upgrade this node")
+
+
 def change_from_proto(proto: lite.RecordChange) -> Change:
-    """Raises ParseError for an actor that cannot be read."""
+    """Raises ParseError for an actor that cannot be read, and for fields of a newer version."""
+    _check_changes([proto])
     actor = actor_from_text(proto.actor)
     if _RARE.isdisjoint(vars(proto)):  # to read a list that is not there makes one
         return Change(actor, proto.epoch, proto.read, proto.version, proto.state)

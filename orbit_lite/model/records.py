@@ -103,17 +103,29 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True)
+class NestedTransaction:
+    """A transaction with an id of its own that ran inside another one. result, begun: as in `ChangeSet`."""
+
+    id: str
+    result: str
+    begun: int
+
+
+@dataclass(frozen=True, slots=True)
 class ChangeSet:
     """Changes that take effect together or not at all.
 
     transaction: its id, under which the cluster remembers `result` (JSON text); empty for a single call. begun: the
     index that this node had applied when the attempt began; an abort of the same id in a later entry refuses it.
+    nested: further ids that are checked and remembered in the same way. Members that are too old for them refuse the
+    commit for good.
     """
 
     changes: Sequence[Change]
     transaction: str = ""
     result: str = ""
     begun: int = 0
+    nested: Sequence[NestedTransaction] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,8 +186,12 @@ class Records(Protocol):
         """
         ...
 
-    async def begin(self, transaction: str) -> Outcome | int:
-        """Return the outcome if this id has committed, else the `begun` for a new attempt."""
+    async def begin(self, transaction: str, first: int | None = None) -> Outcome | int:
+        """Return the outcome if this id has committed, else the `begun` for a new attempt.
+
+        first: for a retry, the `begun` of the first attempt. Raises TransactionAborted, not retryable, if a final
+        `settle` has answered "not committed" since then.
+        """
         ...
 
     def commit(self, changes: ChangeSet) -> Awaitable[None]:
@@ -199,6 +215,9 @@ class Records(Protocol):
         """Return the calls that an actor has recorded, as far as this node knows."""
         ...
 
-    async def settle(self, transaction: str) -> Outcome:
-        """Return how a transaction ended. If it has not committed by now, it is aborted and never commits."""
+    async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:
+        """Return how a transaction ended. If it has not committed by now, no attempt that has begun ever commits.
+
+        is_final: nor does a retry of such an attempt, see `begin`. For an answer that goes to the user.
+        """
         ...

@@ -5,14 +5,20 @@ needs few entries, and a busy actor is not limited to one call per write.
 
 An entry that may have been lost is resent with the same number, so the machine detects duplicates. So a commit is
 either done or refused, unless the cluster does not answer for `_PATIENCE` seconds.
+
+An entry has the oldest version that can express it, so a cluster that uses nothing new can go back to an older release.
+The first commit that needs a newer version waits until the log has confirmed that all members read it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any, Final, Protocol, TypeVar
 
 from orbit_lite.background import spawn
@@ -25,12 +31,16 @@ from orbit_lite.errors import (
     ParseError,
     StateUnavailable,
     StateUnknown,
+    TransactionAborted,
+    quote,
 )
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Life, Outcome, RecordedCall, TransactionEnd
+from orbit_lite.model._limits import LONGEST_ID
+from orbit_lite.raft.core.errors import MachineMissing
 from orbit_lite.raft.driver import unix_ms
 from orbit_lite.records.machine import ACTORS
 from orbit_lite.records.ports import Store
-from orbit_lite.records.state import delivery_of
+from orbit_lite.records.state import ENTRY_VERSION, RecordsState, Result, delivery_of
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.tracing import Moment, joint, moment
 from orbit_proto.orbit import lite
@@ -44,13 +54,17 @@ _PATIENCE: Final = 30.0
 _PAUSE: Final = 0.05
 MOVED: Final = "the cluster has moved its records to a database: restart this node with the same `state` as the others"
 #: Maximum bytes of a claim, an abort or an update.
-_LONGEST_QUESTION: Final = 16 * 1024
+_LONGEST_QUESTION: Final = LONGEST_ID + 1024
+#: Seconds to wait for the members' versions, and for this node to catch up before a transaction with an id.
+_VERSION_PATIENCE: Final = 5.0
+_READ_PATIENCE: Final = 1.0
 
 
 class Log(Protocol):
     """The part of RaftConsensus that the journal needs."""
 
-    async def propose(self, machine: str, data: bytes, *, timeout: float | None = ...) -> bytes: ...
+    async def propose(self, machine: str, data: bytes, *, version: int = ..., timeout: float | None = ...) -> bytes:
+        """See `RaftConsensus.propose`. An empty entry has no effect on the records."""
 
 
 class _Commit:
@@ -74,7 +88,7 @@ class _Commit:
     @property
     def is_single(self) -> bool:
         """Whether later changes of the same actor may join."""
-        return len(self.changes) == 1 and not self.set.transaction
+        return len(self.changes) == 1 and not self.set.transaction and not self.set.nested
 
     def take(self, change: Change) -> bool:
         """Merge the actor's next change. Return False if it does not build on this one."""
@@ -112,16 +126,22 @@ class _Commit:
         changes = [change_to_proto(change, actor) for change, actor in zip(self.changes, self.actors, strict=True)]
         told = self.set
         commit = lite.RecordsCommit(changes, told.transaction, told.result, told.begun)
-        return bytes(lite.RecordsEntry(commits=[commit]))
+        if not told.nested:
+            return bytes(lite.RecordsEntry(commits=[commit]))
+        commit.nested = [lite.NestedTransaction(inner.id, inner.result, inner.begun) for inner in told.nested]
+        return bytes(lite.RecordsEntry(commits=[commit], version=2))
 
 
 @dataclass(slots=True)
 class _Question:
-    """A claim, an abort or an update. part: its bytes in an entry. answer: the new epoch, the outcome, or None."""
+    """A claim, an abort or an update. part: its bytes in an entry. answer: the new epoch, the outcome, or None.
+
+    aborts: how many ids it aborts; the first one's outcome is the answer.
+    """
 
     part: bytes
     answer: asyncio.Future[Any]
-    is_abort: bool
+    aborts: int
 
 
 @dataclass(slots=True)
@@ -143,8 +163,8 @@ class _Entry:
                     _finish(done, None)
         outcomes = iter(reply.outcomes)
         for question in self.questions:
-            if question.is_abort:
-                outcome = next(outcomes)
+            if question.aborts:
+                outcome, *_ = islice(outcomes, question.aborts)
                 _finish(question.answer, Outcome(outcome.is_committed, outcome.result))
             else:
                 _finish(question.answer, reply.epoch)
@@ -154,7 +174,8 @@ class Journal:
     """See `Records`. Call `close` at the end.
 
     name: never used before in this cluster. clock: returns the cluster's clock in milliseconds, which never goes back.
-    now: see `Records.now`. max_bytes: the size limit of an entry.
+    now: see `Records.now`. max_bytes: the size limit of an entry. read: waits until the store has all that the log has
+    committed, for at most so many seconds; None: it always has.
     """
 
     def __init__(
@@ -166,6 +187,7 @@ class Journal:
         clock: Callable[[], int],
         now: Callable[[], int] = unix_ms,
         max_bytes: int = 1 << 20,
+        read: Callable[[float], Awaitable[None]] | None = None,
     ) -> None:
         self._log = log
         self._store = store
@@ -173,7 +195,11 @@ class Journal:
         self._name = name
         self._clock = clock
         self._now = now
-        self._max_bytes = max_bytes
+        self._room = max_bytes - len(bytes(lite.RecordsEntry(name, 1 << 63, 1 << 63)))  # of an entry, for its parts
+        self._read = read
+        self._version = 1  # all members read entries up to this version
+        self._upgrading: asyncio.Task[None] | None = None
+        self._postponed: list[_Commit] = []  # they need a newer version, or follow such a commit of their actor
         self._number = 0
         self._commits: deque[_Commit] = deque()
         self._last: dict[str, _Commit] = {}  # by actor: the commit that later changes may join
@@ -194,11 +220,27 @@ class Journal:
     def on_transaction(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
         self._store.listen(listener, wanted)
 
-    async def begin(self, transaction: str) -> Outcome | int:
-        result = await self._store.read(lambda state: state.result(transaction))
-        if result is None:
-            return self.index
-        return max(self.index, result[1]) if result[2] is None else Outcome(is_committed=True, result=result[2])
+    async def begin(self, transaction: str, first: int | None = None) -> Outcome | int:
+        if first is None and self._read is not None:
+            # Else a final abort from before this transaction, which this node has yet to apply, would end its retries.
+            with suppress(OrbitError):
+                await self._read(_READ_PATIENCE)
+
+        def look(state: RecordsState) -> tuple[Result | None, Result | None, int]:
+            # One read: an attempt that begins after a final abort must see that it was final.
+            final = None if first is None else state.result(_final(transaction))
+            return state.result(transaction), final, state.head.horizon
+
+        result, final, horizon = await self._store.read(look)
+        if result is not None and result[2] is not None:
+            return Outcome(is_committed=True, result=result[2])
+        if first is not None and final is not None and final[1] > first:
+            raise TransactionAborted(
+                f"transaction {quote(transaction)} is not retried: `outcome` has answered that it did not commit"
+            )
+        if first is not None and first < horizon:
+            raise TransactionAborted(f"transaction {quote(transaction)} is not retried: it began too long ago")
+        return self.index if result is None else max(self.index, result[1])
 
     async def recall(self, transaction: str) -> Outcome | None:
         if self._is_closed:
@@ -243,20 +285,21 @@ class Journal:
             raise _refusal("another node has claimed the actor since")
         return life
 
-    async def settle(self, transaction: str) -> Outcome:
-        outcome: Outcome = await self._ask(lite.RecordsEntry(aborts=[transaction]), is_abort=True)
+    async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:
+        aborts = [transaction, _final(transaction)] if is_final else [transaction]
+        outcome: Outcome = await self._ask(lite.RecordsEntry(aborts=aborts))
         return outcome
 
     async def update(self, update: lite.RecordedCallUpdate) -> None:
         """Note how an attempt to make a recorded call ended. Raises OrbitError."""
         await self._ask(lite.RecordsEntry(updates=[update]))
 
-    async def _ask(self, question: lite.RecordsEntry, *, is_abort: bool = False) -> Any:
+    async def _ask(self, question: lite.RecordsEntry) -> Any:
         part = bytes(question)
-        if len(part) > _LONGEST_QUESTION:
-            raise ParseError(f"names have {len(part)} bytes, and at most {_LONGEST_QUESTION} are possible")
+        if len(part) > (longest := min(_LONGEST_QUESTION, self._room)):
+            raise ParseError(f"names have {len(part)} bytes, and at most {longest} are possible")
         answer = asyncio.get_running_loop().create_future()
-        self._questions.append(_Question(part, answer, is_abort))
+        self._questions.append(_Question(part, answer, len(question.aborts)))
         self._wake()
         return await answer
 
@@ -292,6 +335,8 @@ class Journal:
         try:
             while self._commits or self._questions:
                 entry = self._take()
+                if not entry.commits and not entry.questions:
+                    continue
                 try:
                     with joint("entry", [since for commit in entry.commits for since in commit.moments]):
                         reply = await self._decide(b"".join(entry.parts))
@@ -312,9 +357,12 @@ class Journal:
         """Return the next entry, with as much pending work as fits."""
         self._number += 1
         entry = _Entry([bytes(lite.RecordsEntry(self._name, self._number, self._clock()))])
-        room = left = self._max_bytes - len(entry.parts[0])
+        room = left = self._room
         while self._commits:
             commit = self._commits[0]
+            if (commit.set.nested and self._version < 2) or (self._postponed and self._must_wait(commit)):
+                self._postpone(commit)
+                continue
             try:
                 part = commit.encode()
                 if len(part) > room:
@@ -369,6 +417,36 @@ class Journal:
                 raise problem
             await asyncio.sleep(_PAUSE)
 
+    # ------------------------------------------------------------ versions
+
+    def _must_wait(self, commit: _Commit) -> bool:
+        """Return whether an earlier commit of one of its actors is postponed."""
+        actors = set(commit.actors)
+        return any(not actors.isdisjoint(earlier.actors) for earlier in self._postponed)
+
+    def _postpone(self, commit: _Commit) -> None:
+        """Set a commit aside until the members' versions are known. Commits of other actors go on meanwhile."""
+        self._remove(commit)
+        self._postponed.append(commit)
+        if self._upgrading is None:
+            self._upgrading = spawn(self._upgrade(), "version of the records")
+
+    async def _upgrade(self) -> None:
+        try:
+            await self._log.propose(ACTORS, b"", version=ENTRY_VERSION, timeout=_VERSION_PATIENCE)
+        except OrbitError as error:
+            problem = f"a nested transaction with an id needs a newer release on all members: {error.message}"
+            refusal = _refusal(problem, retryable=not isinstance(error, MachineMissing))
+            for commit in self._postponed:
+                if commit.set.nested:
+                    _fail(commit.waiting, refusal)
+            self._postponed = [commit for commit in self._postponed if not commit.set.nested]
+        else:
+            self._version = ENTRY_VERSION
+        self._commits.extendleft(reversed(self._postponed))
+        self._postponed, self._upgrading = [], None
+        self._wake()
+
     # ------------------------------------------------------------ the end
 
     def _lose(self, entry: _Entry, error: OrbitError) -> None:
@@ -391,23 +469,32 @@ class Journal:
 
     async def drain(self, limit: float) -> None:
         """Wait until all pending requests are decided, for at most `limit` seconds."""
-        if self._sending is not None:
-            await asyncio.wait([self._sending], timeout=limit)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(limit):
+                while task := self._upgrading or self._sending:
+                    await asyncio.wait([task])
 
     async def close(self) -> None:
         """Fail everything that is not decided. Later changes are refused."""
         self._is_closed = True
-        if self._sending is not None:
-            self._sending.cancel()
-            await asyncio.gather(self._sending, return_exceptions=True)
+        tasks = [task for task in (self._sending, self._upgrading) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self._sending = self._upgrading = None
         self._give_up()
 
     def _give_up(self) -> None:
-        for commit in self._commits:
+        for commit in (*self._postponed, *self._commits):
             _fail(commit.waiting, _refusal("the node is shutting down"))
         _fail([question.answer for question in self._questions], DrainingError("the node is shutting down"))
-        for waiting in (self._commits, self._last, self._questions):
+        for waiting in (self._postponed, self._commits, self._last, self._questions):
             waiting.clear()
+
+
+def _final(transaction: str) -> str:
+    """Return the id whose abort says that the transaction's abort was final. Nodes of every version keep it."""
+    return f"\0final {hashlib.sha256(transaction.encode(errors='surrogatepass')).hexdigest()}"
 
 
 def _refusal(reason: str, *, retryable: bool = True) -> CommitRefused:

@@ -16,7 +16,7 @@ class LoneLog:
         self._machine = machine
         self._check = check
 
-    async def propose(self, machine: str, data: bytes, *, timeout: float | None = None) -> bytes:
+    async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
         """See `RaftConsensus.propose`."""
         self._check()
         return self._machine.apply(self._machine.applied_index + 1, data)

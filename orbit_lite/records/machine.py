@@ -19,7 +19,7 @@ from orbit_lite.model import Life, TransactionEnd
 from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.records.opening import DRAFT, distrust, open_tables
 from orbit_lite.records.ports import Counts
-from orbit_lite.records.state import Recent, RecordsState, Result, StoredCall
+from orbit_lite.records.state import ENTRY_VERSION, Recent, RecordsState, Result, StoredCall
 from orbit_lite.records.tables import Damaged, SqliteTables, dump_head, index_of
 from orbit_lite.storage.database import is_damage
 from orbit_proto.orbit import lite
@@ -46,6 +46,7 @@ class RecordsMachine:
     folder: holds the file, which belongs to `owner`; None: everything is in memory, and the machine has no thread.
     """
 
+    command_version = ENTRY_VERSION
     reports_commits = True
 
     def __init__(self, folder: Path | None = None, *, owner: str = "") -> None:

@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from heapq import merge
 from typing import Final, Protocol, TypeAlias
 
+from orbit_lite.converters.records import check_fields
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, Life
 from orbit_proto.orbit import lite
@@ -40,6 +41,9 @@ __all__ = [
     "delivery_id",
     "delivery_of",
 ]
+
+#: The newest version of entries. 2: nested transactions.
+ENTRY_VERSION: Final = 2
 
 #: Results expire in groups, one group per span of time.
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
@@ -270,8 +274,9 @@ class RecordsState:
 
     def apply(self, index: int, entry: lite.RecordsEntry) -> bytes:
         """Apply an entry and return the reply. Raises ParseError for an entry of a newer version."""
-        if vars(entry).get("_unknown_fields"):
-            raise ParseError("it has fields that this version does not know: all replicas must understand an entry")
+        if entry.version > ENTRY_VERSION:
+            raise ParseError(f"its version is {entry.version}, and this node knows up to {ENTRY_VERSION}: upgrade it")
+        check_fields(entry)
         head = self.head
         self._advance(index, entry.now_ms)
         if not entry.number and not head.moved_to and not (entry.move.only_if_empty and (head.records or head.calls)):
@@ -325,6 +330,10 @@ class RecordsState:
         changes, transaction = commit.changes, commit.transaction
         if transaction and (problem := self._problem_with(transaction, commit.begun)):
             return problem
+        nested: Sequence[lite.NestedTransaction] = vars(commit).get("nested", ())
+        for inner in nested:
+            if problem := self._problem_with(inner.id, inner.begun):
+                return f"nested transaction {quote(inner.id)}: {problem}"
         for change in changes:
             record = self.record(change.actor)
             if record is None or record[0] != change.epoch:
@@ -335,6 +344,8 @@ class RecordsState:
             return "it changes an actor twice"
         for change in changes:
             self._change(change)
+        for inner in nested:
+            self._remember(inner.id, "", inner.result)
         if transaction:
             self._remember(transaction, "", commit.result)
         return ""

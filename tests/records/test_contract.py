@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite.errors import CommitRefused
+from orbit_lite.errors import CommitRefused, TransactionAborted
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Life, Outcome, StringKey
+from orbit_lite.model.records import NestedTransaction
 from orbit_lite.records import ACTORS, Journal, LoneLog, RecordsAdministration, RecordsMachine
 from orbit_lite.records.journal import Log
 from orbit_lite.records.ports import Store
@@ -142,6 +143,43 @@ async def test_an_abort_refuses_earlier_attempts_and_an_id_commits_once(place: P
     with pytest.raises(CommitRefused, match="committed before"):
         await place.other.commit(ChangeSet([bob], "t", "6", begun))
     assert await place.other.settle("t") == await place.other.begin("t") == Outcome(is_committed=True, result="5")
+
+
+async def test_a_nested_id_is_checked_and_remembered_like_the_main_one(place: Place) -> None:
+    alice, bob = await place.change(ALICE), await place.change(BOB)
+    inner = NestedTransaction("inner", "7", await place.begin("inner"))
+    await place.other.settle("inner")
+    with pytest.raises(CommitRefused, match="inner: it was aborted") as refusal:
+        await place.one.commit(ChangeSet([alice], "t", "5", place.one.index, [inner]))
+    assert refusal.value.retryable
+    assert await place.other.recall("t") is None
+    inner = replace(inner, begun=await place.begin("inner"))
+    await place.one.commit(ChangeSet([alice], "t", "5", place.one.index, [inner]))
+    with pytest.raises(CommitRefused, match="committed before"):
+        await place.other.commit(ChangeSet([bob], "u", "6", place.one.index, [inner]))
+    for ask in (place.other.begin, place.other.recall, place.other.settle):
+        assert await ask("inner") == Outcome(is_committed=True, result="7")
+    assert await place.state(BOB) is None
+
+
+async def test_a_final_abort_ends_the_retries_but_not_the_id(place: Place) -> None:
+    alice, first = await place.change(ALICE), await place.begin("t")
+    await place.other.settle("t")
+    retry = await place.one.begin("t", first)
+    assert isinstance(retry, int)
+    assert await place.other.settle("t", is_final=True) == Outcome(is_committed=False)
+    with pytest.raises(CommitRefused, match="aborted"):
+        await place.one.commit(ChangeSet([alice], "t", "5", retry))
+    await place.other.settle("t")
+    with pytest.raises(TransactionAborted, match="`outcome` has answered") as ended:
+        await place.one.begin("t", first)
+    assert not ended.value.retryable
+    first = await place.begin("t")
+    await place.other.settle("t")
+    retry = await place.one.begin("t", first)
+    await place.one.commit(ChangeSet([alice], "t", "5", retry))
+    committed = Outcome(is_committed=True, result="5")
+    assert await place.other.settle("t", is_final=True) == await place.one.begin("t", first) == committed
 
 
 async def test_a_commit_and_an_abort_that_race_agree(place: Place) -> None:

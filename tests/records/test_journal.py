@@ -9,9 +9,12 @@ import pytest
 
 from orbit_lite.errors import CommitRefused, DrainingError, ParseError, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Outcome
+from orbit_lite.model.records import NestedTransaction
 from orbit_lite.raft import NotLeader, ProposalLost
+from orbit_lite.raft.core.errors import MachineMissing
 from orbit_lite.records import Journal, LoneLog, RecordsMachine
 from orbit_lite.records import journal as journal_module
+from orbit_proto.orbit import lite
 
 ALICE = AddressableReference.of("Account", "alice")
 BOB = AddressableReference.of("Account", 7)
@@ -173,3 +176,72 @@ async def test_a_stopped_node_says_so_when_it_is_asked_for_an_outcome(journal: J
     await journal.close()
     with pytest.raises(DrainingError, match="has stopped"):
         await journal.recall("order-1")
+
+
+class MixedLog(LoneLog):
+    """Answers a question for version 2 with `answer`. entries: all others."""
+
+    def __init__(self, machine: RecordsMachine) -> None:
+        super().__init__(machine)
+        self.answer: asyncio.Future[bytes] = asyncio.Future()
+        self.entries: list[lite.RecordsEntry] = []
+
+    async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
+        if version > 1:
+            return await self.answer
+        self.entries.append(lite.RecordsEntry.FromString(data))
+        return await super().propose(machine, data)
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+async def test_only_a_commit_of_a_newer_version_depends_on_the_members(is_upgraded: bool) -> None:
+    machine = RecordsMachine()
+    log = MixedLog(machine)
+    journal = Journal(log, machine, name="n1/1", clock=lambda: 0)
+    alice, bob = await journal.claim(ALICE), await journal.claim(BOB)
+    newer = journal.commit(
+        ChangeSet([change(ALICE, alice.epoch, 0, b"1")], "t", nested=[NestedTransaction("n", "", 0)])
+    )
+    following = journal.commit(ChangeSet([change(ALICE, alice.epoch, 1, b"2")]))
+    await journal.commit(ChangeSet([change(BOB, bob.epoch, 0, b"1")]))
+    await journal.settle("other", is_final=True)
+    if is_upgraded:
+        log.answer.set_result(b"")
+        await asyncio.gather(newer, following)
+    else:
+        log.answer.set_exception(MachineMissing("n2 has no state machine 'actors.v2'"))
+        with pytest.raises(CommitRefused, match=r"needs a newer release on all members.*n2") as refusal:
+            await newer
+        assert not refusal.value.retryable
+        with pytest.raises(CommitRefused, match="has version 0"):
+            await following
+    assert {entry.version for entry in log.entries} == ({0, 2} if is_upgraded else {0})
+
+
+@pytest.mark.parametrize("place", ["entry", "move", "update", "commit", "nested", "change", "call"])
+def test_a_node_stops_at_a_field_that_it_does_not_know(place: str) -> None:
+    call, nested = lite.RecordedCall(name="n"), lite.NestedTransaction("n")
+    changed, update, move = lite.RecordChange(later=[call]), lite.RecordedCallUpdate(1), lite.RecordsMove("s")
+    commit = lite.RecordsCommit([changed], nested=[nested])
+    entry = lite.RecordsEntry("j", 1, commits=[commit], updates=[update], move=move)
+    parts = {"entry": entry, "move": move, "update": update, "commit": commit, "nested": nested, "call": call}
+    parts.get(place, changed)._unknown_fields = b"\xf8\x01\x01"  # field 31
+    with pytest.raises(ParseError, match="fields that this version does not know"):
+        RecordsMachine().apply(1, bytes(entry))
+
+
+def test_a_node_stops_at_an_entry_of_a_newer_version() -> None:
+    with pytest.raises(ParseError, match="its version is 3"):
+        RecordsMachine().apply(1, bytes(lite.RecordsEntry("j", 1, version=3)))
+
+
+async def test_a_final_abort_that_a_lagging_node_has_not_applied_does_not_end_a_later_transaction() -> None:
+    machine = RecordsMachine()
+    other = Journal(LoneLog(machine), machine, name="n2/1", clock=lambda: 0)
+
+    async def catch_up(_: float) -> None:
+        await other.settle("t", is_final=True)
+
+    journal = Journal(LoneLog(machine), machine, name="n1/1", clock=lambda: 0, read=catch_up)
+    first = await journal.begin("t")
+    assert await journal.begin("t", first) == first == machine.applied_index == 1

@@ -79,7 +79,7 @@ class PostgresStorage:
         """See `Storage`."""
         return replace(facts, records=self._store.problem)
 
-    async def propose(self, machine: str, data: bytes, *, timeout: float | None = None) -> bytes:
+    async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
         """See `Log`. Refuse if two nodes may run an actor: one of them would answer from stale state."""
         if not self._membership.agrees_on_homes and len(self._membership.directory.members()) > 1:
             raise ConfigurationError(

@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Awaitable, Collection, Iterable
 from dataclasses import replace
 from time import monotonic
 from typing import Final
 
 from orbit_lite.actors.tenancy import Tenancy
 from orbit_lite.errors import OrbitError
-from orbit_lite.model import AddressableReference, Directory, NodeId, Records, TransactionEnd
+from orbit_lite.model import AddressableReference, Directory, NodeId, Outcome, Records, TransactionEnd
 from orbit_lite.model.shards import shard_of, split_shard
 from orbit_lite.node.shards.link import Link
 
@@ -54,7 +54,7 @@ class Proxy:
         directory, records = self._directory, self._records
         link.serve(self.locate, self.release, self.give_back, self.check_awaited)
         link.serve(directory.refresh, directory.resolve_node)
-        link.serve(records.claim, records.commit, records.begin, records.settle)
+        link.serve(records.claim, records.commit, records.begin, self.settle)
         link.serve(records.recall, records.answer, records.recorded, self.check_life, self.watch, self.watch_only)
         link.before_flush = self._tell_state
         self._link, self._told = link, {}
@@ -162,6 +162,10 @@ class Proxy:
     def check_awaited(self, addressable_type: str) -> None:
         """Tell the shard what the lookups of such actors wait for."""
         self._tell("set_awaited", addressable_type, self._directory.awaited(addressable_type))
+
+    def settle(self, transaction: str, is_final: bool) -> Awaitable[Outcome]:
+        """See `Records.settle`."""
+        return self._records.settle(transaction, is_final=is_final)
 
     def check_life(self, actor: AddressableReference, epoch: int) -> None:
         """Tell the shard if this life of the actor has ended."""

@@ -197,8 +197,8 @@ class RemoteRecords:
     async def claim(self, actor: AddressableReference) -> Life:
         return cast(Life, await self._link.ask("claim", actor))
 
-    async def begin(self, transaction: str) -> Outcome | int:
-        return cast(Outcome | int, await self._link.ask("begin", transaction))
+    async def begin(self, transaction: str, first: int | None = None) -> Outcome | int:
+        return cast(Outcome | int, await self._link.ask("begin", transaction, first))
 
     async def recall(self, transaction: str) -> Outcome | None:
         return cast(Outcome | None, await self._link.ask("recall", transaction))
@@ -209,5 +209,5 @@ class RemoteRecords:
     async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
         return cast(Sequence[RecordedCall], await self._link.ask("recorded", actor))
 
-    async def settle(self, transaction: str) -> Outcome:
-        return cast(Outcome, await self._link.ask("settle", transaction))
+    async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:
+        return cast(Outcome, await self._link.ask("settle", transaction, is_final))

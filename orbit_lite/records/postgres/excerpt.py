@@ -126,7 +126,8 @@ class Excerpt:
             for table in (RECORDS, TRANSACTIONS, CALLS)
         }
         earlier = [row[1] for rows in read.values() for row in rows.values()]
-        index = 1 + max([self.now_ms * 1000, *earlier, *(commit.begun for commit in entry.commits)])
+        begun = [one.begun for commit in entry.commits for one in (commit, *vars(commit).get("nested", ()))]
+        index = 1 + max([self.now_ms * 1000, *earlier, *begun])
         reply = state.apply(index, entry)
         if self.missing or (author is not None and entry.number <= author[1]):
             return reply, None

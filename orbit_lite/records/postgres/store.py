@@ -112,8 +112,10 @@ class PostgresStore:
 
     # ------------------------------------------------------------ entries
 
-    async def propose(self, machine: str, data: bytes, *, timeout: float | None = None) -> bytes:
+    async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
         """Apply an entry, and return its reply. Raises OrbitError, whose `executed` says whether it may be applied."""
+        if not data:
+            return b""  # a question for a version: no other node reads this node's entries
         entry = lite.RecordsEntry.FromString(data)
         has_calls = any("later" in vars(change) for commit in entry.commits for change in commit.changes)
         for attempt in range(_ATTEMPTS):

@@ -252,7 +252,7 @@ async def test_clients_cannot_speak_as_nodes(bank: Bank) -> None:
 async def test_names_that_the_cluster_remembers_are_short(bank: Bank) -> None:
     url = Homes.urls[NodeId("node-1")]
     async with Channel("127.0.0.1", int(url.rpartition(":")[2])) as channel:
-        name = "x" * 2_000
+        name = "x" * 20_000
         call = lite.InvokeRequest(type="Account", key="1 alice", method="add", arguments="[1]", call_id=name)
         for attempt in (
             lite.TransactionsStub(channel).settle(lite.SettleRequest(name)),

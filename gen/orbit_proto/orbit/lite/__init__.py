@@ -182,8 +182,9 @@ class ActorHome(orbit_lite.codec.Message):
 @dataclass(eq=False, repr=False)
 class RecordsEntry(orbit_lite.codec.Message):
     """
-    The parts take effect in the order of their field numbers. A new field needs a new `command_version` of the machine.
-     Add it only here: older nodes stop at an entry with a field that they do not know, but do not notice one deeper inside.
+    The parts take effect in the order of their field numbers. A new field, at any depth, needs a new `version`: the
+     `command_version` that the machine must have. It is absent for version 1, whose nodes stop at an unknown field only
+     if it is at the top.
      journal, number: who wrote the entry, and its number there. An entry that comes again takes effect once.
      now_ms: the cluster's clock. claims: actors that begin a new life. aborts: transactions that end now, unless they have
      committed.
@@ -197,6 +198,7 @@ class RecordsEntry(orbit_lite.codec.Message):
     aborts: List[str] = betterproto.string_field(6)
     updates: List["RecordedCallUpdate"] = betterproto.message_field(7)
     move: "RecordsMove" = betterproto.message_field(8)
+    version: int = betterproto.uint32_field(9)
 
 
 @dataclass(eq=False, repr=False)
@@ -220,6 +222,16 @@ class RecordsCommit(orbit_lite.codec.Message):
     transaction: str = betterproto.string_field(2)
     result: str = betterproto.string_field(3)
     begun: int = betterproto.uint64_field(4)
+    nested: List["NestedTransaction"] = betterproto.message_field(5)
+
+
+@dataclass(eq=False, repr=False)
+class NestedTransaction(orbit_lite.codec.Message):
+    """A transaction with an id of its own that ran inside another one."""
+
+    id: str = betterproto.string_field(1)
+    result: str = betterproto.string_field(2)
+    begun: int = betterproto.uint64_field(3)
 
 
 @dataclass(eq=False, repr=False)

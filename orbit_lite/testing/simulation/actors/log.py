@@ -226,7 +226,7 @@ class Replica:
                 _succeed(reader, None)
         self._readers = [waits for waits in self._readers if waits[0] > self.applied]
 
-    async def propose(self, machine: str, data: bytes, *, timeout: float | None = 30.0) -> bytes:
+    async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = 30.0) -> bytes:
         """See `RaftConsensus.propose`."""
         loop = asyncio.get_running_loop()
         deadline = inf if timeout is None else loop.time() + timeout

@@ -213,6 +213,7 @@ class Member:
             name=f"{node_id}/{self._incarnation}",
             clock=lambda: directory.now_ms,
             now=lambda: int(time.time() * 1000),
+            read=replica.read,
             is_in_doubt=decisions.is_in_doubt,
         )
         self.directory = ReplicatedDirectory(
