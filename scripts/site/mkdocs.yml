@@ -46,6 +46,7 @@ nav:
           - Test your actors: guides/testing.md
           - Databases and other clusters: guides/two-phase-commit.md
           - State machines: guides/state-machines.md
+          - The network layer: guides/network-layer.md
           - gRPC calls: guides/transport.md
           - Balancing and overload: guides/balancing.md
           - The etcd client: guides/etcd-client.md

@@ -6,7 +6,9 @@ addresses of this one. A token such as `ORB1-<digest>-<secret>` becomes the last
 
 from __future__ import annotations
 
+import ast
 import asyncio
+import inspect
 import io
 import os
 import pty
@@ -99,6 +101,8 @@ class Reader:
         self._token = ""
         self.database = _DATABASE
         self._etcd: LocalEtcd | None = None
+        self._runner: asyncio.Runner | None = None
+        self._names: dict[str, Any] = {"__name__": "__main__"}
         patch.setenv("ORBIT_GRPC_PORT", self._real("50051"))
         self.ask("http://localhost:50051")
 
@@ -148,6 +152,10 @@ class Reader:
         program = find_etcd() or pytest.skip("etcd is not installed")
         self._etcd = asyncio.run(LocalEtcd(self._folder / "etcd", program=program, election_timeout=0.1).__aenter__())
 
+    def begin_a_coroutine(self) -> None:
+        """Run all further programs in one event loop, with the same names."""
+        self._runner = asyncio.Runner()
+
     def lose(self, name: str) -> None:
         """Kill a node (kill -9)."""
         command = next(command for command in self._running if f"--node-id {name}" in command)
@@ -164,13 +172,21 @@ class Reader:
 
     def execute(self, page: Path, line: int, code: str) -> None:
         """Run a program. It is in this process, but has its own `__main__`; tracebacks show lines of the page."""
+        source = "\n" * line + self._real(code)
+        if self._runner is not None:
+            self._runner.run(self._continue(compile(source, str(page), "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)))
+            return
         program: Any = types.ModuleType("__main__")
         program.__file__ = str(page.absolute())  # shards import a script by it
         self._patch.setitem(sys.modules, "__main__", program)
-        exec(compile("\n" * line + self._real(code), str(page), "exec"), vars(program))  # noqa: S102  (our own text)
+        exec(compile(source, str(page), "exec"), vars(program))  # noqa: S102  (our own text)
         for name, function in list(vars(program).items()):
             if name.startswith("test_"):
                 function()
+
+    async def _continue(self, code: types.CodeType) -> None:
+        if inspect.iscoroutine(rest := eval(code, self._names)):  # noqa: S307  (our own text)
+            await rest
 
     def run(self, place: str, command: str, shown: str | None, typed: str = "") -> None:
         """Run a command and compare what it prints with what is shown. typed: what the reader types into it."""
@@ -241,6 +257,8 @@ class Reader:
 
     def leave(self) -> None:
         """Stop what still runs."""
+        if self._runner is not None:
+            self._runner.close()
         if self._etcd is not None:
             asyncio.run(self._etcd.close())
         for program in self._running.values():
@@ -253,15 +271,15 @@ class Reader:
 
 
 def _pip(words: Sequence[str]) -> list[str]:
-    """Check that the extras and groups exist which pip would install."""
+    """Check that the extras and groups exist which pip would install, and that orbit-lite comes from its folder."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     groups = [group for option, group in pairwise(words) if option == "--group"]
     assert set(groups) <= project["dependency-groups"].keys()
     for word in words[2:]:
         if not word.startswith("-") and word not in groups:
             path, _, extras = word.rstrip("]").partition("[")
-            is_ours = path in (".", "orbit-lite") or path.endswith("/orbit-lite")
-            assert is_ours or Requirement(word).name
+            is_ours = path == "." or path.endswith("/orbit-lite")
+            assert is_ours or path.startswith("./") or Requirement(word).name != "orbit-lite", "it is on no index"
             assert (
                 not is_ours
                 or set(filter(None, extras.split(","))) <= project["project"]["optional-dependencies"].keys()

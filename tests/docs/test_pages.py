@@ -21,6 +21,7 @@ with ^C below it. Comments say what happens between the blocks:
     <!-- etcd runs -->          at localhost:2379; without the program, the rest of the page is skipped
     <!-- PostgreSQL runs -->    at postgresql://orbit@db/shop
     <!-- node-3 is lost -->     its process is killed
+    <!-- the programs below are one coroutine -->       they share their names and an event loop, and may `await`
 
 `conftest.py` is the reader, and has stand-ins for a few programs, such as pip.
 """
@@ -32,6 +33,7 @@ import json
 import re
 import subprocess
 import sys
+import textwrap
 from collections.abc import Iterator
 from importlib.util import find_spec
 from pathlib import Path
@@ -56,7 +58,10 @@ NEEDS = {
 }
 
 _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-_EVENT = re.compile(r"^<!-- (a cluster runs|PostgreSQL runs|etcd runs|\S+ is lost) -->$", re.MULTILINE)
+_ONE_COROUTINE = "the programs below are one coroutine"
+_EVENT = re.compile(
+    rf"^<!-- (a cluster runs|PostgreSQL runs|etcd runs|\S+ is lost|{_ONE_COROUTINE}) -->$", re.MULTILINE
+)
 
 
 @pytest.mark.timeout(600)  # some start many processes
@@ -120,6 +125,8 @@ def happen(reader: Any, event: str, request: pytest.FixtureRequest) -> None:
         reader.start_etcd()
     elif event == "PostgreSQL runs":
         reader.database = request.getfixturevalue("database_url")
+    elif event == _ONE_COROUTINE:
+        reader.begin_a_coroutine()
     elif event.endswith(" is lost"):
         reader.lose(event.removesuffix(" is lost"))
 
@@ -153,7 +160,11 @@ def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
     """
     pytest.importorskip("mypy", reason="`nox -s types` has mypy, and runs this")
     for page in PAGES:
-        for number, (language, name, code) in enumerate(_BLOCK.findall(page.read_text(encoding="utf-8"))):
+        text, _, rest = page.read_text(encoding="utf-8").partition(_ONE_COROUTINE)
+        blocks = _BLOCK.findall(text)
+        if body := "".join(code for language, _, code in _BLOCK.findall(rest) if language == "python"):
+            blocks.append(("python", "", f"async def main() -> None:\n{textwrap.indent(body, '    ')}"))
+        for number, (language, name, code) in enumerate(blocks):
             if language == "python" and "shop_proto" not in code:  # which is generated
                 module = name or f"{page.parent.name}_{page.stem}_{number}.py"
                 (tmp_path / module).write_text(code, "utf-8")
