@@ -464,8 +464,7 @@ class OrbitNode(ActorAccess):
         """Serve until SIGTERM, ctrl-C or an operator stops the node. A signal drains it first; a second stops at once.
 
         reload: rereads the configuration on SIGHUP; log level and seed nodes are applied. on_ready: called once the
-        node serves and handles signals. Where the platform or the thread has no signal handlers, cancel this call to
-        stop the node.
+        node serves and handles signals. Outside the main thread, cancel this call to stop the node.
         """
         await self.__aenter__()
         try:

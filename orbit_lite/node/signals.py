@@ -6,6 +6,7 @@ import asyncio
 import logging
 import signal
 from collections.abc import Callable
+from contextlib import ExitStack
 from types import TracebackType
 from typing import Protocol, Self
 
@@ -29,16 +30,15 @@ class Signalled(Protocol):
 
 
 class Signals:
-    """Handles signals for the node within the block. No effect where the platform or the thread has no signals."""
+    """Handles signals for the node within the block. No effect outside the main thread."""
 
     def __init__(self, node: Signalled, reload: Callable[[], NodeConfig] | None = None) -> None:
         self._node = node
         self._reload = reload
-        self._installed: list[signal.Signals] = []
+        self._installed = ExitStack()
         self._ending: asyncio.Task[None] | None = None
 
     def __enter__(self) -> Self:
-        loop = asyncio.get_running_loop()
         wanted: list[tuple[str, Callable[[], None]]] = [("SIGTERM", self._end), ("SIGINT", self._end)]
         if self._reload is not None:
             wanted.append(("SIGHUP", self._hang_up))
@@ -47,18 +47,25 @@ class Signals:
             if number is None:
                 continue
             try:
-                loop.add_signal_handler(number, handle)
-            except (NotImplementedError, RuntimeError, ValueError) as error:
+                self._install(number, handle)
+            except (RuntimeError, ValueError) as error:
                 _log.debug("%s is not handled: %s", name, error)
-            else:
-                self._installed.append(number)
         return self
+
+    def _install(self, number: signal.Signals, handle: Callable[[], None]) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            loop.add_signal_handler(number, handle)
+        except NotImplementedError:  # Windows
+            before = signal.signal(number, lambda *_: loop.call_soon_threadsafe(handle))
+            self._installed.callback(signal.signal, number, signal.SIG_DFL if before is None else before)
+        else:
+            self._installed.callback(loop.remove_signal_handler, number)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        for number in self._installed:
-            asyncio.get_running_loop().remove_signal_handler(number)
+        self._installed.close()
         if self._ending is not None:
             self._ending.cancel()
 

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import sqlite3
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Container, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final, NoReturn, TypeVar
 
@@ -17,7 +14,7 @@ from orbit_lite.converters.records import change_from_proto
 from orbit_lite.errors import InternalError
 from orbit_lite.model import Life, TransactionEnd
 from orbit_lite.raft import StoreCorrupt, StoreFailed
-from orbit_lite.records.opening import DRAFT, distrust, open_tables
+from orbit_lite.records.opening import distrust, draft_in, open_draft, open_tables
 from orbit_lite.records.ports import Counts
 from orbit_lite.records.state import ENTRY_VERSION, Recent, RecordsState, Result, StoredCall
 from orbit_lite.records.tables import Damaged, SqliteTables, dump_head, index_of
@@ -201,19 +198,12 @@ class RecordsMachine:
     def snapshot(self) -> tuple[int, Iterator[bytes]]:
         """See LargeStateMachine."""
         self.flush()
-        descriptor, name = tempfile.mkstemp(prefix=DRAFT, dir=self._folder)
-        copy = Path(name)
-        try:
-            self._tables.copy_to(copy)
-            index, file = index_of(copy), copy.open("rb")
-        except (Damaged, sqlite3.Error, OSError) as error:
-            self._fail(error)
-        finally:
-            os.close(descriptor)
-            # Unlink now: the pieces may never be read. Windows keeps open files, so the next start deletes them.
-            with suppress(PermissionError):
-                copy.unlink()
-        return index, _pieces_of(file)
+        with draft_in(self._folder) as copy:
+            try:
+                self._tables.copy_to(copy)
+                return index_of(copy), _pieces_of(open_draft(copy))
+            except (Damaged, sqlite3.Error, OSError) as error:
+                self._fail(error)
 
     def export(self) -> Iterator[Recent]:
         """Yield all rows in batches, once the records are sealed. Not for the event loop. Raises as `apply` does."""
@@ -230,12 +220,11 @@ class RecordsMachine:
     def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
         """See LargeStateMachine."""
         self.flush()
-        with tempfile.NamedTemporaryFile(prefix=DRAFT, dir=self._folder) as draft:
-            for piece in pieces:
-                draft.write(piece)
-            draft.flush()
+        with draft_in(self._folder) as copy:
+            with copy.open("wb") as file:
+                file.writelines(pieces)
             try:
-                head = self._tables.replace_with(Path(draft.name), self._owner)
+                head = self._tables.replace_with(copy, self._owner)
             except (Damaged, sqlite3.Error, OSError) as error:
                 raise StoreFailed(f"the records from another member: {error}") from error
         if head.index != index:

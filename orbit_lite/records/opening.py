@@ -6,16 +6,20 @@ No records are lost: the log and the other members have them. The old file is ke
 from __future__ import annotations
 
 import logging
+import os
 import sqlite3
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from orbit_lite.raft import StoreFailed
 from orbit_lite.records.tables import Damaged, SqliteTables
 from orbit_lite.storage.database import is_damage
 from orbit_lite.storage.files import make_directory, replacing, sync_directory
 
-__all__ = ["DRAFT", "distrust", "open_tables"]
+__all__ = ["DRAFT", "distrust", "draft_in", "open_draft", "open_tables"]
 
 _log = logging.getLogger("orbit_lite.records")
 
@@ -94,3 +98,23 @@ def distrust(folder: Path, problem: str) -> None:
     """Note that the file is damaged, so that the next `open_tables` starts afresh. Raises OSError."""
     with replacing(folder / _FINDING) as file:
         file.write(problem.encode())
+
+
+@contextmanager
+def draft_in(folder: Path | None) -> Iterator[Path]:
+    """Yield an empty file, and delete it at the end. folder: None for the system's. Raises OSError.
+
+    The file is closed, because Windows lets nobody open a temporary file a second time.
+    """
+    descriptor, name = tempfile.mkstemp(prefix=DRAFT, dir=folder)
+    os.close(descriptor)
+    try:
+        yield Path(name)
+    finally:
+        with suppress(PermissionError):  # Windows: `open_draft` has it
+            os.unlink(name)
+
+
+def open_draft(path: Path) -> BinaryIO:
+    """Open a file from `draft_in`, to read it after that block. Windows deletes it when it is closed."""
+    return open(path, "rb", opener=lambda name, flags: os.open(name, flags | getattr(os, "O_TEMPORARY", 0)))

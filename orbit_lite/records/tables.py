@@ -18,7 +18,7 @@ import json
 import sqlite3
 import weakref
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, contextmanager
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final
@@ -61,8 +61,10 @@ _WRITER: Final = (
 _FORGET: Final = (
     "DELETE FROM results WHERE (span, call, actor) IN (SELECT span, call, actor FROM results WHERE span < ? LIMIT ?)"
 )
-#: Rows per statement. SQLite allows 32766 values.
-_ROWS: Final = 500
+#: Rows per statement, of five values at most. SQLite allows 32766 values since 3.32, and 999 before.
+_ROWS: Final = 500 if sqlite3.sqlite_version_info >= (3, 32) else 199
+#: The first SQLite with ON CONFLICT … DO UPDATE. No statement may need a later one: RHEL 8 has 3.26.
+_OLDEST_SQLITE: Final = (3, 24)
 
 
 class Damaged(Exception):
@@ -73,12 +75,21 @@ class SqliteTables:
     """The rows as of the last `write`. path: the database file; None: in memory."""
 
     def __init__(self, path: Path | None) -> None:
-        """Raises sqlite3.Error, OSError."""
+        """Raises sqlite3.Error, OSError; ConfigurationError if Python's SQLite is too old."""
+        if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
+            raise ConfigurationError(
+                f"this Python has SQLite {sqlite3.sqlite_version}, and a node needs "
+                f"{'.'.join(map(str, _OLDEST_SQLITE))} or later: use a Python that has a newer one"
+            )
         self.path = path
         self._connections: list[sqlite3.Connection] = []
         self._writer = self._reader = self._connect()
-        for pragma in _WRITER:
-            self._writer.execute(f"PRAGMA {pragma}").fetchall()
+        try:
+            for pragma in _WRITER:
+                self._writer.execute(f"PRAGMA {pragma}").fetchall()
+        except sqlite3.Error:
+            self.close()  # Windows cannot set a damaged file aside while it is open
+            raise
         if path is not None:
             self._reader = self._connect()
 
@@ -93,16 +104,9 @@ class SqliteTables:
     def create(cls, path: Path | None, owner: str) -> SqliteTables:
         """Make an empty file."""
         tables = cls(path)
-        execute = tables._writer.execute
-        for statement in (
-            "BEGIN",
-            f"PRAGMA application_id={_APPLICATION}",
-            f"PRAGMA user_version={_VERSION}",
-            *_SCHEMA,
-        ):
-            execute(statement).fetchall()
+        _begin_file(tables._writer)
         tables._write_head(dump_head(Head(), owner))
-        execute("COMMIT")
+        tables._writer.execute("COMMIT")
         return tables
 
     def close(self) -> None:
@@ -248,14 +252,22 @@ class SqliteTables:
     def sync(self) -> None:
         """Make everything written durable. Raises OSError."""
         if self.path is not None:
-            with open(f"{self.path}-wal", "rb") as file:  # never the database: closing it would drop SQLite's locks
+            # Never the database: closing it would drop SQLite's locks. Windows syncs only a file that may be written.
+            with open(f"{self.path}-wal", "r+b") as file:
                 sync(file.fileno())
 
     def copy_to(self, path: Path) -> None:
         """Write a copy to an empty file, in any thread, while others continue reading and writing."""
+        with closing(_connect(path)) as empty:
+            _begin_file(empty)
+            empty.execute("COMMIT")
         connection = self._writer if self.path is None else _connect(self.path)
         try:
-            connection.execute("VACUUM INTO ?", (str(path),)).fetchall()
+            with _attached(connection, path):  # VACUUM INTO needs SQLite 3.27
+                for statement in ("PRAGMA copy.synchronous=OFF", "BEGIN"):
+                    connection.execute(statement).fetchall()
+                _copy_rows(connection, ("head", *_TABLES), "main", "copy")
+                connection.execute("COMMIT").fetchall()
         finally:
             if connection is not self._writer:
                 connection.close()
@@ -263,22 +275,40 @@ class SqliteTables:
     def replace_with(self, path: Path, owner: str) -> Head:
         """Replace all rows with those of a copy, and return their head. Raises Damaged, sqlite3.Error."""
         execute = self._writer.execute
-        execute("ATTACH ? AS copy", (str(path),)).fetchall()
-        try:
+        with _attached(self._writer, path):
             head, _ = _read_head(self._writer, "copy")
             _check(self._writer, "copy")
             execute("BEGIN IMMEDIATE").fetchall()
-            for table in _TABLES:
-                execute(f"DELETE FROM main.{table}").fetchall()  # noqa: S608  # a constant
-                execute(f"INSERT INTO main.{table} SELECT * FROM copy.{table}").fetchall()  # noqa: S608
+            _copy_rows(self._writer, _TABLES, "copy", "main")
             self._write_head(dump_head(head, owner))
             execute("COMMIT").fetchall()
-        finally:
-            if self._writer.in_transaction:
-                execute("ROLLBACK").fetchall()
-            execute("DETACH copy").fetchall()
         execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         return head
+
+
+def _begin_file(connection: sqlite3.Connection) -> None:
+    """Create the tables in an empty file. The caller commits."""
+    for statement in ("BEGIN", f"PRAGMA application_id={_APPLICATION}", f"PRAGMA user_version={_VERSION}", *_SCHEMA):
+        connection.execute(statement).fetchall()
+
+
+@contextmanager
+def _attached(connection: sqlite3.Connection, path: Path) -> Iterator[None]:
+    """Attach a file under the name `copy`. At the end, roll back what was not committed."""
+    connection.execute("ATTACH ? AS copy", (str(path),)).fetchall()
+    try:
+        yield
+    finally:
+        if connection.in_transaction:
+            connection.execute("ROLLBACK").fetchall()
+        connection.execute("DETACH copy").fetchall()
+
+
+def _copy_rows(connection: sqlite3.Connection, tables: Iterable[str], source: str, target: str) -> None:
+    """Replace the rows of these tables. source, target: SQLite's names for the files."""
+    for table in tables:
+        connection.execute(f"DELETE FROM {target}.{table}").fetchall()  # noqa: S608  # constants
+        connection.execute(f"INSERT INTO {target}.{table} SELECT * FROM {source}.{table}").fetchall()  # noqa: S608
 
 
 def _batches(rows: Iterable[Any]) -> Iterator[list[Any]]:
@@ -310,7 +340,7 @@ def _read_head(connection: sqlite3.Connection, schema: str) -> tuple[Head, str]:
         raise Damaged(f"it holds no records of actors (application id {application:#x})")
     if version > _VERSION:
         raise ConfigurationError(f"its format is {version}, and this program knows up to {_VERSION}: use a newer one")
-    statements = connection.execute(f"SELECT sql FROM {schema}.sqlite_schema WHERE sql IS NOT NULL").fetchall()  # noqa: S608
+    statements = connection.execute(f"SELECT sql FROM {schema}.sqlite_master WHERE sql IS NOT NULL").fetchall()  # noqa: S608
     rows = connection.execute(f"SELECT body, checksum FROM {schema}.head").fetchall()  # noqa: S608
     if {sql for (sql,) in statements} != set(_SCHEMA) or len(rows) != 1 or crc32(rows[0][0].encode()) != rows[0][1]:
         raise Damaged("its head is not what was written")

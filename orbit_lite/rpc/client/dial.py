@@ -89,7 +89,10 @@ class Dialer:
     async def _connect(self, make: Callable[[], P]) -> P:
         loop, endpoint = asyncio.get_running_loop(), self.endpoint
         if endpoint.host is None or endpoint.port is None:
-            _, protocol = await loop.create_unix_connection(make, endpoint.path)
+            try:
+                _, protocol = await loop.create_unix_connection(make, endpoint.path)
+            except NotImplementedError:  # Windows
+                raise OSError("this system has no Unix sockets: use HOST:PORT") from None
         elif endpoint.has_host_name and isinstance(loop, asyncio.BaseEventLoop):
             host, port = endpoint.host, endpoint.port
             _, protocol = await loop.create_connection(make, host, port, happy_eyeballs_delay=ATTEMPT_DELAY)

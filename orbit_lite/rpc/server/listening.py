@@ -93,6 +93,8 @@ class Listeners:
         except OSError as error:
             where = path or f"{host or '*'}:{port}"
             raise IoError(f"cannot listen on {where}: {error.strerror or error}") from error
+        except NotImplementedError:  # Windows
+            raise IoError(f"cannot listen on {path}: this system has no Unix sockets: use HOST:PORT") from None
         for bound in listener.sockets:  # asyncio uses `backlog` for both numbers
             with bound.dup() as same:
                 same.listen(_WAITING)
