@@ -158,6 +158,13 @@ def pure(session: nox.Session) -> None:
 
 
 @nox.session
+def released(session: nox.Session) -> None:
+    """Check that the programs of every release still work, and that every new public name has a page."""
+    session.install(".[testing]", *groups("test"))
+    session.run("pytest", "tests/release/test_surface.py", *session.posargs)
+
+
+@nox.session
 def lowest(session: nox.Session) -> None:
     """Run the tests on the lowest allowed version of every run-time dependency."""
     constraints = session.cache_dir / "lowest.txt"  # `create_tmp` would move the tests' own projects into this one

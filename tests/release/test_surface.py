@@ -1,0 +1,127 @@
+"""What a release offered is still there, and nothing is public without a page. scripts/surface.py notices both."""
+
+import dataclasses
+import importlib
+
+import pytest
+
+import orbit_lite
+import orbit_lite.rpc
+import surface
+from orbit_lite import AddressableNotFound, Channel
+from orbit_lite.cli.main import cli
+from orbit_lite.node.settings import loading
+from orbit_proto.orbit.lite import NodeAdminBase
+from surface import Fact
+
+PAGES = surface.read_pages(surface.ROOT)
+RELEASED = surface.read_records(surface.RECORDS)
+
+
+def test_every_release_is_kept_and_every_new_name_has_a_page():
+    assert surface.check(surface.RECORDS, PAGES) == []
+
+
+def problems_with(subject):
+    facts = [fact for fact in RELEASED if subject in fact.subject]
+    assert facts
+    return surface.broken(facts)
+
+
+def test_a_removed_name_is_noticed(monkeypatch):
+    monkeypatch.delattr(orbit_lite.rpc, "current_call")
+    assert problems_with("rpc.current_call")["name orbit_lite.rpc.current_call"] == "is gone"
+
+
+def test_a_removed_method_is_noticed(monkeypatch):
+    monkeypatch.delattr(Channel, "close")
+    assert problems_with("orbit_lite.Channel.close") == {"call orbit_lite.Channel.close": "is gone"}
+
+
+async def renamed(self, limit=None, *, asked_by_call=False): ...
+async def removed(self, timeout=None): ...
+async def swallowed(self, timeout=None, **others): ...
+async def swapped(self, asked_by_call=False, timeout=None): ...
+async def required(self, timeout, *, asked_by_call=False): ...
+async def added(self, timeout=None, *, asked_by_call=False, reason): ...
+async def by_name_only(self, *, timeout=None, asked_by_call=False): ...
+def blocking(self, timeout=None, *, asked_by_call=False): ...
+async def extended(self, timeout=None, reason="", *, asked_by_call=False, force=False): ...
+
+
+@pytest.mark.parametrize("drain", [renamed, removed, swallowed, swapped, required, added, by_name_only, blocking])
+def test_a_signature_that_breaks_a_call_is_noticed(monkeypatch, drain):
+    monkeypatch.setattr(orbit_lite.OrbitNode, "drain", drain)
+    assert list(problems_with("OrbitNode.drain")) == ["call orbit_lite.OrbitNode.drain"]
+
+
+def test_a_signature_may_gain_optional_arguments(monkeypatch):
+    monkeypatch.setattr(orbit_lite.OrbitNode, "drain", extended)
+    assert problems_with("OrbitNode.drain") == {}
+
+
+def test_a_new_method_that_users_would_have_to_implement_is_noticed(monkeypatch):
+    monkeypatch.setattr(orbit_lite.NodeResolver, "watch", lambda self: None, raising=False)
+    assert problems_with("orbit_lite.NodeResolver") == {
+        "protocol orbit_lite.NodeResolver": "implementations now need watch"
+    }
+
+
+def test_a_removed_flag_is_noticed(monkeypatch):
+    serve = cli.commands["serve"]
+    monkeypatch.setattr(serve, "params", [option for option in serve.params if "--bind" not in option.opts])
+    assert sorted(problems_with("orbit-lite serve")) == ["flag orbit-lite serve --bind", "flag orbit-lite serve -b"]
+
+
+def test_a_removed_setting_is_noticed(monkeypatch):
+    monkeypatch.setattr(loading, "SETTINGS", [row for row in loading.SETTINGS if row.key != "drain.timeout"])
+    assert list(problems_with("drain.timeout")) == ["setting drain.timeout"]
+
+
+def test_a_removed_variable_is_noticed(monkeypatch):
+    monkeypatch.setattr(loading, "SETTINGS", [dataclasses.replace(row, env=()) for row in loading.SETTINGS])
+    assert problems_with("ORBIT_DRAIN_TIMEOUT") == {"variable ORBIT_DRAIN_TIMEOUT": "is gone"}
+
+
+def test_a_removed_route_is_noticed(monkeypatch):
+    routes = {path: route for path, route in NodeAdminBase().__mapping__().items() if not path.endswith("/GetStatus")}
+    monkeypatch.setattr(NodeAdminBase, "__mapping__", lambda self: routes)
+    assert list(problems_with("/orbit.lite.NodeAdmin/")) == ["route /orbit.lite.NodeAdmin/GetStatus"]
+
+
+def test_a_changed_error_code_is_noticed(monkeypatch):
+    monkeypatch.setattr(AddressableNotFound, "orb_code", "ORB-9999")
+    assert list(problems_with("orbit_lite.AddressableNotFound")) == ["code orbit_lite.AddressableNotFound"]
+
+
+def test_new_names_fail_until_a_page_describes_them(monkeypatch, tmp_path):
+    for name in ("gadgets", "_gizmos"):
+        (tmp_path / f"{name}.py").write_text("")
+    monkeypatch.setattr(orbit_lite.rpc, "__path__", [*orbit_lite.rpc.__path__, str(tmp_path)])
+    monkeypatch.setattr(orbit_lite.rpc, "__all__", [*orbit_lite.rpc.__all__, "GADGET"])
+    monkeypatch.setattr(orbit_lite.rpc, "GADGET", 1, raising=False)
+    monkeypatch.setattr(Channel, "polish", lambda self: None, raising=False)
+    importlib.invalidate_caches()
+    facts = {fact for fact in surface.python_facts(PAGES) if ".rpc." in fact.subject or ".Channel." in fact.subject}
+    assert surface.undescribed(facts, RELEASED, PAGES) == [
+        "call orbit_lite.Channel.polish",
+        "file orbit_lite.rpc.gadgets",
+        "name orbit_lite.rpc.GADGET",
+    ]
+    page = "`orbit_lite.rpc.gadgets` has `GADGET`. `channel.polish()` cleans it."
+    assert surface.undescribed(facts, RELEASED, [*PAGES, page]) == []
+
+
+def test_the_check_fails_for_a_broken_fact_and_for_an_exception_that_is_not_needed(monkeypatch, tmp_path):
+    monkeypatch.setattr(surface, "offered", lambda pages: set())
+    facts = (Fact("name", f"orbit_lite.{name}") for name in ("Channel", "Lost", "Excused"))
+    (tmp_path / "one.txt").write_text("".join(f"{fact}\n" for fact in facts))
+    (tmp_path / "exceptions.toml").write_text(
+        '[hooks]\n"name orbit_lite.Channel" = "x"\n"name orbit_lite.Excused" = "y"'
+    )
+    monkeypatch.setattr(surface, "RECORDS", tmp_path)
+    assert surface.check(tmp_path, PAGES) == [
+        "name orbit_lite.Lost: is gone. Keep it in orbit_lite/_compat.",
+        "name orbit_lite.Channel: holds. Take it out of exceptions.toml.",
+    ]
+    assert surface.main(["check"]) == 1
