@@ -93,7 +93,7 @@ def check_fields(entry: lite.RecordsEntry) -> None:
     """Raise ParseError if an entry has fields of a newer version, at any depth."""
     present = vars(entry)  # reading an absent list creates it
     commits = present.get("commits", ())
-    _check_own([entry, entry.move, *commits, *present.get("updates", ())])
+    _check_own([entry, entry.move, entry.part, *commits, *present.get("updates", ())])
     for commit in commits:
         _check_changes(commit.changes)
         _check_own(vars(commit).get("nested", ()))

@@ -88,7 +88,7 @@ class Change:
     answers: results by call id, which `Records.answer` finds; a failed call's result starts with "!". There may be
     millions of them, so a claim does not return them. repeated: the same for the few calls that arrived twice. Each
     later life gets them from its claim: the first attempt of such a call may still be in flight, and must not run any
-    more.
+    more. A result that does not fit into an entry of the log is kept as a failure that says so.
     """
 
     actor: AddressableReference

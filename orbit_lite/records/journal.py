@@ -8,6 +8,9 @@ either done or refused, unless the cluster does not answer for `_PATIENCE` secon
 
 An entry has the oldest version that can express it, so a cluster that uses nothing new can go back to an older release.
 The first commit that needs a newer version waits until the log has confirmed that all members read it.
+
+A commit that is larger than an entry travels in parts, one such commit at a time. The parts have no effect until a last
+entry names them. Commits of other actors pass one that waits for either reason.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from itertools import islice
 from typing import Any, Final, Protocol, TypeVar
 
 from orbit_lite.background import spawn
-from orbit_lite.converters.records import actor_to_text, call_from_proto, change_to_proto
+from orbit_lite.converters.records import actor_to_text, call_from_proto
 from orbit_lite.errors import (
     CommitRefused,
     DrainingError,
@@ -34,15 +37,16 @@ from orbit_lite.errors import (
     TransactionAborted,
     quote,
 )
-from orbit_lite.model import AddressableReference, Change, ChangeSet, Life, Outcome, RecordedCall, TransactionEnd
-from orbit_lite.model._limits import LONGEST_ID
+from orbit_lite.model import AddressableReference, ChangeSet, Life, Outcome, RecordedCall, TransactionEnd
+from orbit_lite.model._limits import LARGEST_ENTRY, LONGEST_ID
 from orbit_lite.raft.core.errors import MachineMissing
 from orbit_lite.raft.driver import unix_ms
+from orbit_lite.records._commit import Commit
 from orbit_lite.records.machine import ACTORS
 from orbit_lite.records.ports import Store
 from orbit_lite.records.state import ENTRY_VERSION, RecordsState, Result, delivery_of
 from orbit_lite.telemetry import Sample
-from orbit_lite.telemetry.tracing import Moment, joint, moment
+from orbit_lite.telemetry.tracing import joint, moment
 from orbit_proto.orbit import lite
 
 __all__ = ["MOVED", "Journal", "Log"]
@@ -67,90 +71,35 @@ class Log(Protocol):
         """See `RaftConsensus.propose`. An empty entry has no effect on the records."""
 
 
-class _Commit:
-    """Changes that take effect together. actors: their text forms. waiting: done when the changes are.
-
-    moments: where the calls that made them are in their traces.
-    """
-
-    __slots__ = ("_answers", "_repeated", "actors", "changes", "moments", "set", "waiting")
-
-    def __init__(self, set: ChangeSet, done: asyncio.Future[None]) -> None:
-        self.set = set
-        self.changes = list(set.changes)
-        self.actors = [actor_to_text(change.actor) for change in self.changes]
-        self.waiting = [done]
-        self.moments: tuple[Moment, ...] = ()
-        #: The combined answers of one actor's merged changes.
-        self._answers: dict[str, str] = {}
-        self._repeated: dict[str, str] = {}
-
-    @property
-    def is_single(self) -> bool:
-        """Whether later changes of the same actor may join."""
-        return len(self.changes) == 1 and not self.set.transaction and not self.set.nested
-
-    def take(self, change: Change) -> bool:
-        """Merge the actor's next change. Return False if it does not build on this one."""
-        earlier = self.changes[0]
-        if change.epoch != earlier.epoch or change.read != earlier.version or earlier.state is None:
-            return False
-        later, cancelled = change.later, change.cancelled
-        if earlier.later or earlier.cancelled:
-            replaced = {*cancelled, *(call.name for call in later)}
-            later = [*(call for call in earlier.later if call.name not in replaced), *later]
-            cancelled = [*earlier.cancelled, *cancelled]
-        if earlier.answers is not self._answers:  # this is the second change
-            self._answers.update(earlier.answers)
-            self._repeated.update(earlier.repeated)
-        self._answers.update(change.answers)
-        self._repeated.update(change.repeated)
-        self.changes[0] = Change(
-            change.actor,
-            change.epoch,
-            earlier.read,
-            change.version,
-            change.state,
-            self._answers,
-            self._repeated,
-            later,
-            cancelled,
-        )
-        return True
-
-    def encode(self) -> bytes:
-        """Return the commit as a part of an entry: concatenating messages merges them.
-
-        Raises SerializationError.
-        """
-        changes = [change_to_proto(change, actor) for change, actor in zip(self.changes, self.actors, strict=True)]
-        told = self.set
-        commit = lite.RecordsCommit(changes, told.transaction, told.result, told.begun)
-        if not told.nested:
-            return bytes(lite.RecordsEntry(commits=[commit]))
-        commit.nested = [lite.NestedTransaction(inner.id, inner.result, inner.begun) for inner in told.nested]
-        return bytes(lite.RecordsEntry(commits=[commit], version=2))
-
-
 @dataclass(slots=True)
 class _Question:
-    """A claim, an abort or an update. part: its bytes in an entry. answer: the new epoch, the outcome, or None.
+    """A claim, an abort or an update. piece: its bytes in an entry. answer: the new epoch, the outcome, or None.
 
     aborts: how many ids it aborts; the first one's outcome is the answer.
     """
 
-    part: bytes
+    piece: bytes
     answer: asyncio.Future[Any]
     aborts: int
 
 
 @dataclass(slots=True)
 class _Entry:
-    """An entry in flight. parts: its bytes."""
+    """An entry in flight. pieces: its bytes. left: room for more. partial: the commit of which it has a part."""
 
-    parts: list[bytes]
-    commits: list[_Commit] = field(default_factory=list)
+    pieces: list[bytes]
+    left: int
+    partial: Commit | None = None
+    commits: list[Commit] = field(default_factory=list)
     questions: list[_Question] = field(default_factory=list)
+
+    def add(self, piece: bytes) -> bool:
+        """Add bytes if they fit, or if they are the first. Return whether they were added."""
+        if len(piece) > self.left and len(self.pieces) > 1:
+            return False
+        self.pieces.append(piece)
+        self.left -= len(piece)
+        return True
 
     def settle(self, reply: lite.RecordsReply) -> None:
         """Tell all callers what the cluster has decided."""
@@ -186,7 +135,7 @@ class Journal:
         name: str,
         clock: Callable[[], int],
         now: Callable[[], int] = unix_ms,
-        max_bytes: int = 1 << 20,
+        max_bytes: int = LARGEST_ENTRY,
         read: Callable[[float], Awaitable[None]] | None = None,
     ) -> None:
         self._log = log
@@ -195,14 +144,14 @@ class Journal:
         self._name = name
         self._clock = clock
         self._now = now
-        self._room = max_bytes - len(bytes(lite.RecordsEntry(name, 1 << 63, 1 << 63)))  # of an entry, for its parts
+        self._room = max_bytes - len(bytes(lite.RecordsEntry(name, 1 << 63, 1 << 63)))  # of an entry, for its pieces
         self._read = read
         self._version = 1  # all members read entries up to this version
         self._upgrading: asyncio.Task[None] | None = None
-        self._postponed: list[_Commit] = []  # they need a newer version, or follow such a commit of their actor
+        self._partial: Commit | None = None  # the commit whose parts are being sent
         self._number = 0
-        self._commits: deque[_Commit] = deque()
-        self._last: dict[str, _Commit] = {}  # by actor: the commit that later changes may join
+        self._commits: deque[Commit] = deque()
+        self._last: dict[str, Commit] = {}  # by actor: the commit that later changes may join
         self._questions: list[_Question] = []
         self._sending: asyncio.Task[None] | None = None
         self._is_closed = False
@@ -295,23 +244,23 @@ class Journal:
         await self._ask(lite.RecordsEntry(updates=[update]))
 
     async def _ask(self, question: lite.RecordsEntry) -> Any:
-        part = bytes(question)
-        if len(part) > (longest := min(_LONGEST_QUESTION, self._room)):
-            raise ParseError(f"names have {len(part)} bytes, and at most {longest} are possible")
+        piece = bytes(question)
+        if len(piece) > _LONGEST_QUESTION:
+            raise ParseError(f"names have {len(piece)} bytes, and at most {_LONGEST_QUESTION} are possible")
         answer = asyncio.get_running_loop().create_future()
-        self._questions.append(_Question(part, answer, len(question.aborts)))
+        self._questions.append(_Question(piece, answer, len(question.aborts)))
         self._wake()
         return await answer
 
     def commit(self, changes: ChangeSet) -> Awaitable[None]:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        commit = _Commit(changes, done)
+        commit = Commit(changes, done)
         if (since := moment()) is not None:
             commit.moments = (since,)
         if commit.is_single:
             actor = commit.actors[0]
             earlier = self._last.get(actor)
-            if earlier is not None and earlier.take(commit.changes[0]):
+            if earlier is not None and earlier.take(commit.changes[0], self._room):
                 earlier.waiting.append(done)
                 earlier.moments += commit.moments
                 return done
@@ -333,13 +282,10 @@ class Journal:
 
     async def _send_all(self) -> None:
         try:
-            while self._commits or self._questions:
-                entry = self._take()
-                if not entry.commits and not entry.questions:
-                    continue
+            while (self._commits or self._questions) and (entry := self._take()) is not None:
                 try:
                     with joint("entry", [since for commit in entry.commits for since in commit.moments]):
-                        reply = await self._decide(b"".join(entry.parts))
+                        reply = await self._decide(b"".join(entry.pieces))
                     if reply.is_moved:
                         raise StateUnavailable(MOVED)
                     self._refused += len(reply.refused)
@@ -353,46 +299,67 @@ class Journal:
         finally:
             self._sending = None
 
-    def _take(self) -> _Entry:
-        """Return the next entry, with as much pending work as fits."""
-        self._number += 1
-        entry = _Entry([bytes(lite.RecordsEntry(self._name, self._number, self._clock()))])
-        room = left = self._room
+    def _take(self) -> _Entry | None:
+        """Return the next entry, with as much pending work as fits; None: all of it waits for the members' versions."""
+        entry = _Entry([bytes(lite.RecordsEntry(self._name, self._number + 1, self._clock()))], self._room)
+        passed: list[Commit] = []  # they stay in the queue, and so do later commits of their actors
+        blocked: set[str] = set()
         while self._commits:
             commit = self._commits[0]
-            if (commit.set.nested and self._version < 2) or (self._postponed and self._must_wait(commit)):
-                self._postpone(commit)
-                continue
             try:
-                part = commit.encode()
-                if len(part) > room:
-                    raise ParseError(f"the change has {len(part)} bytes, and at most {room} are possible")
+                piece = self._piece(commit, entry) if blocked.isdisjoint(commit.actors) else None
             except OrbitError as error:
-                self._remove(commit)
-                _fail(commit.waiting, _refusal(error.message, retryable=False))
+                self._refuse(commit, _refusal(error.message, retryable=False))
                 continue
-            if len(part) > left:
+            if piece is None:
+                passed.append(self._commits.popleft())
+                blocked.update(commit.actors)
+            elif entry.add(piece):
+                self._remove(commit)
+                entry.commits.append(commit)
+            else:
                 break
-            self._remove(commit)
-            entry.commits.append(commit)
-            entry.parts.append(part)
-            left -= len(part)
-        self._take_questions(entry, left)
+        self._commits.extendleft(reversed(passed))
+        self._take_questions(entry)
+        if len(entry.pieces) == 1:
+            return None
+        self._number += 1
         return entry
 
-    def _take_questions(self, entry: _Entry, left: int) -> None:
-        """Add questions to an entry. left: the bytes that it still has room for."""
+    def _piece(self, commit: Commit, entry: _Entry) -> bytes | None:
+        """Return what commits the changes in this entry, or None if they must wait. Raises SerializationError.
+
+        Of a commit that is too large, the next part goes into the entry. It leaves half of the room to others.
+        """
+        data = commit.encode(self._room)
+        if self._version < 2 and self._needs_version_2(commit):
+            self._upgrading = self._upgrading or spawn(self._upgrade(), "version of the records")
+            return None
+        if len(data) <= self._room or not self._store.needs_parts:
+            return data
+        if entry.partial is not None or self._partial not in (None, commit):
+            return None
+        size = max(1, self._room // 2)
+        if not (part := data[commit.parts * size : (commit.parts + 1) * size]):
+            return bytes(lite.RecordsEntry(commits=[lite.RecordsCommit(parts=commit.parts)], version=2))
+        if entry.add(bytes(lite.RecordsEntry(part=lite.RecordsPart(commit.parts, part), version=2))):
+            commit.parts += 1
+            self._partial = entry.partial = commit
+        else:
+            entry.left = 0  # else later commits could keep it waiting for ever
+        return None
+
+    def _take_questions(self, entry: _Entry) -> None:
+        """Add the questions that fit to an entry."""
         waiting, self._questions = self._questions, []
         asked = set[bytes]()
         for question in waiting:
             # Two claims of an actor go into two entries: each life's epoch is its entry's index.
-            if len(question.part) > left or question.part in asked:
+            if question.piece not in asked and entry.add(question.piece):
+                asked.add(question.piece)
+                entry.questions.append(question)
+            else:
                 self._questions.append(question)
-                continue
-            asked.add(question.part)
-            entry.questions.append(question)
-            entry.parts.append(question.part)
-            left -= len(question.part)
 
     async def _decide(self, data: bytes) -> lite.RecordsReply:
         """Propose an entry until the cluster has decided on it.
@@ -419,32 +386,27 @@ class Journal:
 
     # ------------------------------------------------------------ versions
 
-    def _must_wait(self, commit: _Commit) -> bool:
-        """Return whether an earlier commit of one of its actors is postponed."""
-        actors = set(commit.actors)
-        return any(not actors.isdisjoint(earlier.actors) for earlier in self._postponed)
-
-    def _postpone(self, commit: _Commit) -> None:
-        """Set a commit aside until the members' versions are known. Commits of other actors go on meanwhile."""
-        self._remove(commit)
-        self._postponed.append(commit)
-        if self._upgrading is None:
-            self._upgrading = spawn(self._upgrade(), "version of the records")
+    def _needs_version_2(self, commit: Commit) -> str:
+        """Return what an encoded commit has that version 1 cannot express, or an empty text."""
+        if commit.set.nested:
+            return "a nested transaction with an id"
+        if len(commit.data) > self._room and self._store.needs_parts:
+            return f"a commit of {len(commit.data):,} bytes, more than max_entry_bytes,"
+        return ""
 
     async def _upgrade(self) -> None:
+        """Have the log confirm that all members read the newest version, or refuse the commits that need it."""
         try:
             await self._log.propose(ACTORS, b"", version=ENTRY_VERSION, timeout=_VERSION_PATIENCE)
         except OrbitError as error:
-            problem = f"a nested transaction with an id needs a newer release on all members: {error.message}"
-            refusal = _refusal(problem, retryable=not isinstance(error, MachineMissing))
-            for commit in self._postponed:
-                if commit.set.nested:
-                    _fail(commit.waiting, refusal)
-            self._postponed = [commit for commit in self._postponed if not commit.set.nested]
+            for commit in list(self._commits):
+                if what := self._needs_version_2(commit):
+                    problem = f"{what} needs a newer release on all members: {error.message}"
+                    self._refuse(commit, _refusal(problem, retryable=not isinstance(error, MachineMissing)))
         else:
             self._version = ENTRY_VERSION
-        self._commits.extendleft(reversed(self._postponed))
-        self._postponed, self._upgrading = [], None
+        finally:
+            self._upgrading = None
         self._wake()
 
     # ------------------------------------------------------------ the end
@@ -455,14 +417,21 @@ class Journal:
         for commit in entry.commits:
             _fail(commit.waiting, error if is_unsure else _refusal(error.message, retryable=error.retryable))
         _fail([question.answer for question in entry.questions], error)
+        if entry.partial is not None and entry.partial is self._partial:  # no entry will name its parts
+            self._refuse(entry.partial, _refusal(error.message, retryable=is_unsure or error.retryable))
         if is_unsure:
             lost = {actor for commit in entry.commits for actor in commit.actors}
             for commit in [commit for commit in self._commits if not lost.isdisjoint(commit.actors)]:
-                self._remove(commit)
-                _fail(commit.waiting, _refusal("nobody knows whether an earlier change of the actor was committed"))
+                self._refuse(commit, _refusal("nobody knows whether an earlier change of the actor was committed"))
 
-    def _remove(self, commit: _Commit) -> None:
+    def _refuse(self, commit: Commit, refusal: CommitRefused) -> None:
+        self._remove(commit)
+        _fail(commit.waiting, refusal)
+
+    def _remove(self, commit: Commit) -> None:
         self._commits.remove(commit)
+        if self._partial is commit:
+            self._partial = None
         for actor in commit.actors:
             if self._last.get(actor) is commit:
                 del self._last[actor]
@@ -485,10 +454,10 @@ class Journal:
         self._give_up()
 
     def _give_up(self) -> None:
-        for commit in (*self._postponed, *self._commits):
+        for commit in self._commits:
             _fail(commit.waiting, _refusal("the node is shutting down"))
         _fail([question.answer for question in self._questions], DrainingError("the node is shutting down"))
-        for waiting in (self._postponed, self._commits, self._last, self._questions):
+        for waiting in (self._commits, self._last, self._questions):
             waiting.clear()
 
 

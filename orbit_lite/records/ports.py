@@ -31,6 +31,8 @@ class Store(Protocol):
     on_recorded: Callable[[], None] | None
     #: See `Records.reports_commits`.
     reports_commits: bool
+    #: Whether a commit that is larger than an entry must come in parts. If not, it gets an entry of its own.
+    needs_parts: bool
 
     @property
     def applied_index(self) -> int:

@@ -11,6 +11,8 @@ as of an earlier entry, so a look-up checks the newer changes first.
   entries carry. So every replica forgets them at the same entry. An attempt to commit a transaction that began before
   the oldest results is refused, because nobody knows any more whether it was aborted.
 - **A recorded call** disappears in the entry in which its receiver commits the answer.
+- **The parts** of a large commit are rows without a version, under names that no actor has. So snapshots and backups
+  have them. They go when a commit names them, when their author begins anew, or when it is forgotten.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ __all__ = [
     "delivery_of",
 ]
 
-#: The newest version of entries. 2: nested transactions.
+#: The newest version of entries. 2: nested transactions, and commits in parts.
 ENTRY_VERSION: Final = 2
 
 #: Results expire in groups, one group per span of time.
@@ -171,6 +173,16 @@ def delivery_of(call_id: str) -> tuple[int, int] | None:
     return None if match is None else (int(match[1]), int(match[2]))
 
 
+def _check_version(entry: lite.RecordsEntry) -> None:
+    if entry.version > ENTRY_VERSION:
+        raise ParseError(f"its version is {entry.version}, and this node knows up to {ENTRY_VERSION}: upgrade it")
+    check_fields(entry)
+
+
+def _part_name(author: str, position: int) -> str:
+    return f":part:{position}:{author}"
+
+
 class RecordsState:
     """tables: may do I/O; `take_recent` returns what they lack."""
 
@@ -273,19 +285,27 @@ class RecordsState:
     # ------------------------------------------------------------ entries
 
     def apply(self, index: int, entry: lite.RecordsEntry) -> bytes:
-        """Apply an entry and return the reply. Raises ParseError for an entry of a newer version."""
-        if entry.version > ENTRY_VERSION:
-            raise ParseError(f"its version is {entry.version}, and this node knows up to {ENTRY_VERSION}: upgrade it")
-        check_fields(entry)
+        """Apply an entry and return the reply. Raises ParseError for an entry of a newer version.
+
+        Afterwards the entry has the commits that its parts stood for.
+        """
+        _check_version(entry)
         head = self.head
         self._advance(index, entry.now_ms)
         if not entry.number and not head.moved_to and not (entry.move.only_if_empty and (head.records or head.calls)):
             head.moved_to = entry.move.store
+            for author in head.authors if head.moved_to else ():
+                self._take_parts(author)
         last, _, reply = head.authors.get(entry.journal, (0, 0, b""))
         if entry.number <= last:
             return reply if entry.number == last else b""
         if head.moved_to:
             return bytes(lite.RecordsReply(is_moved=True))
+        for position, commit in enumerate(entry.commits):
+            if commit.parts and len(parts := self._take_parts(entry.journal)) == commit.parts:
+                whole = lite.RecordsEntry.FromString(b"".join(parts))
+                _check_version(whole)
+                [entry.commits[position]] = whole.commits
         refused = [
             lite.RefusedCommit(position, problem)
             for position, commit in enumerate(entry.commits)
@@ -296,6 +316,8 @@ class RecordsState:
         outcomes = [self._abort(transaction) for transaction in entry.aborts]
         for update in entry.updates:
             self._update(update)
+        if entry.part.data:
+            self._keep_part(entry.journal, entry.part)
         reply = bytes(lite.RecordsReply(index, refused, outcomes))
         head.authors[entry.journal] = entry.number, self._span, reply
         return reply
@@ -308,7 +330,9 @@ class RecordsState:
         if span not in head.spans:
             for old in [old for old in head.spans if not self._is_kept(old)]:
                 head.horizon = max(head.horizon, head.spans.pop(old))
-            head.authors = {name: author for name, author in head.authors.items() if self._is_kept(author[1])}
+            for name in [name for name, author in head.authors.items() if not self._is_kept(author[1])]:
+                del head.authors[name]
+                self._take_parts(name)
         head.spans[span] = index
 
     @property
@@ -325,8 +349,27 @@ class RecordsState:
 
     # ------------------------------------------------------------ commits
 
+    def _keep_part(self, author: str, part: lite.RecordsPart) -> None:
+        """Keep a part of a commit, unless the one before it is gone."""
+        if not part.position:
+            self._take_parts(author)
+        elif self.record(_part_name(author, part.position - 1)) is None:
+            return
+        self.recent.records[_part_name(author, part.position)] = self.head.index, 0, part.data
+        self.recent.weight += _OVERHEAD + len(part.data)
+
+    def _take_parts(self, author: str) -> list[bytes]:
+        """Delete an author's parts, and return them."""
+        parts: list[bytes] = []
+        while (record := self.record(name := _part_name(author, len(parts)))) is not None:
+            parts.append(record[2] or b"")
+            self.recent.records[name] = None
+        return parts
+
     def _commit(self, commit: lite.RecordsCommit) -> str:
         """Apply all changes or none. Return the reason for a refusal, or an empty string."""
+        if commit.parts:
+            return "its first parts came too long ago"
         changes, transaction = commit.changes, commit.transaction
         if transaction and (problem := self._problem_with(transaction, commit.begun)):
             return problem

@@ -182,6 +182,29 @@ async def test_a_final_abort_ends_the_retries_but_not_the_id(place: Place) -> No
     assert await place.other.settle("t", is_final=True) == await place.one.begin("t", first) == committed
 
 
+async def test_a_commit_may_be_larger_than_an_entry_and_keeps_its_place_among_those_of_its_actors(place: Place) -> None:
+    changes = [await place.change(account(str(key)), bytes([key]) * 900_000) for key in range(6)]
+    other = await place.change(BOB)
+    following = replace(changes[0], read=1, version=2, state=b"next")
+    sets = [ChangeSet(changes[:3], "t", "5", place.one.index), ChangeSet(changes[3:], "u", "6", place.one.index)]
+    await asyncio.gather(*map(place.one.commit, [*sets, ChangeSet([following]), ChangeSet([other])]))
+    assert [await place.state(change.actor) for change in changes] == [b"next", *(one.state for one in changes[1:])]
+    assert await place.other.recall("u") == Outcome(is_committed=True, result="6")
+    with pytest.raises(CommitRefused, match="another life"):
+        await place.one.commit(ChangeSet(changes, "v", "7", place.one.index))
+
+
+async def test_a_result_that_does_not_fit_into_an_entry_commits_but_is_not_kept(place: Place) -> None:
+    await place.save(ALICE, later=[REMIND])
+    [(_, call)] = await place.store.take_due(DUE, 1, ())
+    large = "1" * 2_000_000
+    await place.save(BOB, answers={"large": large, "small": "1"}, repeated={delivery_id(call): large})
+    assert await place.state(BOB) == b"1"
+    assert await place.other.answer(BOB, "small") == "1"
+    assert str(await place.other.answer(BOB, "large")).startswith("!\nthe call has taken effect")
+    assert not await place.other.recorded(ALICE)
+
+
 async def test_a_commit_and_an_abort_that_race_agree(place: Place) -> None:
     for name in map(str, range(20)):
         changes = ChangeSet([await place.change(account(name))], name, "5", place.one.index)

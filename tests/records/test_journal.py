@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping
+from dataclasses import replace
+from pathlib import Path
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from orbit_lite.errors import CommitRefused, DrainingError, ParseError, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Outcome
@@ -14,6 +18,7 @@ from orbit_lite.raft import NotLeader, ProposalLost
 from orbit_lite.raft.core.errors import MachineMissing
 from orbit_lite.records import Journal, LoneLog, RecordsMachine
 from orbit_lite.records import journal as journal_module
+from orbit_lite.records.state import SPAN_MS
 from orbit_proto.orbit import lite
 
 ALICE = AddressableReference.of("Account", "alice")
@@ -193,15 +198,15 @@ class MixedLog(LoneLog):
         return await super().propose(machine, data)
 
 
+@pytest.mark.parametrize("is_large", [False, True])
 @pytest.mark.parametrize("is_upgraded", [False, True])
-async def test_only_a_commit_of_a_newer_version_depends_on_the_members(is_upgraded: bool) -> None:
+async def test_only_a_commit_of_a_newer_version_depends_on_the_members(is_upgraded: bool, is_large: bool) -> None:
     machine = RecordsMachine()
     log = MixedLog(machine)
     journal = Journal(log, machine, name="n1/1", clock=lambda: 0)
     alice, bob = await journal.claim(ALICE), await journal.claim(BOB)
-    newer = journal.commit(
-        ChangeSet([change(ALICE, alice.epoch, 0, b"1")], "t", nested=[NestedTransaction("n", "", 0)])
-    )
+    result, nested = ("1" * 2_000_000, []) if is_large else ("", [NestedTransaction("n", "", 0)])
+    newer = journal.commit(ChangeSet([change(ALICE, alice.epoch, 0, b"1")], "t", result, nested=nested))
     following = journal.commit(ChangeSet([change(ALICE, alice.epoch, 1, b"2")]))
     await journal.commit(ChangeSet([change(BOB, bob.epoch, 0, b"1")]))
     await journal.settle("other", is_final=True)
@@ -218,13 +223,14 @@ async def test_only_a_commit_of_a_newer_version_depends_on_the_members(is_upgrad
     assert {entry.version for entry in log.entries} == ({0, 2} if is_upgraded else {0})
 
 
-@pytest.mark.parametrize("place", ["entry", "move", "update", "commit", "nested", "change", "call"])
+@pytest.mark.parametrize("place", ["entry", "part", "move", "update", "commit", "nested", "change", "call"])
 def test_a_node_stops_at_a_field_that_it_does_not_know(place: str) -> None:
     call, nested = lite.RecordedCall(name="n"), lite.NestedTransaction("n")
     changed, update, move = lite.RecordChange(later=[call]), lite.RecordedCallUpdate(1), lite.RecordsMove("s")
     commit = lite.RecordsCommit([changed], nested=[nested])
-    entry = lite.RecordsEntry("j", 1, commits=[commit], updates=[update], move=move)
+    entry = lite.RecordsEntry("j", 1, commits=[commit], updates=[update], move=move, part=lite.RecordsPart(1))
     parts = {"entry": entry, "move": move, "update": update, "commit": commit, "nested": nested, "call": call}
+    parts["part"] = entry.part
     parts.get(place, changed)._unknown_fields = b"\xf8\x01\x01"  # field 31
     with pytest.raises(ParseError, match="fields that this version does not know"):
         RecordsMachine().apply(1, bytes(entry))
@@ -245,3 +251,103 @@ async def test_a_final_abort_that_a_lagging_node_has_not_applied_does_not_end_a_
     journal = Journal(LoneLog(machine), machine, name="n1/1", clock=lambda: 0, read=catch_up)
     first = await journal.begin("t")
     assert await journal.begin("t", first) == first == machine.applied_index == 1
+
+
+ROOM = 1_000
+_TEXTS = st.builds(str.__mul__, st.sampled_from("xé😀"), st.integers(0, 70))
+
+
+class SmallLog(LoneLog):
+    """Takes entries of version 1 with at most ROOM bytes."""
+
+    async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
+        assert len(data) <= ROOM
+        assert version == 1
+        return await super().propose(machine, data)
+
+
+@given(st.lists(st.tuples(st.integers(0, 600), st.sampled_from(["answers", "repeated", "later", "cancelled"]), _TEXTS)))
+def test_changes_that_fit_alone_commit_however_many_wait_together(calls: list[tuple[int, str, str]]) -> None:
+    async def run() -> None:
+        machine = RecordsMachine()
+        journal = Journal(SmallLog(machine), machine, name="n1/1", clock=lambda: 0, max_bytes=ROOM)
+        epoch, commits = (await journal.claim(ALICE)).epoch, []
+        for read, (size, kind, text) in enumerate(calls):
+            more = {"later": [LaterCall(str(read), BOB, "ring", text, 1)], "cancelled": [f"-{text}"]}
+            one = replace(change(ALICE, epoch, read, b"x" * size), **{kind: more.get(kind, {str(read): text})})
+            commits.append(journal.commit(ChangeSet([one])))
+        await asyncio.wait_for(asyncio.gather(*commits), 30)
+        scheduled = {one.call.name: one.call.arguments for one in await journal.recorded(ALICE)}
+        for read, (_, kind, text) in enumerate(calls):
+            kept = scheduled.get(str(read)) if kind == "later" else await journal.answer(ALICE, str(read))
+            assert kept == (None if kind == "cancelled" else text)
+        machine.close()
+
+    asyncio.run(run())
+
+
+async def test_a_change_that_cannot_be_written_does_not_fail_the_one_before_it(journal: Journal) -> None:
+    epoch = (await journal.claim(ALICE)).epoch
+    right = journal.commit(ChangeSet([change(ALICE, epoch, 0, b"1")]))
+    with pytest.raises(CommitRefused):
+        await journal.commit(ChangeSet([change(ALICE, epoch, 1, b"2", {"call": "\ud800"})]))
+    await right
+
+
+class PartsLog(LoneLog):
+    """Moves to a new machine before each entry, by a restart or by a snapshot. fails_at: the part that gets lost."""
+
+    def __init__(self, folder: Path, fails_at: int | None = None) -> None:
+        super().__init__(RecordsMachine(folder))
+        self.folder, self.fails_at = folder, fails_at
+
+    async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
+        old = self._machine
+        if old.applied_index % 2:
+            old.close()
+            self._machine = RecordsMachine(self.folder)
+        else:
+            self.folder /= "next"
+            self._machine = RecordsMachine(self.folder)
+            self._machine.restore_pieces(*old.snapshot())
+            old.close()
+        reply = await super().propose(machine, data)
+        if lite.RecordsEntry.FromString(data).part.position == self.fails_at:
+            self.fails_at = None
+            raise ProposalLost("the leader changed", retryable=False)
+        return reply
+
+    def rows(self) -> dict[str, bytes | None]:
+        return {actor: row[2] for batch in self._machine.export() for actor, row in batch.records.items() if row}
+
+
+@pytest.mark.parametrize("end", ["commit", "retry", "forget"])
+async def test_parts_outlive_restarts_and_snapshots_and_take_effect_together(tmp_path: Path, end: str) -> None:
+    log, store, now = PartsLog(tmp_path, None if end == "commit" else 2), RecordsMachine(), 0
+    journal, other = (Journal(log, store, name=name, clock=lambda: now, max_bytes=ROOM) for name in "ab")
+    await log.propose("actors", bytes(lite.RecordsEntry("c", 1, claims=["Account:s:alice", "Account:l:7"])))
+    large = ChangeSet([change(ALICE, 1, 0, b"a" * 900), change(BOB, 1, 0, b"b" * 900)], "t")
+    if end != "commit":
+        with pytest.raises(CommitRefused, match="nothing has changed") as refusal:
+            await journal.commit(large)
+        assert refusal.value.retryable
+    if end == "forget":
+        now = 4 * SPAN_MS
+        await other.settle("any")
+        assert log.rows() == {"Account:s:alice": None, "Account:l:7": None}
+    else:
+        await journal.commit(large)
+        assert log.rows() == {"Account:s:alice": b"a" * 900, "Account:l:7": b"b" * 900}
+    log._machine.close()
+    store.close()
+
+
+async def test_commits_of_other_actors_pass_one_that_travels_in_parts(journal: Journal) -> None:
+    alice, bob = await journal.claim(ALICE), await journal.claim(BOB)
+    order: list[str] = []
+    large = asyncio.ensure_future(journal.commit(ChangeSet([change(ALICE, alice.epoch, 0, b"x" * 4_000_000)], "t")))
+    small = asyncio.ensure_future(journal.commit(ChangeSet([change(BOB, bob.epoch, 0, b"x")])))
+    large.add_done_callback(lambda _: order.append("large"))
+    small.add_done_callback(lambda _: order.append("small"))
+    await asyncio.gather(large, small)
+    assert order == ["small", "large"]

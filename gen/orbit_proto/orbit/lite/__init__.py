@@ -199,6 +199,18 @@ class RecordsEntry(orbit_lite.codec.Message):
     updates: List["RecordedCallUpdate"] = betterproto.message_field(7)
     move: "RecordsMove" = betterproto.message_field(8)
     version: int = betterproto.uint32_field(9)
+    part: "RecordsPart" = betterproto.message_field(10)
+
+
+@dataclass(eq=False, repr=False)
+class RecordsPart(orbit_lite.codec.Message):
+    """
+    A part of a commit that is larger than an entry. The machine keeps the parts of each journal, which count from 0,
+     until a commit names them. Joined, they are a RecordsEntry with nothing but that commit.
+    """
+
+    position: int = betterproto.uint32_field(1)
+    data: bytes = betterproto.bytes_field(2)
 
 
 @dataclass(eq=False, repr=False)
@@ -223,6 +235,7 @@ class RecordsCommit(orbit_lite.codec.Message):
     result: str = betterproto.string_field(3)
     begun: int = betterproto.uint64_field(4)
     nested: List["NestedTransaction"] = betterproto.message_field(5)
+    parts: int = betterproto.uint32_field(6)
 
 
 @dataclass(eq=False, repr=False)

@@ -1,0 +1,143 @@
+"""A commit that waits in the journal: how later changes join it, and its bytes in an entry."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+from orbit_lite.converters.records import actor_to_text, change_to_proto
+from orbit_lite.errors import OrbitError, SerializationError
+from orbit_lite.model import Change, ChangeSet
+from orbit_lite.records.state import delivery_of
+from orbit_lite.telemetry.tracing import Moment
+from orbit_proto.orbit import lite
+
+__all__ = ["Commit"]
+
+#: Most bytes that the encoding adds to an answer, and to a change besides the name of its actor.
+_PER_ANSWER: Final = 12
+_PER_CHANGE: Final = 80
+#: Answers up to this many characters are always kept.
+_SHORT: Final = 1_000
+
+
+class Commit:
+    """Changes that take effect together. actors: their text forms. waiting: done when the changes are.
+
+    moments: where the calls that made them are in their traces. data: what `encode` returned. parts: how many parts of
+    it have left, if it is larger than an entry.
+    """
+
+    __slots__ = ("_answers", "_repeated", "_size", "actors", "changes", "data", "moments", "parts", "set", "waiting")
+
+    def __init__(self, set: ChangeSet, done: asyncio.Future[None]) -> None:
+        self.set = set
+        self.changes = list(set.changes)
+        self.actors = [actor_to_text(change.actor) for change in self.changes]
+        self.waiting = [done]
+        self.moments: tuple[Moment, ...] = ()
+        self.data = b""
+        self.parts = 0
+        #: The combined answers of one actor's merged changes, and the most bytes of these changes without the state.
+        self._answers: dict[str, str] = {}
+        self._repeated: dict[str, str] = {}
+        self._size = 0
+
+    @property
+    def is_single(self) -> bool:
+        """Whether later changes of the same actor may join."""
+        return len(self.changes) == 1 and not self.set.transaction and not self.set.nested
+
+    def take(self, change: Change, room: int) -> bool:
+        """Merge the actor's next change, if it builds on this one and both fit into `room` bytes. Return if it did."""
+        earlier = self.changes[0]
+        if change.epoch != earlier.epoch or change.read != earlier.version or earlier.state is None or self.data:
+            return False
+        try:
+            size = (self._size or _PER_CHANGE + 4 * len(self.actors[0]) + _size(earlier)) + _size(change)
+        except OrbitError:  # one of them cannot be written, and must fail alone
+            return False
+        if size + len(change.state or b"") > room:
+            return False
+        later, cancelled = change.later, change.cancelled
+        if earlier.later or earlier.cancelled:
+            replaced = {*cancelled, *(call.name for call in later)}
+            later = [*(call for call in earlier.later if call.name not in replaced), *later]
+            cancelled = [*earlier.cancelled, *cancelled]
+        if not self._size:  # this is the second change
+            self._answers.update(earlier.answers)
+            self._repeated.update(earlier.repeated)
+        self._size = size
+        self._answers.update(change.answers)
+        self._repeated.update(change.repeated)
+        self.changes[0] = Change(
+            change.actor,
+            change.epoch,
+            earlier.read,
+            change.version,
+            change.state,
+            self._answers,
+            self._repeated,
+            later,
+            cancelled,
+        )
+        return True
+
+    def encode(self, room: int) -> bytes:
+        """Return the commit as a piece of an entry: concatenating messages merges them. No change joins it afterwards.
+
+        If it is larger than `room` bytes, its long answers are not kept. Raises SerializationError, also for a
+        single state that is larger.
+        """
+        if not self.data:
+            if self.is_single and (size := len(self.changes[0].state or b"")) > room:
+                raise SerializationError(f"the state has {size:,} bytes, and max_entry_bytes allows at most {room:,}")
+            data = self._write()
+            if len(data) > room and any(change.answers or change.repeated for change in self.changes):
+                self.changes = [
+                    replace(change, answers=_shortened(change.answers), repeated=_shortened(change.repeated))
+                    for change in self.changes
+                ]
+                data = self._write()
+            self.data = data
+        return self.data
+
+    def _write(self) -> bytes:
+        changes = [change_to_proto(change, actor) for change, actor in zip(self.changes, self.actors, strict=True)]
+        told = self.set
+        commit = lite.RecordsCommit(changes, told.transaction, told.result, told.begun)
+        if not told.nested:
+            return bytes(lite.RecordsEntry(commits=[commit]))
+        commit.nested = [lite.NestedTransaction(inner.id, inner.result, inner.begun) for inner in told.nested]
+        return bytes(lite.RecordsEntry(commits=[commit], version=2))
+
+
+def _size(change: Change) -> int:
+    """Return the most bytes that a change takes in an entry, without actor and state. Raises SerializationError."""
+    if not change.repeated and not change.later and not change.cancelled:  # for speed
+        size = 0
+        for call, answer in change.answers.items():
+            if not call.isascii() or not answer.isascii():
+                break
+            size += _PER_ANSWER + len(call) + len(answer)
+        else:
+            return size
+    return len(bytes(change_to_proto(replace(change, state=None), "")))
+
+
+def _shortened(answers: Mapping[str, str]) -> dict[str, str]:
+    return {call: answer if len(answer) <= _SHORT else _stand_in(call, answer) for call, answer in answers.items()}
+
+
+def _stand_in(call: str, answer: str) -> str:
+    """Return what a retry of the call gets instead of an answer that is too large to keep; see `Change.answers`."""
+    if answer.startswith("!"):
+        return "!\n" + answer.partition("\n")[2][:_SHORT]
+    if delivery_of(call) is not None:
+        return "null"  # nobody waits for it, and after a failure the scheduled call would run again
+    return (
+        f"!\nthe call has taken effect, but its reply was lost, and its result of {len(answer):,} characters was too "
+        "large to keep for a retry (max_entry_bytes)"
+    )
