@@ -1,4 +1,4 @@
-"""orbit-lite: the network layer of a distributed actor system, wire-compatible with Orbit-RS, in pure Python.
+"""Durable actors and transactions on a gRPC and Raft network layer, in pure Python, wire-compatible with Orbit-RS.
 
 Public names load on first use, so importing the package stays cheap.
 """

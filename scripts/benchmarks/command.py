@@ -1,7 +1,7 @@
 """Measure orbit-lite beside grpclib, grpc.aio, synchronous grpcio and a raw asyncio echo, in one run, interleaved.
 
-Every side of every contender is a process of its own. docs/contributing/performance.md, which `--markdown` writes,
-explains the figures. Use a quiet machine with at least two cores; load and spread are printed.
+Every side of every contender is a process of its own. docs/contributing/performance.md explains the figures, and
+`--markdown` renews its tables. Use a quiet machine with at least two cores; load and spread are printed.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
-from benchmarks import report
+from benchmarks import report, summary
 from benchmarks.actors import actors
 from benchmarks.balancing import balancing
 from benchmarks.codec import codec
@@ -82,10 +82,12 @@ def arguments() -> argparse.Namespace:
     add("--quick", action="store_true", help="one short repeat of everything: shows that it runs, not how fast")
     add("--json", type=Path, metavar="FILE", help="write all figures of all repeats")
     add("--svg", type=Path, metavar="FILE", help="write a plot")
-    add("--markdown", type=Path, metavar="FILE", help="write the tables; text outside of the marks stays")
+    add("--markdown", type=Path, metavar="FILE", help="renew the marked tables of this page")
     found = parser.parse_args()
     if found.repeats < 1 or found.seconds <= 0:
         parser.error("--repeats and --seconds must be positive")
+    if found.markdown and not found.markdown.is_file():
+        parser.error(f"--markdown: there is no page {found.markdown}")
     if unknown := sorted({*found.scenarios} - {*SCENARIOS}):
         parser.error(f"no scenario {', '.join(unknown)}: there are {', '.join(SCENARIOS)}")
     found.scenario = [*(found.scenario or ()), *found.scenarios]
@@ -149,7 +151,5 @@ def write(options: argparse.Namespace, run: Run, facts: report.Facts) -> None:
     if options.svg:
         options.svg.write_text(svg(run.results), encoding="utf-8")
     if options.markdown:
-        document: Path = options.markdown
-        plot = os.path.relpath(options.svg, document.parent) if options.svg else None
-        existing = document.read_text(encoding="utf-8") if document.exists() else ""
-        document.write_text(report.merged(existing, report.as_markdown(run, facts, plot)), encoding="utf-8")
+        page: Path = options.markdown
+        page.write_text(summary.renewed(page.read_text(encoding="utf-8"), run, facts.caption), encoding="utf-8")

@@ -1,4 +1,4 @@
-"""The figures as tables on a terminal, as Markdown and as JSON."""
+"""The figures as tables on a terminal, and as JSON."""
 
 from __future__ import annotations
 
@@ -140,6 +140,12 @@ class Facts:
             load_before=before,
             load_after=after,
         )
+
+    @property
+    def caption(self) -> str:
+        """The line below a table of the documentation."""
+        doubt = " **A quick run: not to be quoted.**" if self.quick else ""
+        return f"`{self.command}` on {self.machine}, {self.python}.{doubt}"
 
     def lines(self) -> Iterator[str]:
         packages = ", ".join(f"{name} {version}" for name, version in self.packages.items())
@@ -307,43 +313,6 @@ def table(console: Console, title: str, head: Row, body: Sequence[Row], caption:
 
 def text_columns(head: Row) -> int:
     return 1 if head is TARGET_HEADINGS else 2
-
-
-BEGIN, END = "<!-- scripts/bench writes from here -->", "<!-- to here -->"
-
-
-def merged(existing: str, written: str) -> str:
-    """Return the document with the part between the marks replaced, or a new document with only that part."""
-    before, found, rest = existing.partition(BEGIN)
-    _, closed, after = rest.partition(END)
-    if not (found and closed):
-        before, after = "# Performance\n\n", "\n"
-    return f"{before}{BEGIN}\n\n{written}\n{END}{after}"
-
-
-def as_markdown(run: Run, facts: Facts, plot: str | None) -> str:
-    """Return the whole report as Markdown. plot: the path of the SVG, relative to the document."""
-    parts = [f"Output of `{facts.command}`.", ""]
-    parts += [f"- {line}" for line in facts.lines()]
-    parts += ["", f"## {target_title(facts).capitalize()}", "", *grid(TARGET_HEADINGS, list(target_rows(run)))]
-    if plot is not None:
-        parts += ["", f"![Calls per second of all contenders]({plot})"]
-    for scenario in run.results.scenarios():
-        parts += ["", f"## {scenario.capitalize()}", ""]
-        if remarks := list(note_lines(run.results, scenario)):
-            parts += [*(f"- {remark}" for remark in remarks), ""]
-        parts += grid(headings(scenario), list(rows(run.results, scenario)))
-    if noisy := list(warnings(run.results)):
-        parts += ["", "## Noise", "", *(f"- {line}" for line in noisy)]
-    return "\n".join((*parts, ""))
-
-
-def grid(head: Row, body: Sequence[Row]) -> Iterator[str]:
-    texts = text_columns(head)
-    yield f"| {' | '.join(head)} |"
-    yield f"|{'|'.join('---' if index < texts else '---:' for index in range(len(head)))}|"
-    for row in body:
-        yield f"| {' | '.join(row)} |"
 
 
 def as_json(run: Run, facts: Facts) -> str:

@@ -41,17 +41,18 @@ nav:
   - Home: README.md
   - Tutorial: tutorial.md
   - How-to guides:
-      - Write programs:
+      - Write actors:
           - Actors: guides/actors.md
           - Test your actors: guides/testing.md
           - Databases and other clusters: guides/two-phase-commit.md
-          - State machines: guides/state-machines.md
+          - Simulated faults: guides/simulation.md
+      - Use the network layer:
           - The network layer: guides/network-layer.md
           - gRPC calls: guides/transport.md
           - Balancing and overload: guides/balancing.md
+          - State machines: guides/state-machines.md
           - The etcd client: guides/etcd-client.md
           - Protobuf messages: guides/codec.md
-          - Simulated faults: guides/simulation.md
       - Run a cluster:
           - Form a cluster: guides/form-a-cluster.md
           - systemd, Docker, Kubernetes: operations/README.md
@@ -72,6 +73,7 @@ nav:
           - Something is stuck: guides/stuck.md
           - Nodes or disks are lost: guides/recover.md
   - Reference:
+      - Glossary: glossary.md
       - Command line: reference/cli.md
       - Configuration: reference/configuration.md
       - Errors: reference/errors.md

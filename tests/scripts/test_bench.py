@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 from collections.abc import Sequence
 from itertools import islice
 from pathlib import Path
@@ -12,7 +13,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks import durable, durable_side, foreign, postgres, raft, raft_side, report, targets, works
+from benchmarks import durable, durable_side, foreign, postgres, raft, raft_side, report, summary, targets, works
 from benchmarks.load import turns
 from benchmarks.plot import svg
 from benchmarks.processes import Contender, halves
@@ -22,6 +23,7 @@ from benchmarks.run import Run
 OURS, REFERENCE = "orbit-lite", "grpc.aio"
 TINY = "tiny, 16 in flight"
 LOAD = (0.1, 0.1, 0.1)
+PAGE = Path(__file__).parents[2] / "docs/contributing/performance.md"
 
 
 def results(ours: Sequence[float], theirs: Sequence[float]) -> Results:
@@ -230,22 +232,31 @@ def test_a_plot_is_xml_with_a_bar_for_each_contender() -> None:
     assert [element.text for element in root.iter() if element.text in {OURS, REFERENCE}] == [OURS, REFERENCE]
 
 
-def test_the_markdown_has_targets_figures_and_remarks() -> None:
-    run = Run((Contender(OURS, OURS), Contender(REFERENCE, REFERENCE)), results=results([1500], [100]))
-    run.results.note("unary", OURS, "limits raised")
-    text = report.as_markdown(run, facts(run), "plot.svg")
-    assert "| tiny unary, 16 in flight, against grpc.aio | 10 × | 15 × | 15.00 | 15.00–15.00 | goal |" in text
-    assert "- orbit-lite: limits raised" in text
-    assert "(plot.svg)" in text
+def test_a_run_renews_the_tables_that_it_has_measured_and_nothing_else() -> None:
+    page = "Before.\n<!-- scripts/bench writes raft -->\nold\n<!-- to here -->\nAfter.\n"
+    other = "<!-- scripts/bench writes etcd -->\nkept\n<!-- to here -->\n"
+    run = Run((Contender(OURS, OURS), Contender(f"{OURS}, PyPy", OURS)))
+    for contender, speeds in ((OURS, (5503, 3540, 5845)), (f"{OURS}, PyPy", (2486,)), ("etcd", (10_460,))):
+        for speed in speeds:
+            run.results.add("raft", "64 in flight", contender, {"calls_per_s": speed})
+    table = (
+        "\n| figure | median | range | PyPy | beside |\n| --- | ---: | ---: | ---: | --- |\n"
+        "| puts/s, 64 in flight | 5,500 | 3,540–5,840 | 2,490 | etcd: 10,500 |\n\nBy a command.\n\n"
+    )
+    assert summary.renewed(page + other, run, "By a command.") == page.replace("old\n", table) + other
 
 
-def test_text_around_the_generated_part_stays() -> None:
-    first = report.merged("", "old")
-    edited = first.replace("# Performance", "# Performance\n\nBy hand.") + "More by hand.\n"
-    again = report.merged(edited, "new")
-    assert "By hand." in again
-    assert again.endswith("More by hand.\n")
-    assert "old" not in again
+def test_the_page_has_a_place_for_each_table() -> None:
+    assert sorted(re.findall(r"<!-- scripts/bench writes (\w+) -->", PAGE.read_text("utf-8"))) == sorted(summary.TABLES)
+
+
+def test_the_figures_of_the_readme_are_those_of_the_page() -> None:
+    readme = (PAGE.parents[2] / "README.md").read_text("utf-8").partition("## Speed")[2].partition("\n## ")[0]
+    measured = [{cell.strip() for cell in line.split("|")} for line in PAGE.read_text("utf-8").splitlines()]
+    _, _, *rows = (line for line in readme.splitlines() if line.startswith("|"))
+    assert rows
+    for row in rows:
+        assert any({cell.strip() for cell in row.split("|")} <= cells for cells in measured), row
 
 
 def test_noisy_figures_are_named() -> None:

@@ -1,0 +1,136 @@
+"""The tables of docs/contributing/performance.md: a few figures of each scenario. Pure.
+
+Each table stands between two marks of the page. A run replaces the tables whose scenarios it has all measured.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from benchmarks import actors, balancing, durable, etcd, memory, raft, shards, stream, telemetry, tls, unary
+from benchmarks.results import Results
+from benchmarks.run import OURS, REFERENCE, Run
+
+
+@dataclass(frozen=True, slots=True)
+class Figure:
+    """A row. peers: the contenders to show beside ours."""
+
+    text: str
+    scenario: str
+    case: object
+    metric: str = "calls_per_s"
+    peers: tuple[str, ...] = ()
+
+
+_GRPC, _RAY = (REFERENCE, "grpclib"), (actors.RAY,)
+_DIRECT, _ALONE, _WAITING, _, _FORWARDED = (case.text for case in actors.CASES)
+_DATABASE = (durable.ON_DATABASE,)
+
+TABLES = {
+    "calls": (
+        Figure("tiny gRPC calls/s", "unary", unary.case("tiny", 16), peers=_GRPC),
+        Figure("typical gRPC calls/s", "unary", unary.case("typical", 16), peers=_GRPC),
+        Figure("a tiny call alone, p50 in µs", "unary", unary.case("tiny", 1), "p50_us", _GRPC),
+        Figure("messages/s on one stream", "stream", stream.CASE, peers=_GRPC),
+        Figure(
+            "a typical message through the codec, µs", "codec", "typical", "all_us", ("betterproto", "protobuf upb")
+        ),
+        Figure("a server's memory per idle connection, KB", "memory", memory.CONNECTIONS, "kb", _GRPC),
+    ),
+    "actors": (
+        Figure("actor calls/s", "actors", _DIRECT, peers=_RAY),
+        Figure("actor calls/s of a method that awaits", "actors", _WAITING, peers=_RAY),
+        Figure("actor calls/s, each forwarded by another node", "actors", _FORWARDED),
+        Figure("an actor call alone, p50 in µs", "actors", _ALONE, "p50_us", _RAY),
+    ),
+    "durable": (
+        Figure("durable calls/s", "durable", durable.DIFFERENT),
+        Figure("durable calls/s of one actor", "durable", durable.ONE),
+        Figure("a durable call alone, p50 in µs", "durable", durable.ALONE, "p50_us"),
+        Figure("transactions/s across two nodes", "transactions", durable.UNIFORM, peers=(durable.POSTGRES,)),
+        Figure("transactions/s with 10 % on one hot actor", "transactions", durable.HOT, peers=(durable.POSTGRES,)),
+    ),
+    "raft": (
+        Figure("puts/s, 64 in flight", "raft", raft.case(64), peers=(raft.ETCD,)),
+        Figure("a put alone, p50 in µs", "raft", raft.case(1), "p50_us", (raft.ETCD,)),
+    ),
+    "state": (
+        Figure("durable calls/s on the Raft log", "state", durable.DIFFERENT, peers=_DATABASE),
+        Figure("transactions/s on the Raft log", "state", durable.UNIFORM, peers=_DATABASE),
+    ),
+    "shards": tuple(
+        Figure(f"{text}, {case.shards} shard{'s' * (case.shards > 1)}", "shards", case, metric)
+        for text, cases, metric in (
+            ("calls/s of a method that computes", shards.LONG, "calls_per_s"),
+            ("node's CPU per short call, µs", shards.SHORT, "server_us"),
+            ("node's CPU per durable call, µs", shards.DURABLE, "server_us"),
+            ("node's memory, MiB", shards.SHORT, "mib"),
+        )
+        for case in reversed(cases)
+    ),
+    "balancing": (
+        *(Figure(f"{case}: p99 in µs", "balancing", case, "p99_us") for case in (*balancing.CASES, balancing.KILLED)),
+        Figure(f"{balancing.KILLED}: lost calls", "balancing", balancing.KILLED, "lost"),
+    ),
+    "overhead": (
+        Figure("tiny calls/s with mutual TLS", "tls", tls.CALLS, peers=(REFERENCE,)),
+        Figure("new connections/s that resume a TLS session", "tls", tls.CONNECTIONS, peers=(REFERENCE,)),
+        Figure("new connections/s with a full handshake", "tls", tls.WHOLE, peers=(REFERENCE,)),
+        Figure("tiny calls/s without metrics", "telemetry", telemetry.OFF),
+        Figure("tiny calls/s with metrics", "telemetry", telemetry.METRICS),
+        Figure("tiny calls/s with metrics, 1 % traced", "telemetry", telemetry.TRACES),
+    ),
+    "etcd": (
+        Figure("client's CPU per put, 64 in flight, µs", "etcd", "put, 64 in flight", "client_us", (etcd.PEER,)),
+        Figure("client's CPU per put alone, µs", "etcd", "put, 1 in flight", "client_us", (etcd.PEER,)),
+        Figure("events/s of a watch that replays history", "etcd", etcd.WATCH, peers=(etcd.PEER,)),
+    ),
+}
+
+_MARKED = re.compile(r"(<!-- scripts/bench writes (\w+) -->\n).*?(<!-- to here -->)", re.DOTALL)
+
+
+def renewed(page: str, run: Run, caption: str) -> str:
+    """Return the page with the tables of this run. caption: the command and the machine."""
+
+    def replace(marked: re.Match[str]) -> str:
+        figures = TABLES[marked[2]]
+        if not {figure.scenario for figure in figures} <= {key.scenario for key in run.results.values}:
+            return marked[0]
+        others = [each.name for each in run.of_kind(OURS) if each.name != OURS]
+        rows = "".join(f"| {' | '.join(row)} |\n" for row in _rows(figures, run.results, others))
+        return f"{marked[1]}\n{rows}\n{caption}\n\n{marked[3]}"
+
+    return _MARKED.sub(replace, page)
+
+
+def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) -> Iterator[list[str]]:
+    """Yield the heading, its rule, and the figures. others: orbit-lite on further interpreters."""
+
+    def medians(figure: Figure, contenders: Sequence[str]) -> Iterator[tuple[str, str]]:
+        for name in contenders:
+            if found := results.spread(figure.scenario, str(figure.case), name, figure.metric):
+                yield name, _rounded(found.median)
+
+    compares = any(figure.peers for figure in figures)
+    yield ["figure", "median", "range", *(name.removeprefix(f"{OURS}, ") for name in others), *["beside"] * compares]
+    yield ["---", *["---:"] * (2 + len(others)), *["---"] * compares]
+    for figure in figures:
+        if ours := results.spread(figure.scenario, str(figure.case), OURS, figure.metric):
+            elsewhere = dict(medians(figure, others))
+            yield [
+                figure.text,
+                _rounded(ours.median),
+                f"{_rounded(ours.low)}–{_rounded(ours.high)}",
+                *(elsewhere.get(name, "") for name in others),
+                *[", ".join(f"{name}: {median}" for name, median in medians(figure, figure.peers))] * compares,
+            ]
+
+
+def _rounded(value: float) -> str:
+    """Return three significant digits: repeats differ by more than that."""
+    value = float(f"{value:.3g}")
+    return f"{value:,.0f}" if value >= 100 else f"{value:g}"
