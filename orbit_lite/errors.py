@@ -343,6 +343,10 @@ class TransactionAborted(ClusterError):
     code = Status.ABORTED
     orb_code = "ORB-1310"
 
+    def complete(self) -> None:
+        if self.executed is Executed.YES:  # the default of its status, if the peer has not said more
+            self.executed = Executed.MAYBE
+
 
 class TransactionInDoubt(ClusterError):
     """The cluster became unreachable during a transaction's commit. Look up its outcome by id."""

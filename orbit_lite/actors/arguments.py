@@ -14,6 +14,7 @@ from typing import TypeGuard
 
 from orbit_lite.errors import Executed, SerializationError, quote
 from orbit_lite.model import Json, JsonText
+from orbit_lite.model._limits import DEEPEST_VALUE
 from orbit_lite.model.json import parse_strictly, write_json
 
 __all__ = [
@@ -29,9 +30,7 @@ __all__ = [
 _WRAPPER = frozenset({"value", "type_name"})
 _TYPE_NAME = "dynamic"
 
-#: Levels of nesting that a value may have. Orbit-RS reads with serde_json, which stops at 128; the array and the
-#: wrapper take two of them.
-MAX_DEPTH = 120
+MAX_DEPTH = DEEPEST_VALUE
 #: Python writes no integer of more than 4300 digits (sys.set_int_max_str_digits).
 MAX_INTEGER_BITS = 14_000
 

@@ -69,7 +69,8 @@ class TransportConfig(Config):
     """Time to answer a PING before the connection is closed; None = 20 s (gRFC A8)."""
 
     max_message_size: int = size(16 * MIB, 1, LARGEST_MESSAGE)
-    """Largest message in bytes, in both directions. Orbit-RS receives at most 4 MiB outside its TransactionService."""
+    """Largest message in bytes, in both directions, except for the results of actors. Orbit-RS receives at most 4 MiB
+    outside its TransactionService."""
 
     retry_attempts: int = whole(3, 0, 100)
     """Retries of a failed call: 3 means at most 4 attempts. 0 = no retries. Unless this is 0, actor calls get
@@ -207,7 +208,7 @@ class ServerConfig(Config):
     """Settings of a server."""
 
     max_message_size: int = size(16 * MIB, 1, LARGEST_MESSAGE)
-    """Largest message in bytes, in both directions."""
+    """Largest message in bytes, in both directions, except for the results of actors."""
 
     max_concurrent_streams: int = whole(256, 1, (1 << 31) - 1)
     """Calls that run at once on one connection. The server refuses further ones, which are safe to retry. Go allows

@@ -146,7 +146,7 @@ class ClientCall(Generic[Q, R]):
     def _reader(self) -> MessageReader:
         stream = self._stream
         encoding = IDENTITY if stream is None or stream.head is None else encoding_of(stream.head)
-        reader = MessageReader(self._caller.target.max_reply_size, encoding)
+        reader = MessageReader(self._caller.target.largest_reply(self.method.path), encoding)
         if FAST and self.method.server_streaming:
             self._ready = reader.ready
         return reader
@@ -504,7 +504,9 @@ class ClientCall(Generic[Q, R]):
             if not data:
                 return None
             self._reader.feed(data)
-        return await stream.unpack(message, self._caller.target.max_reply_size) if self._reader.is_packed else message
+        if self._reader.is_packed:
+            return await stream.unpack(message, self._caller.target.largest_reply(self.method.path))
+        return message
 
     def __aiter__(self) -> AsyncIterator[R]:
         return self

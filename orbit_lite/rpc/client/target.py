@@ -13,8 +13,9 @@ from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.timers import Timers
 from orbit_lite.rpc.method import UNARY, Method, method_of
-from orbit_lite.rpc.rpc_config import TransportConfig, check_compression
+from orbit_lite.rpc.rpc_config import LARGEST_MESSAGE, TransportConfig, check_compression
 from orbit_lite.rpc.tracing import CallTracing
+from orbit_lite.rpc.wire._results import RESULT_PATHS
 from orbit_lite.rpc.wire.framing import framer
 from orbit_lite.rpc.wire.headers import RequestHeads
 from orbit_lite.rpc.wire.serialization import decoder, encoder
@@ -70,6 +71,7 @@ class Target:
         self.endpoint = endpoint
         self.tracing = tracing
         self.max_request_size = self.max_reply_size = config.max_message_size
+        self._max_result_size = LARGEST_MESSAGE
         self.packed = check_compression(compression) is not None
         self.interceptors = tuple(interceptors)
         self.wait_for_ready = wait_for_ready
@@ -92,7 +94,12 @@ class Target:
                 target.max_request_size = min(request, self.max_request_size)
             if reply is not None:
                 target.max_reply_size = min(reply, self.max_reply_size)
+                target._max_result_size = min(reply, self._max_result_size)
         return target
+
+    def largest_reply(self, path: str) -> int:
+        """Return the most bytes of a method's reply. Fast paths take those up to `max_reply_size`."""
+        return self._max_result_size if path in RESULT_PATHS else self.max_reply_size
 
     def method(self, path: str, request_type: type, reply_type: type[R]) -> UnaryMethod[R]:
         """Return a unary method. Keeps the latest types for each path, since they hardly ever change."""

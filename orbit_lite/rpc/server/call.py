@@ -22,9 +22,18 @@ from orbit_lite.rpc.context import CallContext, Peer
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.method import Method
+from orbit_lite.rpc.rpc_config import LARGEST_MESSAGE
 from orbit_lite.rpc.server.intake import Intake
 from orbit_lite.rpc.tls import Caller
-from orbit_lite.rpc.wire.errors import Cancelled, Internal, ResourceExhausted, StatusReply
+from orbit_lite.rpc.wire._results import RESULT_PATHS
+from orbit_lite.rpc.wire.errors import (
+    EXECUTED_METADATA,
+    RETRYABLE_METADATA,
+    Cancelled,
+    Internal,
+    ResourceExhausted,
+    StatusReply,
+)
 from orbit_lite.rpc.wire.framing import MessageReader, framer
 from orbit_lite.rpc.wire.headers import (
     OK,
@@ -75,17 +84,18 @@ class ServedMethod:
     def __init__(self, method: Method, max_size: int, *, packed: bool, stats: MethodStats | None = None) -> None:
         self.method = method
         self.stats = stats
-        #: Largest message in bytes, in both directions.
+        #: Largest message in bytes, in both directions, except for the results of actors.
         self.max_size = max_size
         self.decode: Callable[[bytes], Any] = decoder(method.request_type)
         write, record = encoder(method.reply_type), None
         if stats is not None:
             self.decode = _measured(self.decode, stats.requests)
             record = stats.replies.new.append
+        largest = LARGEST_MESSAGE if method.path in RESULT_PATHS else max_size
         #: Encodes a reply and adds its prefix.
-        self.frame: Callable[[object], bytes] = framer(write, max_size, record=record)
+        self.frame: Callable[[object], bytes] = framer(write, largest, record=record)
         #: The same for callers that accept compressed messages, or None if this server does not compress.
-        self.frame_packed = framer(write, max_size, packed=True, record=record) if packed else None
+        self.frame_packed = framer(write, largest, packed=True, record=record) if packed else None
 
     def sort_in(self) -> None:
         """Sort the recorded sizes into their buckets if there are many. A stream calls this every few messages."""
@@ -294,10 +304,14 @@ class ServerCall(Generic[Q, R]):
         await self.stream.share()
         try:
             message = await self._intake.next()
+            if message is not None and self._reader.is_packed:
+                return await self.stream.unpack(message, self._served.max_size)
         except _BROKEN as error:
             raise self._over() from error
-        if message is not None and self._reader.is_packed:
-            return await self.stream.unpack(message, self._served.max_size)
+        except ResourceExhausted as error:
+            if not error.retryable and not self.method.client_streaming:  # the only request is too large
+                error.metadata = (EXECUTED_METADATA, "no"), (RETRYABLE_METADATA, "false")
+            raise
         return message
 
     def __aiter__(self) -> AsyncIterator[Q]:

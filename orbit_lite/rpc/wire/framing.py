@@ -30,7 +30,8 @@ def frame_message(message: bytes, max_size: int, *, packed: bool = False) -> byt
     """
     if len(message) > max_size:
         raise ResourceExhausted(
-            f"message of {len(message)} bytes is larger than the limit of {max_size} bytes for sending",
+            f"message of {len(message)} bytes is larger than the limit of {max_size} bytes for sending "
+            "(max_message_size)",
             executed=Executed.NO,
             retryable=False,
         )
@@ -149,7 +150,8 @@ class MessageReader:
             raise Internal(f"received message {problem}")
         if size > self._max_size:
             raise ResourceExhausted(
-                f"received message of {size} bytes is larger than the limit of {self._max_size} bytes",
+                f"received message of {size} bytes is larger than the limit of {self._max_size} bytes "
+                "(max_message_size)",
                 retryable=False,
             )
         if self._held < self._wanted:

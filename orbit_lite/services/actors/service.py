@@ -15,6 +15,7 @@ from typing import Any, Protocol, cast
 from orbit_lite.converters.actors import read_call, read_short, write_result
 from orbit_lite.errors import ConversionError, DrainingError, OrbitError
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassingHandler
+from orbit_lite.model._limits import LONGEST_CALL_ID
 from orbit_lite.rpc import Internal, Metadata, ServerCall, current_call, current_deadline, current_metadata
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
@@ -23,9 +24,6 @@ from orbit_lite.services.callers import AllowCall, caller_metadata, check_invoca
 from orbit_proto.orbit import lite
 
 __all__ = ["ActorsService", "for_caller"]
-
-#: Maximum length of a call's id: durable actors remember it for minutes.
-_LONGEST_ID = 1_024
 
 
 class Passage(Protocol):
@@ -150,8 +148,8 @@ class ActorsService(lite.ActorsBase):
             raise DrainingError(f"node {self.node_id} takes no new calls")
         request, attempts = read_call(data)
         check_invocation(request, self._allow)
-        if len(request.call_id) > _LONGEST_ID:
-            raise ConversionError("call_id", f"at most {_LONGEST_ID} characters are allowed")
+        if len(request.call_id) > LONGEST_CALL_ID:
+            raise ConversionError("call_id", f"at most {LONGEST_CALL_ID} characters are allowed")
         return request, attempts
 
     def _pass_on(self, call: bytes, node_id: NodeId, attempts: int, timeout: float) -> Coroutine[Any, Any, bytes]:
