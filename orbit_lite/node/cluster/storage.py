@@ -79,7 +79,7 @@ class RaftStorage:
             # The directory's clock also runs while no records change, but only if the directory is in the log.
             clock=lambda: max(raft.directory.now_ms, machine.advance_clock()),
             max_bytes=node.config.consensus.max_entry_bytes,
-            read=raft.consensus.read,
+            read=lambda seconds: raft.consensus.read(timeout=seconds),
             is_in_doubt=raft.decisions.is_in_doubt,
         )
         self.kept = RecordsAdministration(records, machine)
