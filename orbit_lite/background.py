@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Coroutine
+import os
+from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
 from typing import Any
 
-__all__ = ["Tasks", "report_failure", "spawn"]
+__all__ = ["Tasks", "in_forked_child", "report_failure", "spawn"]
 
 
 def spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
@@ -26,6 +27,12 @@ def report_failure(task: asyncio.Task[Any]) -> None:
     """Log the error that ended a task, if any. Pass this to `add_done_callback` of each task that nobody awaits."""
     if not task.cancelled() and (error := task.exception()) is not None:
         logging.getLogger("orbit_lite").error("%s failed", task.get_name(), exc_info=error)
+
+
+def in_forked_child(reset: Callable[[], object]) -> None:
+    """Call a function in the child after each fork: the parent's tasks and threads do not run there."""
+    if hasattr(os, "register_at_fork"):  # Windows does not fork
+        os.register_at_fork(after_in_child=reset)
 
 
 class Tasks:

@@ -20,6 +20,7 @@ from time import monotonic
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from orbit_lite.actors._home_loop import HomeLoop
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.arguments import hold_arguments, json_copy, parse_result, render_arguments, render_json
 from orbit_lite.actors.at_once import AtOnce
@@ -152,6 +153,7 @@ class ActorSystem:
         )
         self._seeker = Seeker(node_id, registry, self._tenancy, self._population, self._in_flight)
         self._ids = call_ids()
+        self._home: HomeLoop | None = None
         self._sweeper: asyncio.Task[None] | None = None
         self._is_draining = False
         self._gate: asyncio.Event | None = None
@@ -174,6 +176,9 @@ class ActorSystem:
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> Json:
         """Call an actor, here or on another node. See `ActorCaller`."""
+        if (home := self._home) is not None and home.is_elsewhere():
+            limit = self._time_limit(reference.addressable_type) if timeout is None else timeout
+            return await home.run(partial(self.invoke, reference, method, args, timeout=timeout), limit)
         run = current_run.get()
         if run is not None and run.owner is self and not run.is_over:
             return await run.invoke(reference, method, args, timeout=timeout)
@@ -229,6 +234,8 @@ class ActorSystem:
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> AsyncGenerator[Json, None]:
         """Call a method that is an async generator, here or on another node. See `ActorCaller`."""
+        if (home := self._home) is not None and home.is_elsewhere():
+            raise home.refusal("a node streams only to its own event loop")
         refuse_stream(self, reference, method)
         call = self._call(self._cells.get(reference), reference, method, hold_arguments(args), timeout)
         # In a task of its own, so that the time limit ends the method even while nobody asks for the next value.
@@ -478,6 +485,9 @@ class ActorSystem:
         timeout: float | None = None,
     ) -> _Result:
         """Run a function as a transaction. See `ActorCaller`."""
+        if (home := self._home) is not None and home.is_elsewhere():
+            limit = self.config.invocation_timeout if timeout is None else timeout
+            return await home.run(partial(self.run_transaction, function, args, id=id, timeout=timeout), limit)
         run = current_run.get()
         if run is not None and run.owner is self and not run.is_over:
             return await join_run(run, function, args)
@@ -493,6 +503,8 @@ class ActorSystem:
 
     async def outcome(self, id: str) -> Outcome:
         """Return how a transaction ended. See `ActorCaller`."""
+        if (home := self._home) is not None and home.is_elsewhere():
+            return await home.run(partial(self.outcome, id), self.config.invocation_timeout)
         return await self.transactions.outcome(id)
 
     async def _call_in_transaction(self, request: InvocationRequest, timeout: float | None) -> JsonText:
@@ -546,7 +558,8 @@ class ActorSystem:
     # ------------------------------------------------------------ ending actors
 
     async def start(self) -> None:
-        """Start the sweep for idle actors."""
+        """Start the sweep for idle actors. From now on, calls from other event loops run in this one."""
+        self._home = HomeLoop()
         if self._sweeper is None and not self._is_draining:
             self._sweeper = asyncio.create_task(self._sweep(), name=f"sweep actors of {self.node_id}")
 

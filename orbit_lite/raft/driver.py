@@ -107,6 +107,7 @@ class Driver:
         self._turn: asyncio.Handle | None = None
         self._is_in_turn = False
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_due = 0.0  # uvloop's timers lack `when` if they are due at once
         self._jobs: set[asyncio.Task[Any]] = set()
         self._stopping: asyncio.Task[None] | None = None
 
@@ -297,12 +298,12 @@ class Driver:
             return
         due = self.core.next_deadline
         timer = self._timer
-        if timer is not None and timer.when() > due:
+        if timer is not None and self._timer_due > due:
             timer.cancel()
             timer = None
         if timer is None:
             # A timer that fires too early only checks again: cheaper than a new timer for each heartbeat.
-            self._timer = self.loop.call_at(due, self._time_is_up, context=self._context)
+            self._timer, self._timer_due = self.loop.call_at(due, self._time_is_up, context=self._context), due
 
     def _time_is_up(self) -> None:
         self._timer = None

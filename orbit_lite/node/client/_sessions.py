@@ -15,10 +15,10 @@ from weakref import WeakSet, WeakValueDictionary
 
 from orbit_lite.actors.calls import call_ids
 from orbit_lite.actors.transactions.running import current_run
-from orbit_lite.background import Tasks, spawn
+from orbit_lite.background import Tasks, in_forked_child, spawn
 from orbit_lite.errors import ConnectError
 from orbit_lite.node.client.nodes import Nodes
-from orbit_lite.rpc.client._loops import before_close, in_forked_child
+from orbit_lite.rpc.client._loops import before_close
 from orbit_lite.services.actors.shards import Probes
 from orbit_lite.services.transactions.attendance import Attendance
 

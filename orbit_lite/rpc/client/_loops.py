@@ -7,13 +7,14 @@ asyncio has no hook for that, so this module wraps the `close` method of each lo
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from weakref import WeakSet
 
-__all__ = ["before_close", "in_forked_child"]
+from orbit_lite.background import in_forked_child
+
+__all__ = ["before_close"]
 
 
 def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]) -> Callable[[], object]:
@@ -28,12 +29,6 @@ def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[
             loop.close = hook  # type: ignore[method-assign]
     hook.closers[close] = None
     return partial(hook.closers.pop, close, None)
-
-
-def in_forked_child(reset: Callable[[], object]) -> None:
-    """Call a function in the child after each fork."""
-    if hasattr(os, "register_at_fork"):  # Windows does not fork
-        os.register_at_fork(after_in_child=reset)
 
 
 class _Hook:

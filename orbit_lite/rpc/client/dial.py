@@ -147,7 +147,7 @@ def _reason(error: Exception) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the server's certificate is not trusted here: {error.verify_message}"
     text = str(error) or type(error).__name__
-    numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\] Connect call failed", text))  # one for each address
+    numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\] Connect", text))  # one for each address
     return ", ".join(os.strerror(int(number)) for number in numbers) or text
 
 

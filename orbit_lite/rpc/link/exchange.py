@@ -28,7 +28,7 @@ _PREFIX_SIZE = PREFIX.size
 class Exchange(Wakeup):
     """Await it once. If it has a `reply` then, the connection has forgotten it. If not, continue with `stream`.
 
-    expires: when to reset it, in the loop's time. max_size: most bytes of a reply.
+    expires: when to reset it, in monotonic seconds. max_size: most bytes of a reply.
     """
 
     __slots__ = ("_connection", "_id", "_stream", "expires", "max_size", "reply", "tail", "ticket")

@@ -105,7 +105,7 @@ class KeepAlive:
     def _due(self, connection: Watched, now: float) -> float:
         """Test a connection, doubt it, or give it up, if it is time. Return when to check it again."""
         asked = connection.pinged_at
-        if asked is not None and connection.last_received <= asked:
+        if asked is not None and connection.last_received < asked:  # uvloop's clock counts whole milliseconds
             if connection.gives_up_at <= now:
                 connection.give_up(f"the peer did not answer a PING within {connection.gives_up_at - asked:g} s")
                 return math.inf

@@ -3,6 +3,8 @@
 Nearly every call has a deadline and nearly none reaches it. So setting and cancelling one must cost next to nothing: an
 entry in a dictionary instead of two operations on the loop's heap.
 
+Times are those of `time.monotonic`, like a Deadline's. A loop's clock may differ: uvloop's does on macOS after a sleep.
+
 The loop's own timers run in empty contexts. Otherwise a timer that is set inside a handler would keep that handler's
 context variables, including its call, until it fires, long after the call has ended.
 """
@@ -13,6 +15,7 @@ import asyncio
 import math
 from collections.abc import Callable, Iterable
 from contextvars import Context
+from time import monotonic
 from typing import Protocol
 
 __all__ = ["Expiry", "Timer", "Timers"]
@@ -65,7 +68,7 @@ class Timers:
         return sum(len(bucket) for bucket in self._buckets.values())
 
     def start(self, when: float, callback: Callable[[], object]) -> Timer:
-        """Call `callback` once, at `when` in the loop's time or up to TICK later. Returns the timer, to cancel it."""
+        """Call `callback` once, at the monotonic time `when` or up to TICK later. Returns the timer, to cancel it."""
         key = int(when / TICK) + 1
         bucket = self._buckets.get(key)
         if bucket is None:
@@ -80,7 +83,7 @@ class Timers:
         """Remove an empty bucket; timers call this."""
         del self._buckets[key]
         handle = self._handle
-        if not self._buckets and handle is not None and handle.when() > self.loop.time() + _SOON:
+        if not self._buckets and handle is not None and self._next * TICK > monotonic() + _SOON:
             handle.cancel()
             self._handle = None
 
@@ -88,11 +91,11 @@ class Timers:
         if self._handle is not None:
             self._handle.cancel()
         self._next = key
-        self._handle = self.loop.call_at(key * TICK, self._fire, context=Context())
+        self._handle = self.loop.call_later(key * TICK - monotonic(), self._fire, context=Context())
 
     def _fire(self) -> None:
         self._handle = None
-        now = self.loop.time() / TICK
+        now = monotonic() / TICK
         due = sorted(key for key in self._buckets if key <= now)
         for key in due:
             bucket = self._buckets.pop(key)
@@ -104,7 +107,7 @@ class Timers:
 
 
 class Expiring(Protocol):
-    """Something with a deadline. expires: a loop time, None = never. `expire` is called after that."""
+    """Something with a deadline. expires: a monotonic time, None = never. `expire` is called after that."""
 
     expires: float | None
 
@@ -135,7 +138,7 @@ class Expiry:
     def _look_at(self, when: float) -> None:
         self.stop()
         self.earliest = when
-        self._handle = self._loop.call_at(when + TICK, self._look, context=Context())
+        self._handle = self._loop.call_later(when + TICK - monotonic(), self._look, context=Context())
 
     def stop(self) -> None:
         """Cancel the timer: nothing expires any more."""
@@ -146,7 +149,7 @@ class Expiry:
 
     def _look(self) -> None:
         self.stop()
-        now = self._loop.time()
+        now = monotonic()
         still_open = list(self._open())
         earliest = math.inf
         for one in still_open:

@@ -77,6 +77,17 @@ def test_any_sign_of_life_is_an_answer() -> None:
     run(scenario())
 
 
+def test_an_answer_counts_that_arrives_before_the_clock_moves_on() -> None:
+    async def scenario() -> None:
+        keep_alive(watched := Watched())
+        await asyncio.sleep(31.0)
+        watched.last_received = watched.pinged_at
+        await asyncio.sleep(20.0)
+        assert watched.told == [("ping", 30.0)]
+
+    run(scenario())
+
+
 def test_a_call_that_waits_is_reason_enough_for_an_early_ping_and_then_for_doubt() -> None:
     """A partition is noticed after three seconds; a peer that is only busy has as much time as without a PING."""
 

@@ -7,6 +7,7 @@ import contextvars
 import gc
 import weakref
 from functools import partial
+from time import monotonic
 
 from orbit_lite.rpc.link.timers import TICK, Expiry, Timers
 
@@ -15,10 +16,10 @@ async def test_they_fire_in_order_never_early_and_once() -> None:
     loop = asyncio.get_running_loop()
     timers = Timers(loop)
     fired: list[tuple[float, float]] = []
-    start = loop.time()
+    start = monotonic()
 
     def fire(delay: float) -> None:
-        fired.append((delay, loop.time() - start))
+        fired.append((delay, monotonic() - start))
 
     for delay in (0.05, 0.0, 0.02):
         timers.start(start + delay, partial(fire, delay))
@@ -38,9 +39,9 @@ async def test_what_was_cancelled_is_not_called_also_when_it_is_due() -> None:
         first.cancel()
         third.cancel()
 
-    first = timers.start(loop.time() + 0.01, lambda: fired.append("first"))
-    second = timers.start(loop.time() + 0.01, second_fires)
-    third = timers.start(loop.time() + 0.05, lambda: fired.append("third"))
+    first = timers.start(monotonic() + 0.01, lambda: fired.append("first"))
+    second = timers.start(monotonic() + 0.01, second_fires)
+    third = timers.start(monotonic() + 0.05, lambda: fired.append("third"))
     first.cancel()
     first.cancel()
     await asyncio.sleep(0.01 + 10 * TICK)
@@ -51,8 +52,8 @@ async def test_what_was_cancelled_is_not_called_also_when_it_is_due() -> None:
 async def test_an_earlier_one_is_not_kept_waiting_by_a_later_one() -> None:
     loop = asyncio.get_running_loop()
     timers, fired = Timers(loop), asyncio.Event()
-    late = timers.start(loop.time() + 1000, lambda: None)
-    timers.start(loop.time() + 0.01, fired.set)
+    late = timers.start(monotonic() + 1000, lambda: None)
+    timers.start(monotonic() + 0.01, fired.set)
     await asyncio.wait_for(fired.wait(), 5)
     late.cancel()
 
@@ -61,7 +62,7 @@ async def test_far_ones_leave_nothing_in_the_loop() -> None:
     loop = asyncio.get_running_loop()
     timers = Timers(loop)
     for _ in range(1000):
-        timers.start(loop.time() + 3e8, lambda: None).cancel()
+        timers.start(monotonic() + 3e8, lambda: None).cancel()
     assert len(timers) == 0
     scheduled = getattr(loop, "_scheduled", [])  # asyncio's own list; other loops have none to look at
     assert not [handle for handle in scheduled if not handle.cancelled() and handle.when() > loop.time() + 1000]
@@ -81,8 +82,8 @@ async def test_a_timer_does_not_keep_the_context_that_set_it() -> None:
 
     async def handler() -> weakref.ref[Something]:
         _of_a_handler.set(Something())
-        timers.start(loop.time() + 30.0, lambda: None)
-        expiry.add(loan, loop.time() + 30.0)
+        timers.start(monotonic() + 30.0, lambda: None)
+        expiry.add(loan, monotonic() + 30.0)
         kept = _of_a_handler.get()
         assert kept is not None
         return weakref.ref(kept)
@@ -104,14 +105,14 @@ class Loan:
         self.expired: list[float] = []
 
     def expire(self) -> None:
-        self.expired.append(asyncio.get_running_loop().time())
+        self.expired.append(monotonic())
 
 
 async def test_open_objects_expire_once_and_never_early_in_any_order_of_deadlines() -> None:
     loop = asyncio.get_running_loop()
     loans = [Loan() for _ in range(3)]
     expiry = Expiry(loop, lambda: loans)
-    start = loop.time()
+    start = monotonic()
     for loan, delay in zip(loans, (0.06, 0.0, 0.03), strict=True):
         expiry.add(loan, start + delay)
     await asyncio.sleep(0.15)
@@ -125,7 +126,7 @@ async def test_closed_objects_and_those_without_a_deadline_do_not_expire() -> No
     open_now = [gone, free, late]
     expiry = Expiry(loop, lambda: open_now)
     for loan in (gone, free, late):
-        expiry.add(loan, loop.time())
+        expiry.add(loan, monotonic())
     open_now.remove(gone)
     free.expires = None
     await asyncio.sleep(3 * TICK)
@@ -136,7 +137,7 @@ async def test_nothing_expires_after_the_end() -> None:
     loop = asyncio.get_running_loop()
     loan = Loan()
     expiry = Expiry(loop, lambda: [loan])
-    expiry.add(loan, loop.time())
+    expiry.add(loan, monotonic())
     expiry.stop()
     await asyncio.sleep(3 * TICK)
     assert not loan.expired
