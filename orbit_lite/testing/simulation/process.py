@@ -7,6 +7,7 @@ others go on.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import math
 import random
@@ -15,6 +16,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Protocol
 from unittest.mock import patch
 
@@ -30,10 +32,22 @@ _BEGIN = 1_800_000_000
 _LAST_ROUNDS = 20
 
 
+class _Task(asyncio.Task[Any]):
+    """A task whose hash is its number, not its address: a TaskGroup cancels its tasks in the order of a set."""
+
+    def __init__(self, numbers: Iterator[int], loop: asyncio.AbstractEventLoop, work: Any, **options: Any) -> None:
+        self._number = next(numbers)
+        super().__init__(work, loop=loop, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
 class _Loop(VirtualTimeLoop):
     def __init__(self, world: World) -> None:
         self._world = world
         super().__init__()
+        self.set_task_factory(partial(_Task, itertools.count()))
 
     def time(self) -> float:
         return self._world.now
@@ -149,24 +163,25 @@ def repeatable(world: _Seeded) -> Iterator[None]:
 class _Defects(logging.Handler):
     """Reports a logged error as a broken rule, unless a peer or a fault can cause it."""
 
-    def __init__(self, broken: list[Violation], world: World) -> None:
+    def __init__(self, broken: list[Violation], world: World, expected: tuple[type[BaseException], ...]) -> None:
         super().__init__(logging.ERROR)
+        self._expected: tuple[type[BaseException], ...] = (OrbitError, *expected)
         self._broken = broken
         self._world = world
 
     def emit(self, record: logging.LogRecord) -> None:
         error = record.exc_info[1] if record.exc_info else None
-        if error is not None and (not isinstance(error, OrbitError) or type(error).__name__ == "InternalError"):
+        if error is not None and (not isinstance(error, self._expected) or type(error).__name__ == "InternalError"):
             problem = f"{record.getMessage()}: {type(error).__name__}: {error}"
             self._broken.append(Violation("no crash", problem, time=self._world.now))
 
 
 @contextmanager
-def quiet(broken: list[Violation], world: World) -> Iterator[None]:
-    """Keep the nodes' log to ourselves, and look for defects in it."""
+def quiet(broken: list[Violation], world: World, expected: tuple[type[BaseException], ...] = ()) -> Iterator[None]:
+    """Keep the nodes' log to ourselves, and look for defects in it. expected: errors that actors raise on purpose."""
     log, asyncios = logging.getLogger("orbit_lite"), logging.getLogger("asyncio")
     before = [(logger, logger.level, logger.propagate) for logger in (log, asyncios)]
-    defects = _Defects(broken, world)
+    defects = _Defects(broken, world, expected)
     for logger in (log, asyncios):
         logger.addHandler(defects)
         logger.setLevel(logging.ERROR)

@@ -8,7 +8,9 @@ from __future__ import annotations
 import contextvars
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import replace
+from functools import partial
 from typing import Any, TypeVar
 
 from orbit_lite.actors import ActorRegistry, ActorSystem
@@ -27,6 +29,7 @@ from orbit_lite.model import (
     NodeId,
     NodeInfo,
     NodeStatus,
+    Sink,
     Trail,
     TransactionContext,
     TransactionMessage,
@@ -34,13 +37,13 @@ from orbit_lite.model import (
 )
 from orbit_lite.node.cluster.home_watch import HomeWatch
 from orbit_lite.records import ACTORS, ActorResource, Deliveries, HoldingJournal, RecordsMachine
-from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
+from orbit_lite.services.actors.service import for_caller
 from orbit_lite.testing.simulation.actors.log import Log, Replica
-from orbit_lite.testing.simulation.actors.network import Carried, Network
+from orbit_lite.testing.simulation.actors.network import Carried, Host, Network
 from orbit_lite.testing.simulation.process import Process
 from orbit_lite.transactions import DECISIONS, CommitOwn, DecisionMachine, Resource, TwoPhaseCommit
 
-__all__ = ["Member", "call_actor"]
+__all__ = ["Member", "call_actor", "stream_actor"]
 
 _Result = TypeVar("_Result")
 
@@ -55,9 +58,30 @@ async def call_actor(member: Member, request: InvocationRequest, attempts: int, 
     try:
         return await member.system.handle(request, source=None, attempts=attempts, timeout=timeout)
     except OrbitError as error:
-        error.peer = None
-        error.metadata = ((EXECUTED_METADATA, error.executed.value),)
-        raise
+        raise for_caller(error)  # noqa: B904  # it is the same error
+
+
+def stream_actor(
+    network: Network[Member], source: Host, node_id: NodeId, request: InvocationRequest, timeout: float
+) -> AsyncGenerator[JsonText, None]:
+    """Call a streaming method through a node, and yield its values."""
+
+    async def serve(member: Member, sink: Sink, attempts: int = 0) -> JsonText:
+        async def forward(home: NodeId, attempts: int, left: float) -> JsonText:
+            values = network.stream(member, home, partial(serve, attempts=attempts), timeout=left)
+            async with aclosing(values):
+                async for value in values:
+                    await sink(value)
+            return ""
+
+        try:
+            return await member.system.handle(
+                request, source=None, attempts=attempts, timeout=timeout, pass_on=forward, sink=sink
+            )
+        except OrbitError as error:
+            raise for_caller(error)  # noqa: B904  # it is the same error
+
+    return network.stream(source, node_id, serve, timeout=timeout)
 
 
 class Calls:
@@ -79,7 +103,7 @@ class Calls:
 
     def stream(self, node_id: NodeId, request: InvocationRequest, *, timeout: float) -> AsyncGenerator[JsonText, None]:
         """See OtherNodes."""
-        raise NotImplementedError
+        return stream_actor(self._network, self._member, node_id, request, timeout)
 
     async def take_part(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float

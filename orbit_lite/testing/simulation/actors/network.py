@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import builtins
 import contextvars
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from typing import Any, Generic, Protocol, TypeVar
 
+from orbit_lite.actors.values import values_of
 from orbit_lite.errors import ConnectError, ConnectionLost, Executed, OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.rpc import status_of
@@ -86,6 +87,36 @@ class Network(Generic[_Host]):
         except asyncio.CancelledError:
             self.world.after(self.latency(), call.abandon)
             raise
+
+    def stream(
+        self,
+        source: Host,
+        target: NodeId,
+        work: Callable[[_Host, Callable[[_Result], Awaitable[None]]], Awaitable[object]],
+        *,
+        timeout: float,
+    ) -> AsyncGenerator[_Result, None]:
+        """Like `call`, but yield the values that `work` sends before it returns. Close the generator."""
+
+        async def receive(put: Callable[[_Result], Awaitable[None]]) -> None:
+            arrived: asyncio.Queue[_Result | None] = asyncio.Queue()
+
+            async def send(value: _Result) -> None:
+                await asyncio.sleep(self.latency())  # the sender waits, which keeps the order
+                if self.loses(target, source.node_id):
+                    raise ConnectionLost(f"{source.node_id} went away")
+                source.process.post(arrived.put_nowait, value)
+
+            call = asyncio.ensure_future(self.call(source, target, lambda host: work(host, send), timeout=timeout))
+            call.add_done_callback(lambda _: arrived.put_nowait(None))
+            try:
+                while (value := await arrived.get()) is not None:
+                    await put(value)
+                await call
+            finally:
+                call.cancel()
+
+        return values_of(receive)
 
 
 class Carried(Generic[_Host, _Result]):
