@@ -1,0 +1,376 @@
+"""Notes what the programs do and see, and gives each change the unit that the documented guarantees give it."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+
+from orbit_lite.errors import InvocationFailed, TransactionAborted, TransactionInDoubt
+from orbit_lite.model import Outcome
+from orbit_lite.testing.simulation.actors._programs.oracle import Change, Unit, broken_rules
+from orbit_lite.testing.simulation.actors._programs.steps import KEYS, Step
+from orbit_lite.testing.simulation.world import Violation, World
+
+__all__ = ["Call", "History", "Place", "Run", "Transact", "Turn"]
+
+NOTED = 4  # kind of step
+
+
+@dataclass(eq=False, slots=True)
+class Transact:
+    """One call of `transact`.
+
+    outer: the function that it is nested in. keys: the actors that it may lock. barred: the ids of which `outcome` has
+    said meanwhile that they have not committed. end: when it returned or raised.
+    """
+
+    step: Step
+    place: Place
+    outer: Run | None
+    veto: str
+    runs: list[Run] = field(default_factory=list)
+    keys: set[str] = field(default_factory=set)
+    barred: set[str] = field(default_factory=set)
+    end: float | None = None
+
+
+@dataclass(eq=False, slots=True)
+class Run:
+    """One run of a transaction's function. open: its calls and nested transactions that have not ended."""
+
+    transact: Transact
+    unit: Unit
+    open: int = 0
+    has_called: bool = False
+    is_over: bool = False
+
+    @property
+    def attempt(self) -> Run:
+        """The run of the outermost function."""
+        return self if self.transact.outer is None else self.transact.outer.attempt
+
+
+@dataclass(eq=False, slots=True)
+class Call:
+    """One call of an actor. run: the function that it belongs to. veto: why it must not count."""
+
+    number: int
+    step: Step
+    run: Run | None = None
+    veto: str = ""
+    turns: list[Turn] = field(default_factory=list)
+
+
+@dataclass(eq=False, slots=True)
+class Turn:
+    """One run of a method.
+
+    unit: gets its changes now. leaving: the unit whose value a stream has yielded, until the stream continues.
+    changes: those outside its transactions.
+    """
+
+    call: Call
+    unit: Unit
+    leaving: Unit | None = None
+    changes: list[Change] = field(default_factory=list)
+    transacts: list[Transact] = field(default_factory=list)
+    has_written: bool = False
+    has_raised: bool = False
+    is_over: bool = False
+
+    @property
+    def is_transacting(self) -> bool:
+        """Whether a transaction that it began has not ended."""
+        return any(transact.end is None for transact in self.transacts)
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """Where a step runs: in which method, and in which function within that. Tasks inherit it."""
+
+    turn: Turn | None = None
+    function: Run | None = None
+
+    def transaction(self) -> tuple[Run | None, str]:
+        """Return the function that owns a call from here, and why that call must not count."""
+        run, turn = self.function, self.turn
+        if run is None and turn is not None and (run := turn.call.run) is not None and turn.is_over:
+            return (run, "it began after its method had raised") if turn.has_raised else (None, "")
+        if run is None:
+            return None, ""
+        while run.is_over and run.transact.outer is not None:
+            run = run.transact.outer
+        return run, "it began after its function had ended" if run.attempt.is_over else ""
+
+    def is_beside(self, run: Run) -> bool:
+        """Return whether no call lies between here and the outermost function, so that both know of each other."""
+        return self.function is not None and run.attempt.transact.place.turn is self.turn
+
+
+class History:
+    """report: is told of each broken rule. is_calm: nothing fails but the programs. saved: the changes in the log."""
+
+    def __init__(self, world: World, report: Callable[[Violation], None]) -> None:
+        self.is_calm = True
+        self.saved: set[int] = set()
+        self.calls: dict[int, Call] = {}
+        self._world = world
+        self._report = report
+        self._numbers = itertools.count(1)
+        self._units: dict[int, Unit] = {}
+        self._changes: list[Change] = []
+        self._runs: list[Run] = []
+
+    def fail(self, rule: str, problem: str) -> None:
+        """Report a broken rule."""
+        self._report(Violation(rule, problem, time=self._world.now))
+
+    def _note(self, who: object, what: str) -> None:
+        self._world.step(NOTED, len(what))
+        self._world.note("", f"{who} {what}")
+
+    def _unit(self, name: str, run: Run | None = None, veto: str = "") -> Unit:
+        unit = Unit(next(self._numbers), name, None if run is None else run.unit, veto)
+        self._units[unit.number] = unit
+        return unit
+
+    # ------------------------------------------------------------ calls
+
+    def new_call(self, step: Step, run: Run | None = None, veto: str = "") -> Call:
+        """Return a call, which its actor finds in `calls`."""
+        call = Call(next(self._numbers), step, run, veto)
+        self.calls[call.number] = call
+        return call
+
+    @contextmanager
+    def calling(self, step: Step, place: Place) -> Iterator[Call]:
+        """Surround the caller's side of a call."""
+        run, veto = place.transaction()
+        call = self.new_call(step, run, veto)
+        if run is not None:
+            run.attempt.transact.keys.add(step.key)
+        self._note(_name_of(place), f"begins call #{call.number} of {step.key}")
+        try:
+            with self._within(run, place):
+                yield call
+        except BaseException as error:
+            self._note(f"call #{call.number}", f"raises {type(error).__name__}: {error}")
+            if isinstance(error, InvocationFailed) and call.turns:
+                self._failed(call.turns[-1], error)
+            raise
+
+    @contextmanager
+    def _within(self, run: Run | None, place: Place) -> Iterator[None]:
+        """Surround a call or a nested transaction, which must end before its function, and not begin after it."""
+        if run is None or not place.is_beside(run):
+            yield
+            return
+        is_late = run.attempt.is_over
+        self._world.coverage["call after its function"] += is_late
+        run.attempt.open += 1
+        try:
+            yield
+        except (TransactionAborted, InvocationFailed):
+            is_late = False
+            raise
+        finally:
+            run.attempt.open -= 1
+            if is_late:
+                self.fail("ownership", f"a call after the end of {run.attempt.unit} was not refused")
+
+    def _failed(self, turn: Turn, error: InvocationFailed) -> None:
+        turn.unit.forbid("its caller was told that it failed")
+        is_guilty = turn.has_raised or turn.transacts or (turn.call.step.is_read_only and turn.has_written)
+        if self.is_calm and not is_guilty:
+            self.fail("blame", f"{turn.unit} did nothing wrong, and failed: {error}")
+
+    def answered(self, call: Call, number: int, seen: list[int]) -> None:
+        """Note a result: the number of the unit that gave it, and the changes that it saw."""
+        unit = self._units[number]
+        unit.is_confirmed = True
+        self._note(f"call #{call.number}", f"gets the result of {unit}")
+        if call.run is not None:
+            call.run.has_called = True
+            call.run.attempt.unit.seen.update(seen)
+        elif unsaved := set(seen) - self.saved:
+            self.fail("visibility", f"{unit} has shown change #{min(unsaved)}, which is not saved")
+
+    # ------------------------------------------------------------ methods
+
+    @contextmanager
+    def turn(self, call: Call) -> Iterator[Turn]:
+        """Surround a method's body."""
+        turn = Turn(call, self._unit(f"method of {call.step.key}", call.run, call.veto))
+        turn.unit.claims[call] = turn
+        call.turns.append(turn)
+        if call.step.kind == "later":
+            self.saved.add(call.number)
+        self._note(turn.unit, f"begins for call #{call.number}")
+        try:
+            yield turn
+        except BaseException as error:
+            turn.has_raised = True
+            self._note(turn.unit, f"raises {type(error).__name__}")
+            turn.unit.forbid("it raised, or was left")
+            for run in (run for transact in turn.transacts for run in transact.runs):
+                if not run.attempt.is_over and not (call.step.is_read_only and call.run is None):
+                    run.attempt.unit.forbid(f"{turn.unit} raised, which had begun {run.unit}")
+            raise
+        else:
+            self._note(turn.unit, "returns")
+        finally:
+            turn.is_over = True
+
+    @contextmanager
+    def yielding(self, turn: Turn) -> Iterator[None]:
+        """Surround a stream's `yield`, which ends a unit."""
+        self._note(turn.unit, "yields")
+        turn.leaving, turn.unit = turn.unit, self._unit(turn.unit.name, turn.call.run, turn.call.veto)
+        yield
+        turn.leaving = None
+
+    @contextmanager
+    def changing(self, place: Place, number: int | None = None) -> Iterator[int]:
+        """Surround the line that changes a state, or schedules the call of this number. Yield the change's number."""
+        turn = place.turn
+        assert turn is not None  # noqa: S101  # only methods have such steps
+        number = number or next(self._numbers)
+        turn.has_written = True
+        try:
+            yield number
+        except Exception as error:
+            self._note(_name_of(place), f"may not make change #{number}: {type(error).__name__}: {error}")
+            self._world.coverage["change refused"] += 1
+            if self.is_calm and not (turn.is_over or turn.transacts or turn.call.run or turn.call.step.is_read_only):
+                self.fail("blame", f"{turn.unit} was running, and could not change its state: {error}")
+            raise
+        self._note(_name_of(place), f"makes change #{number}")
+        self._changes.append(self._change(number, turn, place))
+
+    def _change(self, number: int, turn: Turn, place: Place) -> Change:
+        if turn.call.step.is_read_only:
+            return Change(number, [], [])
+        if place.function is not None and (run := place.transaction()[0]) is not None:
+            return Change(number, [] if run.attempt.is_over else [run.unit], [run.unit])
+        if turn.is_over:
+            unit = self._unit(f"task that outlived {turn.unit}", veto=place.transaction()[1])
+            unit.is_confirmed = self.is_calm and not turn.is_transacting
+            self._world.coverage["change after its method"] += 1
+            return Change(number, [unit], [unit])
+        change = Change(number, [turn.unit], [turn.unit, *filter(None, [turn.leaving])])
+        if turn.call.run is None:
+            change.may += [run.unit for transact in turn.transacts if transact.end is None for run in transact.runs]
+            turn.changes.append(change)
+        return change
+
+    # ------------------------------------------------------------ transactions
+
+    @contextmanager
+    def transacting(self, step: Step, place: Place) -> Iterator[Transact]:
+        """Surround a call of `transact`."""
+        outer, veto = place.transaction()
+        transact = Transact(step, place, outer, veto)
+        if (turn := place.turn) is not None and not turn.is_over:
+            turn.transacts.append(transact)
+            transact.keys.add(turn.call.step.key)
+        self._note(_name_of(place), f"calls transact {step.id or ''}")
+        try:
+            with self._within(outer, place):
+                yield transact
+        except BaseException as error:
+            self._note(_name_of(place), f"gets {type(error).__name__} from transact: {error}")
+            if outer is not None and not veto and not outer.attempt.is_over:
+                outer.attempt.unit.forbid("a nested transaction raised")
+            if outer is not None or not isinstance(error, asyncio.CancelledError | TransactionInDoubt):
+                for run in transact.runs:
+                    run.unit.forbid(f"its transaction raised {type(error).__name__}")
+            raise
+        finally:
+            transact.end = self._world.now
+
+    @contextmanager
+    def running(self, transact: Transact) -> Iterator[Run]:
+        """Surround the body of a transaction's function."""
+        name, turn, outer = transact.step.id, transact.place.turn, transact.outer
+        run = Run(transact, self._unit(f"function {name}" if name else "function", outer, transact.veto))
+        run.unit.claims[name or transact] = run
+        transact.runs.append(run)
+        self._runs.append(run)
+        earlier: list[Change] = []  # of the method, which commit with its transaction
+        if outer is None and turn is not None and transact in turn.transacts and not turn.call.step.is_read_only:
+            for change in turn.changes:
+                change.may.append(run.unit)
+            if not turn.is_over:
+                earlier = turn.changes
+                run.unit.claims[turn.call] = turn
+        self._note(run.unit, f"begins in {_name_of(transact.place)}")
+        try:
+            yield run
+        except BaseException as error:
+            self._note(run.unit, f"raises {type(error).__name__}")
+            run.unit.forbid("it raised")
+            raise
+        else:
+            self._note(run.unit, "returns")
+            if run.open:
+                run.unit.forbid("it returned before all of its calls had")
+            for change in earlier:
+                change.must.append(run.unit)
+        finally:
+            run.is_over = True
+
+    def committed(self, transact: Transact, number: int) -> None:
+        """Note the result of `transact`: the number of the unit whose function gave it."""
+        unit = self._units[number]
+        self._note(_name_of(transact.place), f"gets the result of {unit}")
+        is_own = any(run.unit is unit for run in transact.runs)
+        self._world.coverage["transaction committed" if is_own else "id repeated"] += 1
+        for run in transact.runs:
+            if run.unit is not unit:
+                run.unit.forbid(f"its transaction returned the result of {unit}")
+        is_tentative = transact.outer is not None and transact.outer.attempt.unit in unit.chain()
+        for confirmed in [unit] if is_tentative else unit.chain():
+            confirmed.is_confirmed = True
+
+    def running_under(self, name: str) -> list[Run]:
+        """Return the functions of this id that the cluster knows of by now."""
+        return [run for run in self._runs if run.transact.step.id == name and (run.has_called or run.unit.is_confirmed)]
+
+    def told(self, name: str, outcome: Outcome, before: list[Run]) -> None:
+        """Note what `outcome` has returned. before: `running_under` when it was asked."""
+        self._note("outcome", f"of {name} is {outcome.result or 'not committed'}")
+        if outcome.is_committed:
+            for unit in self._units[json.loads(outcome.result)].chain():
+                unit.is_confirmed = True
+            return
+        for run in before:
+            self._world.coverage["outcome beside its transaction"] += run.attempt.transact.end is None
+            run.attempt.transact.barred.add(name)
+
+    def free_since(self) -> dict[str, float]:
+        """Return for each actor when its last transaction ended. Actors that one may still hold are left out."""
+        ends = dict.fromkeys(KEYS, 0.0)
+        for transact in (run.transact for run in self._runs if run.transact.outer is None):
+            for key in transact.keys:
+                ends[key] = max(ends[key], self._world.now if transact.end is None else transact.end)
+        return ends
+
+    def check(self) -> None:
+        """Report the rules that are broken. Call this once all work has ended."""
+        for run in self._runs:
+            if run.transact.step.id in run.attempt.transact.barred:
+                run.unit.forbid("`outcome` had said that its id has not committed")
+            if not run.is_over:
+                run.unit.forbid("it never returned")
+        for rule, problem in broken_rules(self._units.values(), self._changes, self.saved):
+            self.fail(rule, problem)
+
+
+def _name_of(place: Place) -> str:
+    if place.function is not None:
+        return str(place.function.unit)
+    return "program" if place.turn is None else str(place.turn.unit)

@@ -1,0 +1,269 @@
+"""Runs programs with asyncio and the public API, as users would write them."""
+
+from __future__ import annotations
+
+import asyncio
+import types
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator
+from contextlib import aclosing, nullcontext, suppress
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from orbit_lite.actors import ActorAccess, ActorContext, actor, read_only
+from orbit_lite.errors import InternalError, OrbitError
+from orbit_lite.testing.simulation.actors._programs.history import History, Place, Turn
+from orbit_lite.testing.simulation.actors._programs.steps import Step
+
+__all__ = ["ERRORS", "PERFORMER", "Interpreter", "Performer", "Stage"]
+
+#: Type of the actors.
+PERFORMER = "Performer"
+#: Seconds for a call or a transaction: longer than a lease.
+_PATIENCE = 5.0
+
+
+class Failure(Exception):
+    """An error of a program's own."""
+
+
+#: What programs raise, besides the errors of the cluster.
+ERRORS = (Failure, TimeoutError, ExceptionGroup)
+
+
+@dataclass(slots=True)
+class Stage:
+    """What all programs of a run share. tasks: those that they started, until they end."""
+
+    history: History
+    tasks: dict[asyncio.Task[None], None] = field(default_factory=dict)
+
+
+@dataclass
+class Changes:
+    """The state of an actor: the numbers of its changes."""
+
+    numbers: list[int] = field(default_factory=list)
+
+
+@actor(PERFORMER)
+class Performer:
+    """Each method takes the number of a call, and runs that call's steps. A result is [unit, *changes in the state]."""
+
+    state: Changes
+    context: ActorContext
+
+    def __init__(self, stage: Stage) -> None:
+        self._stage = stage
+
+    async def call(self, number: int) -> list[int]:
+        call = self._stage.history.calls[number]
+        steps = call.step.body
+        if call.step.kind == "later" and len(call.turns) >= 2:
+            steps = (Step("write"),)  # else one that always raises would be retried for hours
+        with self._stage.history.turn(call) as turn:
+            await self._interpreter(turn).sequence(Step("sequence", steps))
+            return self._result(turn)
+
+    async def stream(self, number: int) -> AsyncIterator[list[int]]:
+        history = self._stage.history
+        *parts, last = history.calls[number].step.body
+        with history.turn(history.calls[number]) as turn:
+            for part in parts:
+                await self._interpreter(turn).sequence(part)
+                result = self._result(turn)
+                with history.yielding(turn):
+                    yield result
+            await self._interpreter(turn).sequence(last)
+
+    @read_only
+    async def read_only_call(self, number: int) -> list[int]:
+        return await self.call(number)
+
+    @read_only
+    async def read_only_stream(self, number: int) -> AsyncIterator[list[int]]:
+        values: Any = self.stream(number)
+        async with aclosing(values):
+            async for value in values:
+                yield value
+
+    def _interpreter(self, turn: Turn) -> Interpreter:
+        return Interpreter(self._stage, self.context, Place(turn), self)
+
+    def _result(self, turn: Turn) -> list[int]:
+        # A method that looks at its state in the middle of its own transaction sees what may be rolled back.
+        return [turn.unit.number, *(() if turn.is_transacting else self.state.numbers)]
+
+
+@dataclass(frozen=True, slots=True)
+class Interpreter:
+    """Has a method for each kind of step. access: a node, a client, or the context of `performer`."""
+
+    stage: Stage
+    access: ActorAccess
+    place: Place = field(default_factory=Place)
+    performer: Any = None
+
+    async def sequence(self, step: Step) -> None:
+        """Run the steps of the body one after another."""
+        for inner in step.body:
+            await getattr(self, inner.kind)(inner)
+
+    # ------------------------------------------------------------ actors
+
+    async def write(self, _: Step) -> None:
+        """Change the actor's state."""
+        try:
+            with self.stage.history.changing(self.place) as number:
+                self.performer.state.numbers.append(number)
+        except Exception as error:
+            raise Failure from error
+
+    async def later(self, step: Step) -> None:
+        """Schedule a call."""
+        history, context = self.stage.history, self.performer.context
+        try:
+            with history.changing(self.place, history.new_call(step).number) as number:
+                context.later("call", number, to=context.actor(PERFORMER, step.key))
+        except Exception as error:
+            raise Failure from error
+
+    async def call(self, step: Step) -> None:
+        """Let an actor run the body."""
+        history, method = self.stage.history, "read_only_call" if step.is_read_only else "call"
+        with history.calling(step, self.place) as call:
+            result: Any = await self.access.actor(PERFORMER, step.key).invoke(method, call.number, timeout=_PATIENCE)
+            history.answered(call, result[0], result[1:])
+
+    async def stream(self, step: Step) -> None:
+        """Let an actor yield between the parts of the body, and leave after `count` values."""
+        history, method = self.stage.history, "read_only_stream" if step.is_read_only else "stream"
+        with history.calling(step, self.place) as call:
+            values: Any = self.access.actor(PERFORMER, step.key).stream(method, call.number, timeout=_PATIENCE)
+            async with aclosing(values):
+                for _ in range(step.count):
+                    if (result := await anext(values, None)) is None:
+                        result = [call.turns[-1].unit.number]  # its end confirms what follows the last value
+                    history.answered(call, result[0], result[1:])
+
+    async def transact(self, step: Step) -> None:
+        """Run the body as a transaction."""
+        history = self.stage.history
+
+        async def function() -> int:
+            with history.running(transact) as run:
+                await replace(self, place=replace(self.place, function=run)).sequence(step)
+                return run.unit.number
+
+        with history.transacting(step, self.place) as transact:
+            number = await self.access.transact(function, id=step.id, timeout=step.seconds or _PATIENCE)
+            history.committed(transact, number)
+
+    async def outcome(self, step: Step) -> None:
+        """Ask how a transaction has ended."""
+        name = step.id or ""
+        before = self.stage.history.running_under(name)
+        self.stage.history.told(name, await self.access.outcome(name), before)
+
+    # ------------------------------------------------------------ asyncio
+
+    async def sleep(self, step: Step) -> None:
+        """Wait for `seconds`, and then for `count` rounds of the event loop."""
+        for seconds in (step.seconds, *[0.0] * step.count):
+            await asyncio.sleep(seconds)
+
+    async def fail(self, _: Step) -> None:
+        """Raise."""
+        raise Failure
+
+    async def catch(self, step: Step) -> None:
+        """Run the body, and continue if it raises."""
+        try:
+            await self.sequence(step)
+        except Exception as error:  # noqa: BLE001  # as programs do
+            if (defect := _defect_in(error)) is not None:
+                self.stage.history.fail("no crash", f"a program got {defect!r}")
+
+    async def forget(self, step: Step) -> None:
+        """Run the body in a task that nobody awaits."""
+        self.start(self.catch(step))
+
+    async def gather(self, step: Step) -> None:
+        """Run the branches at once, or `count` at a time. If one raises, the others continue."""
+        branch = self._branch(step)
+        await asyncio.gather(*(self.start(branch(inner)) for inner in step.body))
+
+    async def task_group(self, step: Step) -> None:
+        """Like `gather`, but if one raises, the others are cancelled."""
+        branch = self._branch(step)
+        async with asyncio.TaskGroup() as group:
+            for inner in step.body:
+                group.create_task(branch(inner))
+
+    def _branch(self, step: Step) -> Callable[[Step], Coroutine[Any, Any, None]]:
+        limit = asyncio.Semaphore(step.count) if step.count else nullcontext()
+
+        async def branch(inner: Step) -> None:
+            async with limit:
+                await self.sequence(inner)
+
+        return branch
+
+    async def wait_for(self, step: Step) -> None:
+        """Give the body `seconds`."""
+        await asyncio.wait_for(self.sequence(step), step.seconds)
+
+    async def shield(self, step: Step) -> None:
+        """Run the body to its end, even if this step is cancelled."""
+        await asyncio.shield(self.start(self.sequence(step)))
+
+    async def cancel(self, step: Step) -> None:
+        """Run the body, cancel it at one of its awaits, and continue."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as limit:
+                await _interrupted(self.sequence(step), step.count, limit)
+
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task. The run does not end before it."""
+        task = asyncio.create_task(work)
+        self.stage.tasks[task] = None
+        task.add_done_callback(self.stage.tasks.pop)
+        return task
+
+
+@types.coroutine
+def _interrupted(work: Coroutine[Any, Any, None], moment: int, limit: asyncio.Timeout) -> Generator[Any, None, None]:
+    """Run the coroutine, and let the limit expire at this moment.
+
+    Each await has two: when it begins, and when its result is there but the task has not taken it.
+    """
+    awaits, is_over = 0, False
+    error: BaseException | None = None
+
+    def expire(_: object = None) -> None:
+        if not is_over:
+            limit._on_timeout()  # type: ignore[attr-defined]  # private to asyncio; a timer would come a round later
+
+    try:
+        while True:
+            try:
+                awaited = work.send(None) if error is None else work.throw(error)
+            except StopIteration:
+                return
+            awaits, error = awaits + 1, None
+            if moment == 2 * awaits and awaited is not None:
+                awaited.add_done_callback(expire)
+            elif moment == 2 * awaits - 1:
+                asyncio.get_running_loop().call_soon(expire)
+            try:
+                yield awaited
+            except BaseException as thrown:  # noqa: BLE001  # it belongs to the coroutine
+                error = thrown
+    finally:
+        is_over = True
+
+
+def _defect_in(error: BaseException) -> BaseException | None:
+    """Return an error that neither a program nor a working cluster raises, or None."""
+    if isinstance(error, BaseExceptionGroup):
+        return next(filter(None, map(_defect_in, error.exceptions)), None)
+    return None if isinstance(error, (OrbitError, *ERRORS)) and not isinstance(error, InternalError) else error

@@ -1,0 +1,90 @@
+"""Says which changes must be saved and which must not, from what the programs saw. It knows nothing of the nodes.
+
+Each change has a number of its own, and belongs to a unit: changes that count together or not at all. A unit is one run
+of a method, of a transaction's function, or of a stream from one `yield` to the next.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Hashable, Iterable, Iterator
+from dataclasses import dataclass, field
+
+__all__ = ["Change", "Unit", "broken_rules"]
+
+
+@dataclass(eq=False, slots=True)
+class Unit:
+    """Changes that count together.
+
+    Attributes:
+        parent: the run of a function that it is part of.
+        veto: why it must not count; empty: it may.
+        is_confirmed: a caller has its result, so it counts if its parent does.
+        seen: the changes that its calls have returned, which must be saved if it counts.
+        claims: what may count only once, such as a transaction's id, and the run of it that this unit belongs to.
+    """
+
+    number: int
+    name: str
+    parent: Unit | None = None
+    veto: str = ""
+    is_confirmed: bool = False
+    seen: set[int] = field(default_factory=set)
+    claims: dict[Hashable, object] = field(default_factory=dict)
+
+    def chain(self) -> Iterator[Unit]:
+        """Yield this unit and those that it is part of."""
+        unit: Unit | None = self
+        while unit is not None:
+            yield unit
+            unit = unit.parent
+
+    def forbid(self, reason: str) -> None:
+        """Note that the unit must not count. The first reason stays."""
+        self.veto = self.veto or reason
+
+    def objection(self) -> str:
+        """Return why the unit must not count, for a reason of its own or of a parent; empty: it may."""
+        return next((f"{unit} must not count: {unit.veto}" for unit in self.chain() if unit.veto), "")
+
+    def __str__(self) -> str:
+        return f"{self.name} #{self.number}"
+
+
+@dataclass(eq=False, slots=True)
+class Change:
+    """A change of a state, or a scheduled call. must: it is saved if one of these counts. may: and only then."""
+
+    number: int
+    must: list[Unit]
+    may: list[Unit]
+
+
+def broken_rules(units: Iterable[Unit], changes: Iterable[Change], saved: Container[int]) -> Iterator[tuple[str, str]]:
+    """Yield each rule that is broken once all work has ended, with the details. units: parents first."""
+    proven: set[Unit] = set()
+    for change in changes:
+        if change.number in saved:
+            possible = [unit for unit in change.may if not unit.objection()]
+            if not possible:
+                reason = change.may[0].objection() if change.may else "a read-only method made it"
+                yield "rollback", f"change #{change.number} is saved, but {reason}"
+            elif len(possible) == 1:
+                proven.update(possible[0].chain())
+    counting: set[Unit] = set()
+    holders: dict[Hashable, Unit] = {}
+    for unit in units:
+        if unit in proven or (unit.is_confirmed and (unit.parent is None or unit.parent in counting)):
+            counting.add(unit)
+            if objection := unit.objection():
+                yield "rollback", f"{unit} was reported as done, but {objection}"
+            if lost := [number for number in sorted(unit.seen) if number not in saved]:
+                yield "visibility", f"{unit} has committed, and had seen change #{lost[0]}, which is not saved"
+            for claim, run in unit.claims.items():
+                if (unit in proven or isinstance(claim, str)) and holders.setdefault(claim, unit).claims[
+                    claim
+                ] is not run:
+                    yield "once", f"both {holders[claim]} and {unit} have counted"
+    for change in changes:
+        if change.number not in saved and (owners := [unit for unit in change.must if unit in counting]):
+            yield "completeness", f"{owners[0]} has counted, but its change #{change.number} is not saved"

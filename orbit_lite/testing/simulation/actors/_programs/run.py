@@ -1,0 +1,173 @@
+"""One run of random programs on a cluster, from a seed to a report."""
+
+from __future__ import annotations
+
+import contextvars
+import json
+from collections.abc import Iterator
+from random import Random
+
+from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry
+from orbit_lite.model import NodeId
+from orbit_lite.records import ACTORS, RecordsMachine
+from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
+from orbit_lite.testing.simulation.actors._programs.client import Clients, virtual_clock
+from orbit_lite.testing.simulation.actors._programs.history import History
+from orbit_lite.testing.simulation.actors._programs.interpreter import ERRORS, PERFORMER, Interpreter, Performer, Stage
+from orbit_lite.testing.simulation.actors._programs.steps import KEYS, Step, draw_program, draw_weights
+from orbit_lite.testing.simulation.actors.member import Member
+from orbit_lite.testing.simulation.faults import Action, draw_weighted
+from orbit_lite.testing.simulation.run import Plan, Report
+from orbit_lite.testing.simulation.simulation_config import SimulationConfig
+
+__all__ = ["PROGRAM_EFFECTS", "PROGRAM_RULES", "run_programs"]
+
+#: The name of each rule, and what it says.
+PROGRAM_RULES = {
+    "rollback": "nothing is saved of a method or transaction that failed, nor of a read-only method",
+    "completeness": "a call or transaction that counts is saved whole, and so is a change that was not refused",
+    "ownership": "after a transaction's function has ended, the calls of its tasks are refused",
+    "visibility": "nobody sees a change that is not saved",
+    "blame": "no call fails for what another one did",
+    "release": "without faults, a transaction frees its actors as soon as it ends",
+}
+#: What programs should bring about. A batch in which one never occurred has not tested it.
+PROGRAM_EFFECTS = (
+    "transaction committed",
+    "id repeated",
+    "call after its function",
+    "change after its method",
+    "change refused",
+    "outcome beside its transaction",
+)
+#: Share of the runs with faults.
+_FAULTY = 0.4
+#: Programs of a run. They come in bursts, so that they meet each other.
+_PROGRAMS, _BURST = 60, 3
+#: Seconds in which a lock must end after its transaction. Nodes ask about a lock only later.
+_AT_ONCE = 0.06
+
+
+def run_programs(
+    seed: int,
+    nodes: int | None = None,
+    *,
+    config: SimulationConfig | None = None,
+    plan: Plan | None = None,
+    traced: bool = False,
+) -> Report:
+    """Run one seed. nodes: None: 3. config: its `steps` count, the rest is for Raft."""
+    plan = plan or Plan(4 * (config or SimulationConfig()).steps, 1, calm=Random(seed).random() >= _FAULTY)
+    with virtual_clock((simulation := _ProgramSimulation(seed, nodes or 3, plan, traced=traced)).world):
+        return simulation.run()
+
+
+class _Node(ActorAccess):
+    """What a program on a node calls."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+
+    def _way(self) -> ActorCaller:
+        return self._member.system
+
+
+class _ProgramSimulation(ClusterSimulation):
+    """Programs are actions like the faults, so shrinking leaves out those that do not matter."""
+
+    _expected = ERRORS
+
+    def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:
+        super().__init__(seed, nodes, plan, traced=traced)
+        self._history = History(self.world, self._broken.append)
+        self._history.is_calm = plan.calm and all(action.kind == "program" for action in plan.actions or ())
+        self._stage = Stage(self._history)
+        self._registry = ActorRegistry()
+        self._registry.register(Performer, stage=self._stage)
+        self._callers = self._clients = Clients(self._network)
+        self._weights = draw_weights(self.world.stream("weights"))
+        self._records = RecordsMachine()
+        self._states: dict[str, list[int]] = {key: [] for key in KEYS}
+
+    def _new_member(self, node_id: NodeId, *, incarnation: int, replayed: int) -> Member:
+        return Member(
+            node_id,
+            self._network,
+            self._log,
+            incarnation=incarnation,
+            replayed=replayed,
+            registry=self._registry,
+            resources={},
+            placement={},
+        )
+
+    def _draw_actions(self) -> Iterator[Action]:
+        random = self.world.stream("programs")
+        spread = random.choice((0.005, 0.03, 0.2))
+        for _ in range(_PROGRAMS // _BURST):
+            time, ids = random.uniform(1.0, TROUBLE - 1.0), random.random()
+            for _ in range(_BURST):
+                yield Action(time + spread * random.random(), "program", (random.random(), random.random(), ids))
+        if not self.plan.calm:
+            yield from draw_weighted(self.world.stream("faults"), FAULTS, (1.0, 2.0, 4.0), 1.0, TROUBLE)
+
+    def _act(self, action: Action) -> None:
+        if action.kind != "program":
+            super()._act(action)
+        elif not self._is_healing:
+            self._done.append(action)
+            where, what, ids = action.draws
+            program = draw_program(Random(what), self._weights, (f"x{ids * 1e6:.0f}", f"y{ids * 1e6:.0f}"))
+            number = int(where * 2 * len(self._nodes))
+            member, is_client = self._hosts[self._nodes[number // 2]], bool(number % 2)
+            self.world.note(member.node_id.key, f"{'gets from a client' if is_client else 'runs'} {program}")
+            (self._clients if is_client else member).process.post(self._perform, program, member, is_client)
+
+    def _perform(self, program: Step, member: Member, is_client: bool) -> None:
+        if is_client or hasattr(member, "system"):
+            interpreter = Interpreter(self._stage, self._clients.of(member.node_id) if is_client else _Node(member))
+            contextvars.Context().run(interpreter.start, interpreter.catch(program))
+
+    def _begin(self) -> None:
+        super()._begin()
+        if self._history.is_calm:
+            self._check_locks()
+
+    def _check_locks(self) -> None:
+        self.world.after(_AT_ONCE / 2, self._check_locks)
+        for member in self._hosts.values():
+            for view in member.system.transactions.locks.views() if hasattr(member, "system") else ():
+                for key in (str(reference.key.value) for reference in view.actors):
+                    if (seconds := self.world.now - self._history.free_since()[key]) > _AT_ONCE:
+                        self._history.fail("release", f"{key} is locked {seconds:.2f} s after its last transaction")
+
+    def _witness_entry(self, index: int, machine: str, data: bytes) -> None:
+        if machine != ACTORS:
+            return
+        self._records.apply(index, data)
+        for key, before in self._states.items():
+            record = self._records.state.record(f"{PERFORMER}:s:{key}")
+            numbers = json.loads(record[2]).get("numbers", []) if record is not None and record[2] else []
+            if numbers[: len(before)] != before:
+                self._history.fail("durability", f"{key} had {before}, and has {numbers}")
+            if len(set(numbers)) < len(numbers):
+                self._history.fail("once", f"{key} has {numbers}")
+            if new := numbers[len(before) :]:
+                self.world.note("log", f"saves {new} of {key}")
+                self._history.saved.update(new)
+            self._states[key] = numbers
+
+    def _open_work(self) -> str:
+        loops = [self._clients.process.loop, *(member.process.loop for member in self._hosts.values())]
+        if tasks := [task for task in self._stage.tasks if task.get_loop() in loops]:
+            return f"{len(tasks)} tasks of programs wait"
+        calls = self._records.due(10)
+        return f"{len(calls)} recorded calls are to be made: {calls[0]}" if calls else ""
+
+    def _check_results(self) -> None:
+        self._history.check()
+        if self._broken:
+            raise self._broken[0]
+
+    def _count_calls(self) -> int:
+        return len(self._history.calls)

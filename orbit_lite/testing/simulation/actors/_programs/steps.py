@@ -1,0 +1,163 @@
+"""Programs as trees of steps, and how they are drawn."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from random import Random
+
+__all__ = ["KEYS", "Step", "draw_program", "draw_weights"]
+
+#: The keys of the actors.
+KEYS = ("a", "b", "c", "d", "e")
+
+#: Kinds of steps, and how often each is drawn. `Interpreter` says what they do.
+_KINDS = {
+    "write": 5,
+    "call": 7,
+    "transact": 4,
+    "sleep": 4,
+    "fail": 2,
+    "catch": 3,
+    "gather": 3,
+    "task_group": 2,
+    "forget": 3,
+    "wait_for": 1,
+    "cancel": 2,
+    "shield": 1,
+    "read": 2,
+    "stream": 2,
+    "later": 1,
+    "outcome": 1,
+}
+#: Every run has these. It leaves out some of the others, so that the rest meet more often.
+_BASIC = ("write", "call", "transact", "sleep")
+#: Most steps of a program, not counting those that only a body needs.
+_SIZE = 16
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Step:
+    """One statement. body: the steps within it. key: the actor that it calls. id: its transaction's."""
+
+    kind: str
+    body: tuple[Step, ...] = ()
+    key: str = ""
+    id: str | None = None
+    seconds: float = 0.0
+    count: int = 0
+    is_read_only: bool = False
+
+    def __str__(self) -> str:
+        details = (self.key, self.id, self.seconds and f"{self.seconds:.4f} s", self.count)
+        words = [self.kind, *(str(detail) for detail in details if detail), *["read-only"] * self.is_read_only]
+        return " ".join(words) + (f" [{'; '.join(map(str, self.body))}]" if self.body else "")
+
+
+def draw_weights(random: Random) -> dict[str, float]:
+    """Return how often the programs of one run have each kind of step."""
+    kinds = [kind for kind in _KINDS if kind in _BASIC or random.random() < 0.7]
+    return {kind: _KINDS[kind] * random.uniform(0.5, 2.0) for kind in kinds}
+
+
+def draw_program(random: Random, weights: Mapping[str, float], ids: tuple[str, ...]) -> Step:
+    """Return a program. ids: those that its transactions may have."""
+    return Step("sequence", _Drawing(random, weights).body(_Scope(ids)))
+
+
+@dataclass(frozen=True, slots=True)
+class _Scope:
+    """Where a step is. ids: those that no enclosing transaction has. key: whose method it is in; empty: nobody's."""
+
+    ids: tuple[str, ...]
+    key: str = ""
+    is_transaction: bool = False
+    is_forgotten: bool = False
+
+
+class _Drawing:
+    def __init__(self, random: Random, weights: Mapping[str, float]) -> None:
+        self._random = random
+        self._weights = weights
+        self._left = random.randint(3, _SIZE)
+
+    def body(self, scope: _Scope) -> tuple[Step, ...]:
+        steps = [self._step(scope)]
+        while self._left > 0 and self._random.random() < 0.45:
+            steps.append(self._step(scope))
+        return tuple(steps)
+
+    def _branches(self, scope: _Scope) -> tuple[Step, ...]:
+        return tuple(Step("sequence", self.body(scope)) for _ in range(self._random.randint(2, 3)))
+
+    def _method(self, scope: _Scope, *, writes: float = 0.7) -> tuple[Step, ...]:
+        """Return a method's body. Most begin with a change, which shows later whether the call has counted."""
+        first = (Step("write"),) if self._random.random() < writes else ()
+        return first + (self.body(scope) if self._left > 0 and self._random.random() < 0.7 else ())
+
+    def _callee(self, scope: _Scope) -> _Scope:
+        """Choose an actor to call. Methods mostly call later keys, since a cycle of calls may wait for its timeout."""
+        keys = [key for key in KEYS if key > scope.key]
+        if not keys or scope.is_forgotten or self._random.random() < 0.02:
+            keys = list(KEYS)
+        key = self._random.choice(keys) if scope.key else min(self._random.choices(KEYS, k=2))
+        return replace(scope, key=key, is_forgotten=False)
+
+    def _kinds(self, scope: _Scope) -> Iterator[str]:
+        for kind in self._weights:
+            if kind in ("write", "later"):
+                fits = bool(scope.key)
+            elif kind in ("call", "read", "stream"):
+                fits = scope.key != KEYS[-1] or scope.is_forgotten
+                fits &= kind != "stream" or not scope.is_transaction or scope.is_forgotten
+            else:
+                fits = kind != "outcome" or bool(scope.ids)
+            if fits and (self._left > 0 or kind in ("write", "call", "sleep", "fail")):
+                yield kind
+
+    def _seconds(self) -> float:
+        """Return a time from less than a message's to that of a long transaction."""
+        return 0.0003 * math.pow(1000, self._random.random() ** 1.5)
+
+    def _step(self, scope: _Scope) -> Step:
+        random, kinds = self._random, list(self._kinds(scope))
+        kind = random.choices(kinds, [self._weights[kind] for kind in kinds])[0]
+        self._left -= 1
+        step = Step(kind)
+        match kind:
+            case "sleep":
+                step = Step(kind, seconds=random.choice((0.0, 1.0, 1.0)) * self._seconds(), count=random.randint(0, 4))
+            case "outcome":
+                step = Step(kind, id=random.choice(scope.ids))
+            case "call" | "read" | "later" | "stream":
+                step = self._call(kind, scope)
+            case "transact":
+                name = random.choice(scope.ids) if scope.ids and random.random() < 0.4 else None
+                inner = replace(scope, ids=tuple(other for other in scope.ids if other != name), is_transaction=True)
+                step = Step(kind, self.body(inner), id=name, seconds=self._seconds() if random.random() < 0.1 else 0.0)
+            case "gather" | "task_group":
+                step = Step(kind, self._branches(scope), count=random.choice((0, 0, 1, 2)))
+            case "forget":
+                pause = Step("sleep", seconds=self._seconds())
+                step = Step(kind, (pause,) * (random.random() < 0.6) + self.body(replace(scope, is_forgotten=True)))
+            case "wait_for":
+                step = Step(kind, self.body(scope), seconds=self._seconds())
+            case "cancel":
+                step = Step(kind, self.body(scope), count=random.randint(1, 14))
+            case "catch" | "shield":
+                step = Step(kind, self.body(scope))
+        return step
+
+    def _call(self, kind: str, scope: _Scope) -> Step:
+        random = self._random
+        if kind == "later":
+            callee = _Scope(scope.ids, random.choice(KEYS))
+            return Step(kind, self._method(callee), callee.key)
+        callee = self._callee(scope)
+        is_read_only = kind == "read" or (kind == "stream" and random.random() < 0.3)
+        writes = 0.2 if is_read_only else 0.7
+        if kind != "stream":
+            return Step("call", self._method(callee, writes=writes), callee.key, is_read_only=is_read_only)
+        parts = tuple(Step("sequence", self._method(callee, writes=writes)) for _ in range(random.randint(2, 4)))
+        return Step(kind, parts, callee.key, count=random.randint(1, len(parts)), is_read_only=is_read_only)
