@@ -41,6 +41,7 @@ _FUZZ_UNTIL = time.monotonic() + float(os.environ.get("FUZZ_SECONDS", "inf"))
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--all-seeds", action="store_true", help="run the tests marked `seeds` with all their seeds")
+    parser.addoption("--uvloop", action="store_true", help="run async tests under uvloop, unless they choose a loop")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -73,6 +74,14 @@ def _state(tmp_path_factory: pytest.TempPathFactory) -> None:
     os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
 
 
+class _Uvloop:
+    @pytest.hookimpl(trylast=True)
+    def pytest_asyncio_loop_factories(self) -> dict[str, Any]:
+        import uvloop
+
+        return {"uvloop": uvloop.new_event_loop}
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Draw one seed for the run, so that it can be shown; workers get the controller's.
@@ -81,6 +90,8 @@ def pytest_configure(config: pytest.Config) -> None:
     """
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    if config.option.uvloop:
+        config.pluginmanager.register(_Uvloop())
     if config.option.hypothesis_seed is None:
         config.option.hypothesis_seed = os.environ.setdefault("HYPOTHESIS_SEED", str(secrets.randbelow(2**32)))
 

@@ -27,6 +27,7 @@ from orbit_lite.config import suggestion
 from orbit_lite.errors import ConfigurationError, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.model.shards import shard_tags
+from orbit_lite.node._once import OneStart
 from orbit_lite.node.admin.administration import Administration
 from orbit_lite.node.admin.examiner import Examiner
 from orbit_lite.node.admin.health import NodeHealth
@@ -110,6 +111,7 @@ class OrbitNode(ActorAccess):
         config = self.config = identified(config) if config.raft else config
         self.node_id = config.node_id or NodeId("".join(secrets.choice(_KEY_ALPHABET) for _ in range(_KEY_LENGTH)))
         self.state = NodeState.NEW
+        self._one_start = OneStart(config)
         # Milliseconds and a random part: two starts differ even if the clock was set back in between.
         self.incarnation = (time.time_ns() // 1_000_000 << 10) + secrets.randbits(10)
         self.started_at = time.monotonic()
@@ -341,6 +343,7 @@ class OrbitNode(ActorAccess):
             raise ConfigurationError(
                 f"node {self.node_id} is {self.state.value}: a node starts only once; make a new one"
             )
+        self._one_start.take()
         self.state = NodeState.STARTING
         try:
             for module in self.config.actor_modules:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
 import time
 from functools import partial
 from pathlib import Path
@@ -9,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite.errors import ConnectError, IoError
-from orbit_lite.node import OrbitNode
+from orbit_lite.node import OrbitClient, OrbitNode
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.clusters import credentials_of
@@ -53,6 +55,21 @@ async def test_a_running_client_follows_a_new_ca_if_it_can_write_its_file(tmp_pa
             assert sum("/web" in one.uri for one in record.issued.values()) == 1
             await renewal.look(time.time())
             assert record.issued[f"{ClusterFile.read(path).serial:x}"].authority == newest
+
+
+async def test_a_client_renews_its_file_even_if_none_of_its_loops_lasts(tmp_path, monkeypatch) -> None:
+    path = tmp_path / "web.pem"
+    monkeypatch.setattr("orbit_lite.security.renewal._INTERVAL", 0.0)
+    monkeypatch.setattr("orbit_lite.security.renewal.renewal_time", lambda *_: 0.0)
+    async with OrbitNode(port=0, new_cluster=True, secure=True, data_dir=tmp_path / "node") as node:
+        token = JoinToken.parse((await node.invite("client")).partition("@")[0])
+        (await join(token, [node.url], "web")).write(path)
+        first, client = ClusterFile.read(path), OrbitClient(node.url, cluster_file=path)
+        assert not (await asyncio.to_thread(asyncio.run, client.outcome("none"))).is_committed
+        for thread in threading.enumerate():
+            if thread.name == "orbit-lite cluster file":
+                await asyncio.to_thread(thread.join)
+        assert ClusterFile.read(path).serial != first.serial
 
 
 async def test_without_a_node_the_old_certificate_stays(tmp_path: Path) -> None:

@@ -200,6 +200,8 @@ class Channel:
 
     async def open_stream(self, headers: Callable[[], Headers], *, end: bool) -> Stream:
         """Open a stream; dial if necessary. For calls only. Raises ConnectError and ConnectionEnded."""
+        if self._connection is not None and self._connection.has_left:  # it belongs to the parent of this process
+            self._look_back(self._connection)
         connection = self._connection or await self._next_connection()
         return await connection.open_stream(headers, end=end)
 

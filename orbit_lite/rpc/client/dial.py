@@ -1,7 +1,8 @@
 """Open a connection: resolve the name, connect, do the TLS handshake, and wait until the server speaks HTTP/2.
 
 Only this module opens sockets to servers. A Channel decides when to dial its one connection. For several connections,
-`assignment` decides when to dial and which one takes a call.
+`assignment` decides when to dial and which one takes a call. A connection ends with its event loop at the latest, and
+a forked child does not get it.
 """
 
 from __future__ import annotations
@@ -14,9 +15,12 @@ import ssl
 from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import TypeAlias, TypeVar, cast
+from weakref import WeakSet
 
+from orbit_lite.background import in_forked_child
 from orbit_lite.errors import AuthenticationError, ConnectError
 from orbit_lite.http2.http2_config import Http2Config
+from orbit_lite.rpc.client._loops import before_close
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.endpoint import Endpoint
@@ -47,7 +51,8 @@ class Dialer:
 
     def __init__(self, endpoint: Endpoint, config: TransportConfig, credentials: Credentials) -> None:
         self.endpoint = endpoint
-        self.connections: set[Connection] = set()
+        #: The open connections, each with the function that cancels its `before_close`.
+        self.connections: dict[Connection, Callable[[], object]] = {}
         self._config = config
         self._credentials = credentials
         self._keep_alive = config.keep_alive_interval
@@ -104,10 +109,22 @@ class Dialer:
         """Return a connection without a transport."""
         return Connection(
             _settings(self._config, self._keep_alive),
-            on_start=self.connections.add,
+            on_start=self._started,
             on_leave=partial(self._left, on_leave),
-            on_end=self.connections.discard,
+            on_end=self._ended,
         )
+
+    def _started(self, connection: Connection) -> None:
+        self.connections[connection] = before_close(connection.loop, partial(self._end_with_loop, connection))
+        _dialers.add(self)
+
+    def _ended(self, connection: Connection) -> None:
+        if (unhook := self.connections.pop(connection, None)) is not None:
+            unhook()
+
+    async def _end_with_loop(self, connection: Connection) -> None:
+        self.end(connection, "its event loop was closed")
+        await connection.wait_closed()
 
     def _left(self, on_leave: OnLeave | None, connection: Connection) -> None:
         if connection.was_too_chatty and self._keep_alive is not None:  # gRFC A8
@@ -140,6 +157,16 @@ class Dialer:
         """Wait until closed connections are gone."""
         for connection in list(self.connections):
             await connection.wait_closed()
+
+
+def _leave_to_parent() -> None:
+    for dialer in _dialers:
+        while dialer.connections:
+            dialer.connections.popitem()[0].disown()
+
+
+_dialers: WeakSet[Dialer] = WeakSet()
+in_forked_child(_leave_to_parent)
 
 
 def _reason(error: Exception) -> str:

@@ -28,7 +28,7 @@ from orbit_lite.rpc.link.inbox import Inbox
 from orbit_lite.rpc.link.keepalive import KeepAlive
 from orbit_lite.rpc.link.outbox import Outbox
 from orbit_lite.rpc.link.settings import ConnectionSettings, client_memory
-from orbit_lite.rpc.link.sockets import last_words, peer_of, read_buffer, tune
+from orbit_lite.rpc.link.sockets import disconnect, last_words, peer_of, read_buffer, tune
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.timers import Expiry
 from orbit_lite.rpc.link.unpacking import Unpacker
@@ -438,6 +438,13 @@ class Connection(asyncio.BufferedProtocol):
         self._end("aborted by us", abort=True)
         if self._transport is not None:
             self._transport.abort()
+
+    def disown(self) -> None:
+        """Leave the connection to the parent of this forked process: it opens no streams here, and sends nothing."""
+        self.has_left = self.ended_well = True
+        transport, self._transport, self.outbox.transport = self._transport, None, None
+        if transport is not None:
+            disconnect(transport)
 
     def _end(self, reason: str, code: ErrorCode | None = None, *, abort: bool = False) -> None:
         if self.ended is not None:

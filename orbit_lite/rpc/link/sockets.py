@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 from collections.abc import Iterator
 from contextlib import suppress
@@ -11,7 +12,7 @@ from weakref import WeakKeyDictionary
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.settings import ConnectionSettings
 
-__all__ = ["last_words", "peer_of", "read_buffer", "tune"]
+__all__ = ["disconnect", "last_words", "peer_of", "read_buffer", "tune"]
 
 #: Bytes that are read at once.
 READ_SIZE = 256 * 1024
@@ -40,6 +41,17 @@ def last_words(transport: asyncio.BaseTransport, buffer: memoryview) -> Iterator
         left.setblocking(False)
         while size := left.recv_into(buffer):
             yield buffer[:size]
+
+
+def disconnect(transport: asyncio.BaseTransport) -> None:
+    """Put an unconnected socket in the place of a transport's, so that only other processes hold the connection.
+
+    Closing the transport would also remove it from the event loop's selector, which a child shares with its parent.
+    """
+    held = transport.get_extra_info("socket")
+    if held is not None and held.fileno() >= 0:
+        with suppress(OSError), socket.socket(socket.AF_UNIX) as unconnected:
+            os.dup2(unconnected.fileno(), held.fileno(), inheritable=False)
 
 
 def peer_of(transport: asyncio.BaseTransport) -> Peer:
