@@ -51,6 +51,13 @@ NOT_PYPY = (
 PYPY_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
 #: The packages that have fast paths, or choose between them and the plain ones.
 PLAIN = [f"tests/{name}" for name in ("http2", "rpc", "converters", "actors", "services", "etcd", "node/client")]
+#: Clients and nodes, for uvloop; and the tests that replace Python's resolver, or measure asyncio's own loop.
+UVLOOP = [f"tests/{name}" for name in ("rpc/client", "rpc/link", "rpc/server", "web", "services", "node")]
+NOT_UVLOOP = (
+    "rpc/client/balance/test_channel.py::test_tls_verifies_the_dns_name",
+    "rpc/client/test_pool.py::test_many_calls_at_once_on_a_cold_pool",
+    "rpc/link/test_connection.py::test_an_idle_connection_of_a_server_takes_little_memory",
+)
 LOCK = ROOT / "requirements-dev.txt"
 RUNNING = f"{sys.version_info.major}.{sys.version_info.minor}"
 
@@ -148,6 +155,17 @@ def plain(session: nox.Session) -> None:
     session.install(".[testing]", *groups("test", "peers"))
     # One process: the workers of pytest-xdist would not inherit -X.
     session.run("python", "-X", "orbit-plain", "-m", "pytest", *(session.posargs or PLAIN))
+
+
+@nox.session
+def uvloop(session: nox.Session) -> None:
+    """Run the tests of clients and nodes under uvloop; `-- tests/security` runs others."""
+    if sys.platform == "win32" or sys.implementation.name != "cpython":
+        session.skip("uvloop does not run here")
+    session.install(".[testing]", *groups("test"))
+    left_out = [f"--deselect=tests/{name}" for name in NOT_UVLOOP]
+    chosen = session.posargs or [*UVLOOP, *left_out, "-m", "asyncio and not slow and not crash"]
+    session.run("pytest", "--uvloop", "-n", "auto", "--dist", "worksteal", *chosen)
 
 
 @nox.session
