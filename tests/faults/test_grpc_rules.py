@@ -155,7 +155,7 @@ async def test_a_server_ends_the_calls_of_a_peer_that_answers_no_ping(serve: Ser
     await peer.send(peer.headers(1, peer.request("/test.Target/Hang")))
     while not attacked.target.alive:  # noqa: ASYNC110
         await asyncio.sleep(0.001)
-    await peer.until_closed()
+    assert PING in {got.kind for got in await peer.until_closed()}
     async with asyncio.timeout(5):
         while attacked.target.alive:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
@@ -331,3 +331,4 @@ async def test_trying_again_what_was_not_processed_costs_no_budget(hostile: Host
     async with ConnectionPool(pool=PoolConfig(redial_initial=0.0)) as pool:
         for _ in range(15):
             await pool.call(url, attempt, method=PATH)
+    assert connections >= 30

@@ -38,10 +38,12 @@ SHORT_TIMES = {
 
 
 async def open_connections(attacked: Attacked, count: int) -> None:
-    """Until the server has no more than these."""
-    async with asyncio.timeout(10):
-        while attacked.server.connections > count:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+    """Check that the server comes down to so many."""
+    for _ in range(2000):
+        if attacked.server.connections <= count:
+            break
+        await asyncio.sleep(0.01)
+    assert attacked.server.connections <= count
 
 
 # ---------------------------------------------------------------- begun and not completed
@@ -285,9 +287,11 @@ async def test_a_socket_that_is_not_read_ends_the_streams(serve: Serve) -> None:
         await peer.send(peer.headers(stream_id, fields) + peer.data(stream_id, peer.message(), end=True))
     while attacked.target.started < 50:  # noqa: ASYNC110
         await asyncio.sleep(0.001)
-    async with asyncio.timeout(10):
-        while attacked.target.alive:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+    for _ in range(2000):
+        if not attacked.target.alive:
+            break
+        await asyncio.sleep(0.01)
+    assert attacked.target.alive == 0
 
 
 async def growth(alone: Alone, settings: list[tuple[int, int]], *, window: int) -> int:

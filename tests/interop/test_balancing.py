@@ -167,9 +167,10 @@ async def settle(call: Call, low: int, high: int) -> None:
     async with asyncio.timeout(40):
         while {await call(), await call()} != {b"a", b"b"}:
             pass
-    async with asyncio.timeout(40):
-        while not low <= [await call() for _ in range(40)].count(b"a") <= high:
-            pass
+    for _ in range(500):
+        if low <= (share := [await call() for _ in range(40)].count(b"a")) <= high:
+            break
+    assert low <= share <= high
 
 
 @pytest.mark.parametrize("out_of_band", [False, True])

@@ -337,3 +337,4 @@ async def test_a_client_that_missed_two_rotations_can_still_connect(founder: Orb
     await founder.protection.look()
     async with Channel.from_url(founder.url, ssl=operator) as channel:
         await channel.connect()
+        assert channel.is_connected

@@ -177,7 +177,7 @@ async def test_files_are_watched(authority: Any, place: CredentialFiles, tmp_pat
     async with asyncio.timeout(10):
         while credentials.for_server() is before:  # noqa: ASYNC110  # nobody is told
             await asyncio.sleep(0.001)
-    watching.cancel()
+    assert watching.cancel(), "the watch has ended with the first change"
 
 
 def test_neither_key_nor_certificate_shows(credentials: ClusterCredentials) -> None:

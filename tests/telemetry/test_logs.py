@@ -214,7 +214,7 @@ def test_harmless_text_stays_as_it_is(text: str) -> None:
 @pytest.mark.parametrize("text", ["a-" * 100_000, "authorization" * 50_000, "'" * 200_000, "password=" * 50_000])
 def test_redaction_takes_linear_time(text: str) -> None:
     """A pattern that tries every split of hostile text would run for hours, until the test's time limit."""
-    redact(text)
+    assert "hunter2" not in redact(f"{text}\n password=hunter2")
 
 
 # ---------------------------------------------------------------- repeats

@@ -82,9 +82,10 @@ def test_timers_that_became_due_while_time_jumped_fire_afterwards() -> None:
 
 
 def test_timers_fire_after_centuries() -> None:
-    async def scenario() -> None:
+    async def scenario() -> float:
         for _ in range(3):
             await asyncio.sleep(1e10)
             await asyncio.sleep(0.1)
+        return loop().time()
 
-    run(scenario())
+    assert run(scenario()) == pytest.approx(3e10 + 0.3, abs=0.01)

@@ -64,15 +64,19 @@ def _visit(url: str) -> dict[str, Any]:
 async def test_a_visitor_may_leave_many_tabs_open() -> None:
     """A browser opens six connections to a host, and a page in front needs one for itself."""
     async with OrbitNode(port=0, http_port=0) as node:
-        await to_thread(_open_tabs, node.http_url, 7)
+        assert await to_thread(_open_tabs, node.http_url, 7) == [1] * 7
 
 
-def _open_tabs(url: str, count: int) -> None:
+def _open_tabs(url: str, count: int) -> list[int]:
+    """Return how many nodes each tab shows."""
+    shown = []
     with browser.Browser() as visitor:
         for _ in range(count):
             visitor.add_tab()
             visitor.open(url)
             visitor.wait("document.querySelector('#nodes tr')")
+            shown.append(visitor.run("document.querySelectorAll('#nodes tr').length"))
+    return shown
 
 
 def test_a_list_shows_equal_rows_once_each_however_often_it_is_drawn() -> None:

@@ -213,4 +213,4 @@ async def test_a_move_fails_no_readers_that_call_each_other(cluster: Cluster) ->
     )
     await asyncio.sleep(0.5)
     await system.move([AddressableReference.of("Reader", key) for key in "ab"])
-    await reading
+    assert await reading == [None, None]

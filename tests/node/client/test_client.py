@@ -436,14 +436,18 @@ async def test_a_hedging_policy_that_names_no_method_makes_no_actor_run_a_call_t
     assert "hedges only" in caplog.text
 
 
-async def hanging_calls(client: OrbitClient, nodes: list[Node]) -> int:
-    """Make a call that no node answers. Return how many attempts have reached the nodes."""
+async def hanging_calls(client: OrbitClient, nodes: list[Node], least: int = 1) -> int:
+    """Make a call that no node answers. Wait for `least` attempts, and a while for more. Return their number."""
     while not all(node.calls for node in nodes):
         await client.actor("Other", "a").invoke("get")
     for node in nodes:
         node.hangs = 100
-    with pytest.raises(TimeoutError):
-        await call(client, timeout=0.5)
+    calling = asyncio.create_task(call(client, timeout=60.0))
+    while sum(100 - node.hangs for node in nodes) < least:  # noqa: ASYNC110  # the network has no event
+        await asyncio.sleep(0.001)
+    await asyncio.wait([calling], timeout=0.5)
+    assert calling.cancel(), "the call has ended"
+    await asyncio.wait([calling])
     return sum(100 - node.hangs for node in nodes)
 
 
@@ -452,7 +456,7 @@ async def test_a_client_hedges_a_call_only_if_it_has_another_node(start: Any, co
     nodes = [await start(f"n{number}") for number in range(count)]
     retry, config = RetryConfig(idempotent_methods=GET, hedging_delay=0.01), TransportConfig(retry_attempts=0)
     async with OrbitClient([node.url for node in nodes], retry=retry, config=config) as client:
-        assert await hanging_calls(client, nodes) == count
+        assert await hanging_calls(client, nodes, count) == count
 
 
 async def test_hedging_adds_no_attempts_for_an_overloaded_actor(start: Any) -> None:
@@ -507,3 +511,4 @@ async def test_the_pool_forgets_the_ports_of_replaced_shards_and_nodes(
         entrance.home = None
         entrance.is_durable = True
         await call_until_the_pool_has(entrance.server.port)
+        assert await call(client) == "entrance"

@@ -295,6 +295,7 @@ async def test_a_type_that_is_registered_later_is_known_to_the_others_at_once(st
 
     while not first.directory.hosts_of("Late"):  # noqa: ASYNC110  (what a node has heard is no event of it)
         await asyncio.sleep(0.005)
+    assert list(first.directory.hosts_of("Late")) == [second.node_id]
 
 
 async def test_a_program_can_wait_for_members(start: Start) -> None:

@@ -114,11 +114,19 @@ class Cluster:
         return str(found.pop())
 
 
-def lodgers_of(name: str, directory: ReplicatedDirectory) -> list[str]:
-    """Return the keys whose home is this node now. Skip the test if the node has lost them all with a lease."""
-    homes = {actor: entry.node_id.key for actor, entry in directory.machine.actors.items()}
-    keys = [key for key in KEYS if homes.get(AddressableReference.of("Lodger", key)) == name]
-    return keys or pytest.skip(f"the machine is so busy that {name} lost its lease too early")
+async def lodgers_of(name: str, cluster: Cluster) -> list[str]:
+    """Return the keys of actors that live on this node, at a moment when it has its lease."""
+    directory, known = cluster.nodes[name].directory, cluster.nodes["n1"].directory
+    assert isinstance(directory, ReplicatedDirectory)
+    assert isinstance(known, ReplicatedDirectory)
+    keys: list[str] = []
+    while True:  # a stall takes a node's lease, and its actors with it
+        keys.append(f"k{len(keys)}")
+        await cluster.where(keys[-1])
+        homes = {str(actor.key): entry.node_id.key for actor, entry in known.machine.actors.items()}
+        here = [key for key in keys if homes.get(key) == name and ACTIVE[key] == [name]]
+        if len(keys) >= len(KEYS) and here and directory.has_lease:
+            return here
 
 
 #: For tests that wait until a lease is over. A busy machine loses such a lease at any time.
@@ -191,13 +199,11 @@ async def test_a_node_that_stops_puts_its_actors_away_and_others_take_them_at_on
 
 @short_lease
 async def test_actors_of_a_node_that_died_come_up_elsewhere_once_its_lease_is_over(cluster: Cluster) -> None:
-    for key in KEYS:
-        await cluster.where(key)
+    orphans = [AddressableReference.of("Lodger", key) for key in await lodgers_of("n3", cluster)]
     await cluster.kill("n3")
     survivor = cluster.nodes["n1"]
     assert isinstance(survivor.directory, ReplicatedDirectory)
     machine = survivor.directory.machine
-    orphans = [AddressableReference.of("Lodger", key) for key in lodgers_of("n3", survivor.directory)]
     while NodeId("n3") in machine.nodes:
         assert {machine.actors[orphan].node_id for orphan in orphans} == {NodeId("n3")}
         await asyncio.sleep(0.02)
@@ -207,13 +213,10 @@ async def test_actors_of_a_node_that_died_come_up_elsewhere_once_its_lease_is_ov
 
 @short_lease
 async def test_without_a_majority_no_actor_is_placed_and_running_ones_end_with_their_lease(cluster: Cluster) -> None:
-    for key in KEYS:
-        await cluster.where(key)
+    mine = (await lodgers_of("n1", cluster))[0]
     alone = cluster.nodes["n1"]
-    await cluster.kill("n2")
-    await cluster.kill("n3")
+    await asyncio.gather(cluster.kill("n2"), cluster.kill("n3"))
     assert isinstance(alone.directory, ReplicatedDirectory)
-    mine = lodgers_of("n1", alone.directory)[0]
     with suppress(LeaseExpired):  # a busy machine may come too late
         assert await alone.actor("Lodger", mine).invoke("where") == "n1"
     while alone.directory.has_lease or ACTIVE[mine]:  # noqa: ASYNC110  (a lease that ends is no event)

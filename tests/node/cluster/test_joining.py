@@ -75,6 +75,7 @@ async def test_a_founder_that_is_elected_while_it_asks_to_join_still_records_its
     monkeypatch.setattr("orbit_lite.node.cluster.joining.ask_to_join", ask_late)
     async with one, two:
         await addresses(one, one, two)
+        assert [one.consensus.get_address(node.node_id) for node in (one, two)] == [one.url, two.url]
 
 
 async def test_a_leader_is_not_done_before_its_address_is_committed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -127,6 +128,7 @@ async def test_a_node_of_another_cluster_among_the_contacts_does_no_harm() -> No
         OrbitNode(config("two", join=[other.url, one.url])) as two,
     ):
         await addresses(two, one, two)
+        assert other.consensus.get_cluster_nodes() == [other.node_id]
 
 
 async def test_a_start_that_fails_does_not_stand_in_the_way_of_the_next_one() -> None:

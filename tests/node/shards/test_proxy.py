@@ -121,6 +121,8 @@ async def test_a_cancelled_question_ends_in_shard_0_too(ends: Ends) -> None:
     await ends.directory.asked.wait()
     question.cancel()
     await ends.directory.cancelled.wait()
+    assert question.cancelled()
+    assert await ends.remote.resolve_addressable(ACTOR) == NODE
 
 
 async def test_questions_fail_when_the_link_is_lost(ends: Ends) -> None:

@@ -291,6 +291,7 @@ async def test_a_peer_forgets_the_old_ports_of_a_node_that_restarts(monkeypatch:
                 while await crossings(node, peer.actor(Probe, key(Probe, 1)).where):
                     pass
                 ports += read_ports(node.info.capabilities.tags)
+                assert any(one.endpoint.endswith(f":{ports[-1]}") for one in peer.pool.stats.endpoints)
         if ports[0] not in (ports[1], node.port):
             await until(lambda: not any(one.endpoint.endswith(f":{ports[0]}") for one in peer.pool.stats.endpoints))
 
@@ -412,6 +413,7 @@ async def test_a_shard_refuses_to_replace_one_of_another_version(monkeypatch: py
         monkeypatch.setattr("orbit_lite.node.shards.shard.__version__", "99")
         slot_of(node).tick(2 * node.config.lease_duration)
         await until(lambda: "orbit-lite 99 is installed now" in "".join(node.readiness().problems))
+        assert not node.readiness().is_ready
 
 
 async def test_a_blocked_shard_does_not_hold_up_a_drain(monkeypatch: pytest.MonkeyPatch) -> None:

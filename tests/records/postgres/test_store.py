@@ -120,6 +120,7 @@ async def test_closing_does_not_wait_for_a_frozen_server(connect: Connect, postg
     try:
         asking = asyncio.create_task(journal.recall("t"))
         await asyncio.wait([asking], timeout=0.02)
+        assert not asking.done(), "the server is not frozen"
         await store.database.close()
         asking.cancel()
     finally:

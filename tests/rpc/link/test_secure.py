@@ -119,6 +119,8 @@ async def test_what_is_no_record_ends_the_connection(server: Server, authority: 
     record[-1] ^= 1
     writer.write(record)
     async with asyncio.timeout(10):
-        while await reader.read(65_536):
-            pass
+        await reader.read()
     writer.close()
+    async with Channel("localhost", port, ssl=for_client(authority.issue())) as channel:
+        await channel.connect()
+        assert channel.is_connected, "only that connection ends"

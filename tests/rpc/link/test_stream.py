@@ -226,6 +226,10 @@ async def test_unread_data_of_a_released_stream_is_given_back_to_the_connection(
         await joined.settle()
         joined.accepted[-1].release()
         await joined.settle()
+    last = await joined.client.open_stream(lambda: REQUEST)
+    await last.send_data(b"last", end=True)
+    await joined.settle()
+    assert await joined.accepted[-1].read() == b"last"
 
 
 async def test_cancelling_a_sender_in_the_middle_resets_the_stream(pair: MakePair) -> None:

@@ -51,10 +51,10 @@ async def test_what_was_cancelled_is_not_called_also_when_it_is_due() -> None:
 
 async def test_an_earlier_one_is_not_kept_waiting_by_a_later_one() -> None:
     loop = asyncio.get_running_loop()
-    timers, fired = Timers(loop), asyncio.Event()
-    late = timers.start(monotonic() + 1000, lambda: None)
-    timers.start(monotonic() + 0.01, fired.set)
-    await asyncio.wait_for(fired.wait(), 5)
+    timers, first = Timers(loop), loop.create_future()
+    late = timers.start(monotonic() + 1000, lambda: first.set_result("late"))
+    timers.start(monotonic() + 0.01, lambda: first.set_result("early"))
+    assert await first == "early"
     late.cancel()
 
 

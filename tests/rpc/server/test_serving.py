@@ -651,6 +651,7 @@ async def test_a_client_that_connects_while_the_server_closes_is_told() -> None:
         late.setblocking(False)
         while await asyncio.wait_for(loop.sock_recv(late, 1024), 5):
             pass
+    assert server.connections == 0
 
 
 async def test_a_drain_without_calls_is_done_at_once(serve: Serve) -> None:
@@ -704,6 +705,7 @@ async def test_serving_for_ever_ends_with_close(serve: Serve) -> None:
     served = await serve(echo_one)
     serving = asyncio.create_task(served.server.serve_forever())
     await alive(served)
+    assert not serving.done()
     served.server.close()
     await serving
 

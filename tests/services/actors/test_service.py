@@ -252,8 +252,10 @@ async def test_a_caller_that_gives_up_ends_the_method(channel: Channel, host: Ho
     calling = asyncio.create_task(call(channel, "wait"))
     while not host.seen:  # noqa: ASYNC110  # the network has no event
         await asyncio.sleep(0.001)
+    assert not host.was_cancelled.is_set()
     calling.cancel()
     await host.was_cancelled.wait()
+    assert (calling.cancelled(), len(host.seen)) == (True, 1)
 
 
 @pytest.mark.parametrize(("type_", "values"), [("Here", ["0", "1", "2"]), ("There", ["7", "7"])])

@@ -300,9 +300,10 @@ async def test_weights_follow_the_reports(start: Any, out_of_band: bool, monkeyp
     times = dict.fromkeys(("blackoutPeriod", "weightUpdatePeriod", "oobReportingPeriod"), "0s")
     config = {"loadBalancingConfig": [{"weighted_round_robin": {"enableOobLoadReport": out_of_band, **times}}]}
     async with BalancedChannel([a.url, b.url], service_config=config) as channel:
-        async with asyncio.timeout(40):
-            while (await who(channel, 40)).count("a") < 36:
-                pass
+        for _ in range(2000):  # until the first reports count
+            if (share := (await who(channel, 40)).count("a")) >= 36:
+                break
+        assert share >= 36
 
 
 async def test_a_broken_utilization_fails_no_call(
