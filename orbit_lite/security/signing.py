@@ -56,6 +56,9 @@ def sign(subject: Subject, now: int, issuer: Pair | None = None, *, key: str = "
 
 # ---------------------------------------------------------------- the program
 
+#: Without the second option, LibreSSL 3.3 (macOS) spells out the curve's parameters, and TLS refuses such a key.
+_CURVE: Final = ("-pkeyopt", "ec_paramgen_curve:prime256v1", "-pkeyopt", "ec_param_enc:named_curve")
+
 #: `openssl ca` is the only command that takes exact times in all versions, and LibreSSL has it, too.
 _CONFIG = """
 [req]
@@ -103,7 +106,7 @@ def _by_program(program: str, subject: Subject, begins: int, issuer: Pair | None
         _write(folder / "config", _CONFIG.format(name=subject.name, extensions=_extensions(subject)))
         _write(folder / "index.txt", "")
         _write(folder / "serial", f"{subject.serial:040x}\n")
-        made = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", "key"]
+        made = ["-newkey", "ec", *_CURVE, "-nodes", "-keyout", "key"]
         if key:
             _write(folder / "key", key)
             made = ["-key", "key"]

@@ -23,12 +23,26 @@ NODE = Identity("shop", "nödé 1", frozenset({Role.NODE, Role.VOTER}))
 CLIENT = Identity("shop", "web", frozenset({Role.CLIENT}))
 
 
-@pytest.fixture(params=["openssl", "cryptography"], autouse=True)
-def _program(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+#: Gives any openssl the default of LibreSSL 3.3, which macOS has: new keys spell out the parameters of their curve.
+LIKE_LIBRESSL = """#!/bin/sh
+case "$*" in
+    *ec_param_enc*) ;;
+    *ec_paramgen_curve*) set -- "$@" -pkeyopt ec_param_enc:explicit ;;
+esac
+exec "{openssl}" "$@"
+"""
+
+
+@pytest.fixture(params=["openssl", "like LibreSSL", "cryptography"], autouse=True)
+def _program(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[None]:
     """Let only one of the programs sign."""
     wanted = request.param
-    if wanted == "openssl" and shutil.which("openssl") is None:
+    if wanted != "cryptography" and shutil.which("openssl") is None:
         pytest.skip("there is no openssl program")
+    if wanted == "like LibreSSL":
+        (tmp_path / "openssl").write_text(LIKE_LIBRESSL.format(openssl=shutil.which("openssl")))
+        (tmp_path / "openssl").chmod(0o755)
+        monkeypatch.setenv("PATH", str(tmp_path))
     if wanted == "cryptography":
         if find_spec("cryptography") is None:
             pytest.skip("the package cryptography is not installed")
