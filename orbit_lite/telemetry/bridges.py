@@ -132,7 +132,8 @@ class OpenTelemetryProducer(MetricProducer):  # type: ignore[misc, unused-ignore
             stem, unit = name.removesuffix("_total"), ""
         # rpc.server.call.duration is all dots; after that, our own names have two, as in orbit.transport.connections.
         dotted = stem.replace("_", ".", -1 if stem.startswith("rpc_") else 2)
-        return sdk.Metric(dotted, text, _UNITS.get(unit, "1"), data)
+        # A count has no unit. "1" would mean a ratio, and Prometheus would append _ratio to the name of a gauge.
+        return sdk.Metric(dotted, text, _UNITS.get(unit, ""), data)
 
     def _point(self, sample: Sample, now: int) -> Any:
         labels = {_ATTRIBUTES.get(label, label): value for label, value in sample.labels.items()}

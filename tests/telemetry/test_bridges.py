@@ -13,6 +13,7 @@ import pytest
 
 from orbit_lite.telemetry import Sample, tracing
 from orbit_lite.telemetry.bridges import OpenTelemetryProducer, PrometheusCollector
+from orbit_lite.telemetry.families import HELP
 from orbit_lite.telemetry.metrics import CALLS, Histogram
 
 
@@ -108,6 +109,18 @@ async def test_opentelemetrys_exporter_sends_a_nodes_metrics(receiver: Any) -> N
     assert (point.count, point.sum) == (2, 20.3)
     assert tuple(point.explicit_bounds) == (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
     assert list(point.bucket_counts) == [0] * 7 + [1] + [0] * 6 + [1]
+
+
+async def test_each_metric_gets_its_name_back_on_the_way_from_opentelemetry_to_prometheus() -> None:
+    """The suffixes are those of OpenTelemetry's specification, "Prometheus and OpenMetrics Compatibility"."""
+    pytest.importorskip("opentelemetry.sdk")
+    suffixes = {"": "", "1": "_ratio", "s": "_seconds", "By": "_bytes"}
+    names = [name for name in HELP if not name.startswith("process_")]
+    [scope] = OpenTelemetryProducer(SimpleNamespace(samples=lambda: [Sample(name, 1) for name in names])).produce()
+    assert names == [
+        one.name.replace(".", "_") + suffixes[one.unit] + "_total" * getattr(one.data, "is_monotonic", False)
+        for one in scope.metrics
+    ]
 
 
 async def test_opentelemetrys_exporter_sends_a_calls_spans(receiver: Any, spans: Any) -> None:
