@@ -14,7 +14,7 @@ from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.etcd.etcd_config import EtcdConfig, read_password
 from orbit_lite.etcd.methods import AUTHENTICATE
 from orbit_lite.rpc.client.pool import PooledChannel
-from orbit_lite.rpc.tls import FixedCredentials
+from orbit_lite.rpc.tls import FixedCredentials, client_context
 from orbit_lite.rpc.wire.errors import DeadlineExceeded, FailedPrecondition, Internal, InvalidArgument
 from orbit_lite.rpc.wire.metadata import Metadata
 from orbit_proto import etcdserverpb as pb
@@ -49,7 +49,7 @@ class CertificateFiles(FixedCredentials):
     def _load(self) -> ssl.SSLContext:
         config = self._config
         try:
-            context = ssl.create_default_context(cafile=config.cacert)
+            context = client_context(config.cacert)
             if config.cert is not None:
                 context.load_cert_chain(config.cert, config.key, password="")  # never ask on the terminal
         except OSError as error:

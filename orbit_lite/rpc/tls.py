@@ -17,6 +17,7 @@ __all__ = [
     "Sessions",
     "TlsCredentials",
     "TlsLike",
+    "client_context",
     "restrict_to_http2",
     "tls_credentials",
 ]
@@ -110,7 +111,7 @@ class FixedCredentials:
     def _context(self) -> ssl.SSLContext:
         context = self._given
         if context is None:
-            context = ssl.create_default_context(ssl.Purpose.SERVER_AUTH)  # honours SSL_CERT_FILE and SSL_CERT_DIR
+            context = client_context()
             restrict_to_http2(context)
         context.set_alpn_protocols(["h2"])
         return context
@@ -123,6 +124,17 @@ class FixedCredentials:
 
     def recognise(self, certificate: Mapping[str, Any] | None, *, is_server: bool) -> Caller | None:
         return None
+
+
+def client_context(cafile: str | None = None) -> ssl.SSLContext:
+    """Return a context that trusts the CAs in the file; without one, the system's, or SSL_CERT_FILE and SSL_CERT_DIR.
+
+    It accepts the same chains on every Python. 3.13 would refuse a CA from a plain `openssl req -x509`, and earlier
+    versions an intermediate CA without its root. Clients in Go, such as etcdctl, accept both. Raises OSError.
+    """
+    context = ssl.create_default_context(cafile=cafile)
+    context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
 
 
 def restrict_to_http2(context: ssl.SSLContext) -> None:

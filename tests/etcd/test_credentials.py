@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import shutil
+import ssl
+import subprocess
 import urllib.request
 from pathlib import Path
 from typing import Any
@@ -109,6 +112,39 @@ async def test_both_sides_check_certificates_and_renewed_files_need_no_restart(
             await etcd.get("a", timeout=0.2)
         authority.issue(into=tmp_path / "client")
         assert await etcd.get("a") is None
+
+
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
+async def test_certificates_as_tutorials_make_them_are_trusted_on_every_python(
+    program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    usual = ssl.create_default_context
+
+    def as_strict_as_python_313(**options: Any) -> ssl.SSLContext:
+        context = usual(**options)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    def openssl(line: str) -> None:
+        subprocess.run(["openssl", *line.split()], cwd=tmp_path, check=True, capture_output=True)
+
+    monkeypatch.setattr(ssl, "create_default_context", as_strict_as_python_313)
+    new = "-newkey rsa:2048 -nodes -keyout {0}.key -subj /CN={0}".format
+    openssl(f"req -x509 {new('root')} -out root.pem")  # none of the three says what its key is for
+    for name, issuer, extension in (
+        ("middle", "root", "basicConstraints=CA:TRUE"),
+        ("etcd", "middle", "subjectAltName=DNS:localhost,IP:127.0.0.1"),
+    ):
+        (tmp_path / "extension").write_text(extension)
+        openssl(f"req {new(name)} -out request")
+        signer = f"-CA {issuer}.pem -CAkey {issuer}.key -set_serial 1"
+        openssl(f"x509 -req -in request {signer} -extfile extension -out {name}.pem")
+    (tmp_path / "chain.pem").write_text((tmp_path / "etcd.pem").read_text() + (tmp_path / "middle.pem").read_text())
+    options = [f"--cert-file={tmp_path}/chain.pem", f"--key-file={tmp_path}/etcd.key"]
+    async with LocalEtcd(tmp_path, program=program, election_timeout=0.1, options=options, tls=True) as server:
+        for trusted in ("root", "middle"):
+            async with Etcd(f"{server.tls_url}?cacert={tmp_path}/{trusted}.pem") as etcd:
+                assert await etcd.get("a") is None
 
 
 async def test_a_login_reports_why_it_cannot_connect(monkeypatch: pytest.MonkeyPatch) -> None:
