@@ -68,6 +68,15 @@ groups:
           summary: "{{ $labels.instance }} cannot rebuild {{ $value }} partitions of the directory."
           runbook: docs/guides/alerts.md#orbitpartitionsrebuild
           code: ORB-1307
+      - alert: OrbitPartitionsOwnerless
+        expr: orbit_directory_ownerless_partitions > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} sees {{ $value }} partitions of the directory that no node owns."
+          runbook: docs/guides/alerts.md#orbitpartitionsownerless
+          code: ORB-1307
       # ------------------------------------------------------------ how fast changes are saved
       - alert: OrbitSlowDisk
         expr: histogram_quantile(0.99, rate(orbit_raft_wal_fsync_duration_seconds_bucket[5m])) > 0.5

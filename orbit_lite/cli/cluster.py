@@ -206,6 +206,8 @@ def _directory(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
     }
     if counts.keys() >= {"members", "serving", "placements", "rebuilding"}:
         text = "etcd, {members} members; serves {serving} partitions with {placements} actors, rebuilds {rebuilding}"
+        if counts.get("ownerless_partitions", "0") != "0":
+            text += "; {ownerless_partitions} partitions have no owner"
         yield "directory", text.format_map(counts)
 
 

@@ -36,6 +36,7 @@ _REFUSALS: dict[str, tuple[type[OrbitError], str]] = {
     "required revision has been compacted": (Compacted, "Read a newer revision"),
     "required revision is a future revision": (OutOfRange, "Read an older revision"),
 }
+_FULL = "etcd has a NOSPACE alarm: compact and defragment it, or raise its quota, then run `etcdctl alarm disarm`"
 #: A member that stops or times out may send these with UNKNOWN or CANCELLED.
 _INTERRUPTIONS = ("server stopped", "raft: stopped", "context deadline exceeded", "context canceled", "watch canceled")
 
@@ -53,6 +54,10 @@ def translate(error: OrbitError) -> OrbitError:
         error.executed = Executed.NO
     elif error.code is Status.RESOURCE_EXHAUSTED:  # a message is too large, or the database is full
         error.retryable = False
+        if "database space exceeded" in error.message:  # no refusal: the write that crosses the quota is applied
+            return type(error)(f"{quote(error.message)}. {_FULL}", executed=error.executed, retryable=False).at(
+                peer=error.peer, method=error.method
+            )
     elif any(text in error.message for text in _INTERRUPTIONS):
         error.retryable = True
     return error

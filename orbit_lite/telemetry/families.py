@@ -54,6 +54,7 @@ HELP: Mapping[str, str] = {
     "orbit_directory_leases_lost_total": "Times that this node had to end all its actors.",
     "orbit_directory_members": "Nodes that have a key in etcd.",
     "orbit_directory_partitions": "Partitions that this node owns. Those that it rebuilds start no actors.",
+    "orbit_directory_ownerless_partitions": "Partitions of the cluster that no member owns. They start no actors.",
     "orbit_directory_placements": "Actors in the partitions that this node owns.",
     "orbit_directory_lookups_total": "Times that this node asked the owner of a partition for an actor.",
     "orbit_directory_listings_total": "Times that this node read all keys: at its start, and when its watch broke.",

@@ -134,6 +134,7 @@ class EtcdDirectory:
         for state, is_complete in (("serving", True), ("rebuilding", False)):
             count = sum(len(table.partitions) for table in tables if table.is_complete == is_complete)
             yield Sample("orbit_directory_partitions", count, {"state": state})
+        yield Sample("orbit_directory_ownerless_partitions", 0 if self.permit() is None else self._view.ownerless)
         yield Sample("orbit_directory_placements", sum(sum(map(len, table.partitions.values())) for table in tables))
         yield Sample("orbit_directory_members", len(self._view.live))
         yield Sample("orbit_directory_has_lease", int(self.permit() is not None))
@@ -269,7 +270,7 @@ class EtcdDirectory:
         actor = actor_to_text(reference)
         owner = view.owners[partition := partition_of(actor)]
         if (member := view.live.get(owner.life)) is None:
-            return self._guess(reference) or "its partition has no owner"
+            return self._guess(reference) or self.stalled or "its partition has no owner"
         self._lookups += 1
         self._check_later(reference)
         try:
@@ -306,6 +307,13 @@ class EtcdDirectory:
         if not (view.hosts_of(name) or is_expected or self.cold_start):
             raise AddressableNotFound(str(reference))
         return "no node hosts its type"
+
+    @property
+    def stalled(self) -> str:
+        """Why partitions stay without an owner; empty: none does, or it is not this node's turn to assign them."""
+        if (problem := self.session.assignment_problem) and (count := self._view.ownerless):
+            return f"{count} of {PARTITIONS} partitions have no owner, and this node cannot assign them: {problem}"
+        return ""
 
     @property
     def cold_start(self) -> str:

@@ -70,6 +70,8 @@ class Session:
         self.survivors: tuple[int, ...] = ()
         #: Why the last renewal failed; empty: it did not.
         self.problem = "this node has not registered in etcd yet"
+        #: Why etcd refuses this node's assignment of partitions, for example because it is full; empty: it does not.
+        self.assignment_problem = ""
         self.failure: NodeSuperseded | None = None
         #: Loop time of the last renewal; None before the first one.
         self.renewed_at: float | None = None
@@ -334,8 +336,14 @@ class Session:
                 try:
                     await self.store.swap(OWNERS, view.owners_revision, encode_owners(owners))
                 except OrbitError as error:
-                    _log.debug("= the partitions are assigned later: %s", error)
+                    if error.retryable or self.assignment_problem == _cause(error):
+                        _log.debug("= the partitions are assigned later: %s", error)
+                    else:
+                        self.assignment_problem = _cause(error)
+                        _log.warning("the assignment of partitions failed, and is retried: %s", error)
                 await asyncio.sleep(self.lease_duration * _ASSIGNING)
+            else:
+                self.assignment_problem = ""
 
 
 def _cause(error: Exception) -> str:

@@ -146,6 +146,11 @@ class View:
         """Whether only members may run actors."""
         return self.blind_until is None and not self.suspects
 
+    @property
+    def ownerless(self) -> int:
+        """The number of partitions whose owner is no member."""
+        return sum(owner.life not in self.live for owner in self.owners)
+
     def may_run(self, life: int) -> bool:
         """Return whether a life that was a member may still run actors."""
         return life in self.live or life in self.suspects

@@ -74,10 +74,14 @@ class EtcdMembership:
     # ------------------------------------------------------------ Membership
 
     def facts(self, facts: Facts) -> Facts:
-        """See `Membership`. A node that was ready stays so while a partition is rebuilt, since all others serve."""
+        """See `Membership`. A node that was ready stays so while a partition is rebuilt, since all others serve.
+
+        For the same reason, partitions that get no owner cost only the readiness of the node that should assign them.
+        """
         directory, session = self.directory, self.directory.session
         has_lease = directory.permit() is not None
-        waits = session.problem if not has_lease else "" if self._was_ready else directory.cold_start
+        cold_start = "" if self._was_ready else directory.cold_start
+        waits = (directory.stalled or cold_start) if has_lease else session.problem
         self._was_ready |= has_lease and not waits
         problem = waits and f"the directory at {self._etcd.config.url} does not serve this node: {waits}"
         return replace(facts, superseded=str(session.failure or ""), has_lease=has_lease, directory=problem)

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import re
 import shutil
 import subprocess
+import urllib.request
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from functools import partial
@@ -22,7 +25,7 @@ from orbit_lite.directory.etcd.ports import Answer
 from orbit_lite.directory.etcd.service import DirectoryPeerClient
 from orbit_lite.directory.etcd.tables import Table
 from orbit_lite.directory.etcd.view import View
-from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError
+from orbit_lite.errors import AuthenticationError, ConfigurationError, Executed, OrbitError
 from orbit_lite.etcd import Etcd
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.shards import shard_of
@@ -325,3 +328,44 @@ async def test_nodes_on_a_protected_etcd_outlast_a_new_password_and_a_restart(
         b = await start("b")
         await a.wait_for_members(2)
         assert await homes(b) == before
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(find_etcd() is None, reason="etcd is not installed")
+async def test_a_full_etcd_shows_in_readiness_and_metrics_until_it_has_room_again(tmp_path: Path) -> None:
+    def ownerless(node: OrbitNode) -> object:
+        return next(one.value for one in node.samples() if one.name == "orbit_directory_ownerless_partitions")
+
+    def post(path: str, body: object) -> Any:
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"{server.endpoints[0]}/v3/{path}", json.dumps(body).encode()) as reply:
+            return json.load(reply)
+
+    async def fill() -> None:
+        while True:
+            await etcd.put("of another program", bytes(200_000))
+
+    async with (
+        LocalEtcd(tmp_path, election_timeout=0.1, options=["--quota-backend-bytes=1000000"]) as server,
+        Etcd(server.url) as etcd,
+        AsyncExitStack() as stack,
+    ):
+        senior, junior, leaving = [await Cluster(server, stack).start(name, **SHORT) for name in "abc"]
+        await ready(senior, junior, leaving)
+        await until(lambda: leaving.directory.partitions.tables)
+        with pytest.raises(OrbitError, match=r"space exceeded.*alarm disarm") as caught:
+            await fill()
+        assert caught.value.executed is Executed.MAYBE
+        await leaving.stop()
+        await until(lambda: not senior.readiness().is_ready and ownerless(junior))
+        assert re.search(r"\d+ of 64 partitions have no owner.*NOSPACE", senior.readiness().problems[0])
+        assert junior.readiness().is_ready
+
+        await etcd.delete("of another program")
+        revision = post("kv/range", {"key": "AA=="})["header"]["revision"]
+        await asyncio.to_thread(post, "kv/compaction", {"revision": revision, "physical": True})
+        await asyncio.to_thread(post, "maintenance/defragment", {})
+        for alarm in post("maintenance/alarm", {"action": "GET"})["alarms"]:
+            post("maintenance/alarm", {"action": "DEACTIVATE", **alarm})
+        await until(lambda: senior.readiness().is_ready and not ownerless(junior))
+        assert {home for home, _ in await homes(junior)} == {"a", "b"}
