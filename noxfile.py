@@ -10,6 +10,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import nox
@@ -21,6 +22,8 @@ PROJECT = nox.project.load_toml("pyproject.toml")
 PYTHONS = nox.project.python_versions(PROJECT)
 PYPY_UNAVAILABLE = 3  # exit status of scripts/pypy.py when it finds no PyPy
 NO_TESTS = 5  # exit status of pytest when it collects none
+#: The markers of the sessions `tests` and `slow`. Each test without `crash` belongs to one of them.
+QUICK, SLOW = "(smoke or not slow) and not crash", "slow and not smoke and not crash"
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 #: What can differ on PyPy: generated code, buffers, asyncio, weak references, SQLite; and a node, to see the whole run.
 PYPY = ("actors", "records", "codec", "http2", "rpc", "storage", "services/actors/test_service.py", "node/test_node.py")
@@ -68,8 +71,8 @@ nox.options.reuse_venv = "yes"
 nox.options.error_on_missing_interpreters = False
 # uv installs the versions of the lock, and checks their hashes. pip takes the newest that pyproject.toml allows.
 os.environ.setdefault("UV_CONSTRAINT", str(LOCK))
-# The longest come first: scripts/test runs three at a time.
-nox.options.sessions = [f"tests-{RUNNING}", "pypy", "lint", "types", "pure", "generate", "docs"]
+# What scripts/test runs, side by side. .ci/run names the others that a change must pass.
+nox.options.sessions = [f"tests-{RUNNING}", "types", "lint"]
 
 
 def groups(*names: str) -> tuple[str, ...]:
@@ -87,21 +90,32 @@ def lint(session: nox.Session) -> None:
 
 @nox.session
 def types(session: nox.Session) -> None:
-    """Run mypy --strict on package, tests and scripts, and on the documentation's programs as users see them."""
+    """Run mypy --strict on the package and the scripts."""
     session.install(".[testing]", *groups("types", "test", "peers"))
     session.run("mypy")
-    session.run("pytest", "-q", "tests/docs/test_pages.py", "-k", "type_checkers")
 
 
 @nox.session(python=sorted({*PYTHONS, RUNNING}, key=lambda version: int(version.split(".")[1])))
 def tests(session: nox.Session) -> None:
-    """Run the tests on the installed package."""
+    """Run the quick tests on the installed package; `-- tests/rpc` runs all of a folder, slow ones too."""
     session.install(".[testing,generate]", *groups("test", "peers"))
+    run_in_workers(session, session.posargs or ["-m", QUICK])
+
+
+@nox.session
+def slow(session: nox.Session) -> None:
+    """Run the tests that `tests` leaves out: all pages, other implementations, etcd, PostgreSQL, and the long ones."""
+    session.install(".[testing,generate]", *groups("test", "peers", "types"))
+    install_grpc_js(session)
+    run_in_workers(session, ["-m", SLOW, *session.posargs])
+
+
+def run_in_workers(session: nox.Session, arguments: list[str]) -> None:
     if not session.posargs:
         # Import the test files once and collect nothing. Else all workers rewrite the same assertions at the same time.
         nothing = ("-o", "python_functions=", "-o", "python_classes=")
         session.run("pytest", "--collect-only", *nothing, silent=True, success_codes=[0, NO_TESTS])
-    session.run("pytest", "-n", "auto", "--dist", "worksteal", *session.posargs)
+    session.run("pytest", "-n", "auto", "--dist", "worksteal", *arguments)
 
 
 @nox.session(python=False)
@@ -176,6 +190,14 @@ def pure(session: nox.Session) -> None:
 
 
 @nox.session
+def wheel(session: nox.Session) -> None:
+    """Check that the wheel runs the demo by itself: without extras, and outside this folder."""
+    session.install(".")
+    with tempfile.TemporaryDirectory() as folder, session.chdir(folder):
+        session.run("orbit-lite", "demo", "--no-keep", env={"XDG_STATE_HOME": folder, "PYTHONPATH": None})
+
+
+@nox.session
 def released(session: nox.Session) -> None:
     """Check that the programs of every release still work, and that every new public name has a page."""
     session.install(".[testing]", *groups("test"))
@@ -221,6 +243,11 @@ def docs(session: nox.Session) -> None:
 def interop(session: nox.Session) -> None:
     """Run only the tests with other implementations, including grpc-js if npm is installed."""
     session.install(".[testing]", *groups("test", "peers"))
+    install_grpc_js(session)
+    session.run("pytest", "-m", "interop", *session.posargs)
+
+
+def install_grpc_js(session: nox.Session) -> None:
     if shutil.which("npm") is None:
         session.warn("npm is not installed: no grpc-js")
     else:
@@ -230,7 +257,6 @@ def interop(session: nox.Session) -> None:
             shutil.copy(ROOT / "tests" / "interop" / "js" / name, modules)
         options = ("--ignore-scripts", "--no-audit", "--no-fund")
         session.run("npm", "ci", "--prefix", str(modules), *options, external=True, silent=True)
-    session.run("pytest", "-m", "interop", *session.posargs)
 
 
 @nox.session

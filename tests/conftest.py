@@ -55,6 +55,14 @@ def pytest_sessionstart() -> None:
         gc.set_threshold(50_000)
 
 
+@pytest.hookimpl(tryfirst=True)  # before `-m` chooses
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Count the tests with PostgreSQL or another implementation as slow."""
+    for item in items:
+        if item.get_closest_marker("interop") or "postgres" in getattr(item, "fixturenames", ()):
+            item.add_marker("slow")
+
+
 def pytest_collection_finish() -> None:
     """Keep the garbage collector from looking through all tests and modules again and again."""
     if sys.implementation.name == "cpython":

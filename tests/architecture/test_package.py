@@ -81,6 +81,7 @@ def test_the_bill_of_materials_names_every_dependency_with_its_range(wheel: Path
     assert ranges["h2"] == "vers:pypi/>=4.1|<5"
 
 
+@pytest.mark.slow
 def test_every_build_gives_the_same_bytes(wheel: Path, tmp_path: Path) -> None:
     """Also one from an unpacked sdist, where files are younger and have other permissions."""
     sdist = build("sdist", ROOT, tmp_path)

@@ -15,6 +15,7 @@ from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.signing import can_sign
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.timeout(240),
     pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography"),
     pytest.mark.skipif(not sys.platform.startswith("linux"), reason="needs the addresses 127.0.0.2 to 127.0.0.4"),

@@ -18,6 +18,8 @@ Orbit = Callable[..., Any]
 Start = Callable[..., Any]
 
 
+@pytest.mark.smoke
+@pytest.mark.slow
 @pytest.mark.timeout(300)  # it waits for what happens, not for a time
 @pytest.mark.parametrize("directory", ["raft", pytest.param("etcd", marks=pytest.mark.crash)])
 def test_no_transfer_is_lost_or_doubled_when_nodes_are_killed(orbit: Orbit, tmp_path: Path, directory: str) -> None:
@@ -44,6 +46,7 @@ def test_no_transfer_is_lost_or_doubled_when_nodes_are_killed(orbit: Orbit, tmp_
     assert len({kill["node"] for kill in report["kills"]}) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="finds the nodes through /proc")
 def test_kept_nodes_answer_until_the_demo_is_ended_and_leave_nothing(

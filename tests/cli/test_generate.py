@@ -126,6 +126,7 @@ def test_the_descriptors_of_the_files_and_their_imports_lie_beside_them(orbit: O
     ]
 
 
+@pytest.mark.slow
 def test_check_says_what_would_change_and_writes_nothing(orbit: Orbit, protos: Path) -> None:
     arguments = ("generate", "-I", protos, "-o", "out", "protos/money.proto")
     told = orbit(*arguments, "--check")
@@ -147,6 +148,7 @@ def test_check_says_what_would_change_and_writes_nothing(orbit: Orbit, protos: P
     assert Path("out/shop/v1/__init__.py").read_bytes() == before
 
 
+@pytest.mark.slow
 def test_files_that_were_not_generated_are_left_alone(orbit: Orbit, protos: Path) -> None:
     own = Path("out/shop/__init__.py")
     own.parent.mkdir(parents=True)

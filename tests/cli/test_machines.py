@@ -16,7 +16,11 @@ import pytest
 
 from orbit_lite.security.signing import can_sign
 
-pytestmark = [pytest.mark.timeout(240), pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(240),
+    pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography"),
+]
 
 
 class Machine:

@@ -82,6 +82,7 @@ def test_sighup_reads_the_log_level_anew(start: Start, tmp_path: Path) -> None:
     assert "drain" not in err, "the level was warning by then"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message", "code"),
     [
@@ -117,6 +118,7 @@ def test_a_taken_port_is_named(start: Start) -> None:
     assert "another process has it" in err
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 async def test_a_local_node_joins_through_the_one_that_it_names_while_others_are_down(
     start: Start, tmp_path: Path

@@ -10,6 +10,8 @@ import pytest
 
 from orbit_lite.cli.main import main
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.skipif(os.name != "posix", reason="shards need Unix sockets")
 def test_status_lists_the_shards_and_sigterm_ends_them_all(start: Any, capsys: pytest.CaptureFixture[str]) -> None:

@@ -56,6 +56,7 @@ def test_a_broken_rule_ends_it_with_the_seed_and_a_short_trace(orbit: Orbit, mon
     assert document["violation"]["rule"]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(signal, "pthread_sigmask"), reason="the system has no signals")
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_sigterm_ends_it_without_a_word(start: Start, jobs: int) -> None:

@@ -260,6 +260,7 @@ def test_only_a_member_can_be_recovered(orbit: Orbit, data_dir: Path) -> None:
 # ---------------------------------------------------------------- afterwards
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["restore", "recover"])
 def test_a_node_process_leads_and_others_join(  # noqa: PLR0917  # fixtures
     orbit: Orbit,

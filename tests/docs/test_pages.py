@@ -64,8 +64,13 @@ _EVENT = re.compile(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)  # some start many processes
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.parametrize(
+    "page",
+    [pytest.param(page, marks=[pytest.mark.smoke] * (page.name == "network-layer.md")) for page in PAGES],
+    ids=lambda page: str(page.relative_to(ROOT)),
+)
 def test_a_page_can_be_followed(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
     text = page.read_text(encoding="utf-8")
     for part in sorted((*_BLOCK.finditer(text), *_EVENT.finditer(text)), key=re.Match.start):
@@ -152,13 +157,14 @@ def commands(code: str, *, with_output: bool) -> Iterator[tuple[str, str | None]
         yield command, output.strip() or None
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
     """As in a user's project with `mypy --strict`, but that short examples may leave out annotations.
 
     They also find the errors in a program that calls actors wrongly.
     """
-    pytest.importorskip("mypy", reason="`nox -s types` has mypy, and runs this")
+    pytest.importorskip("mypy", reason="`nox -s slow` has mypy, and runs this")
     for page in PAGES:
         text, _, rest = page.read_text(encoding="utf-8").partition(_ONE_COROUTINE)
         blocks = _BLOCK.findall(text)

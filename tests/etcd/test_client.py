@@ -14,7 +14,10 @@ from orbit_lite.etcd import Compacted, Delete, Etcd, Get, Key, KeyValue, LeaseEx
 from orbit_lite.rpc.context import deadline_scope
 from orbit_lite.rpc.deadline import Deadline
 
+pytestmark = pytest.mark.slow
 
+
+@pytest.mark.smoke
 async def test_a_key_is_put_read_and_deleted(etcd: Etcd) -> None:
     first = await etcd.put("größe", "1")
     second = await etcd.put("größe", b"\xff")

@@ -21,6 +21,8 @@ from orbit_lite.etcd.credentials import TOKEN_TTL, lifetime
 from orbit_lite.rpc import PermissionDenied
 from orbit_lite.testing.etcd import LocalEtcd
 
+pytestmark = pytest.mark.slow
+
 
 def ask(server: LocalEtcd, path: str, body: object = None) -> str:
     data = None if body is None else json.dumps(body).encode()

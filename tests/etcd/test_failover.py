@@ -23,6 +23,8 @@ from orbit_lite.etcd.methods import PUT
 from orbit_lite.rpc import Server, Unavailable
 from orbit_lite.testing.etcd import LocalEtcd
 
+pytestmark = pytest.mark.slow
+
 
 async def put(etcd: Etcd, key: str) -> None:
     """Put a key once, even if a busy machine causes another election."""

@@ -150,6 +150,7 @@ async def test_half_open_connections_of_all_kinds_at_once(serve: Serve) -> None:
     await open_connections(attacked, 1)
 
 
+@pytest.mark.slow
 async def test_an_idle_connection_is_none_of_these(serve: Serve) -> None:
     attacked = await serve(http2=SHORT_TIMES)
     peer = await attacked.connect()
@@ -159,6 +160,7 @@ async def test_an_idle_connection_is_none_of_these(serve: Serve) -> None:
     assert (await peer.end_of(1))["grpc-status"] == "0"
 
 
+@pytest.mark.slow
 async def test_tls_handshakes_that_stay_open_are_ended(serve: Serve, request: pytest.FixtureRequest) -> None:
     attacked = await serve(handshake_timeout=SHORT)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -44,6 +44,7 @@ async def test_a_failure_keeps_status_text_and_details(connected: Connected, met
     assert outcome.details == ["BUSY"]
 
 
+@pytest.mark.smoke
 async def test_metadata_of_both_kinds_goes_there_and_back(connected: Connected) -> None:
     outcome = await connected.client.call("Unary", ["mirror"], metadata=METADATA)
     assert outcome.status == 0

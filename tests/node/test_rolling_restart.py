@@ -44,6 +44,7 @@ async def settled(nodes: list[OrbitNode]) -> None:
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shards", [1, 2])
 async def test_a_rolling_restart_under_load_loses_no_call(reserve_port: Callable[[], int], shards: int) -> None:
     ports = [reserve_port() for _ in range(3)]

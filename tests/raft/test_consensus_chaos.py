@@ -140,6 +140,7 @@ class Storm:
             assert node.pending_proposals == 0
 
 
+@pytest.mark.slow
 @pytest.mark.seeds(3, of=8)
 def test_acknowledged_commands_are_applied_once_and_everywhere(seed: int) -> None:
     async def scenario() -> Storm:

@@ -56,7 +56,7 @@ class Place:
         return begun
 
 
-@pytest.fixture(params=["memory", "raft", "postgres"])
+@pytest.fixture(params=["memory", "raft", pytest.param("postgres", marks=pytest.mark.slow)])
 def kind(request: pytest.FixtureRequest) -> Any:
     return request.getfixturevalue("connect") if request.param == "postgres" else request.param
 

@@ -36,6 +36,7 @@ PACKAGES = [
 ]
 
 
+@pytest.mark.slow
 def test_each_package_loads_alone_without_a_warning() -> None:
     needs = {"orbit.lite": {"orbit.shared"}}
     for package in PACKAGES:

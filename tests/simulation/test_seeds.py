@@ -22,6 +22,7 @@ ONCE = {
 }
 
 
+@pytest.mark.slow
 def test_no_rule_is_broken_although_what_can_go_wrong_does() -> None:
     """`nox -s simulate` goes on to seed 20,000."""
     seen: Counter[str] = Counter()

@@ -22,7 +22,7 @@ assert _spec.loader is not None
 browser: Any = importlib.util.module_from_spec(_spec)
 _spec.loader.exec_module(browser)
 
-pytestmark = pytest.mark.skipif(browser.CHROMIUM is None, reason="no Chromium is installed")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(browser.CHROMIUM is None, reason="no Chromium is installed")]
 
 EVIL = "<img src=x onerror=alert(1)>"
 

@@ -86,6 +86,7 @@ def test_actors_move_away_from_a_node_that_died() -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.seeds(2, of=6)
 def test_no_two_nodes_ever_act_in_the_name_of_one_actor(seed: int) -> None:
     """An epoch that a later one has replaced is never valid again."""

@@ -36,6 +36,8 @@ from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
 
+pytestmark = pytest.mark.slow
+
 #: For tests that must wait for a lease.
 SHORT = {"lease_duration": 6, "announce_interval": 1}
 
@@ -128,6 +130,7 @@ async def test_a_bank_on_raft_changes_to_etcd_and_postgresql_with_its_money(
         assert await node.actor(Account, "alice").balance() == 100
 
 
+@pytest.mark.smoke
 async def test_the_bank_runs_on_etcd_and_postgresql_with_own_certificates(
     cluster: Cluster, authority: Any, database_url: str
 ) -> None:

@@ -346,6 +346,7 @@ def test_a_process_that_takes_the_nodes_name_ends_its_actors_at_once() -> None:
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.seeds(2, of=4)
 def test_no_actor_ever_runs_on_two_nodes(seed: int) -> None:
     """It does not run under an older epoch than before, either."""

@@ -197,6 +197,7 @@ async def test_a_node_that_stops_puts_its_actors_away_and_others_take_them_at_on
     await leaving.stop()
 
 
+@pytest.mark.slow
 @short_lease
 async def test_actors_of_a_node_that_died_come_up_elsewhere_once_its_lease_is_over(cluster: Cluster) -> None:
     orphans = [AddressableReference.of("Lodger", key) for key in await lodgers_of("n3", cluster)]
@@ -211,6 +212,7 @@ async def test_actors_of_a_node_that_died_come_up_elsewhere_once_its_lease_is_ov
         assert await cluster.where(str(orphan.key)) in ("n1", "n2")
 
 
+@pytest.mark.slow
 @short_lease
 async def test_without_a_majority_no_actor_is_placed_and_running_ones_end_with_their_lease(cluster: Cluster) -> None:
     mine = (await lodgers_of("n1", cluster))[0]

@@ -378,6 +378,7 @@ async def test_state_survives_a_change_of_the_number_of_shards(tmp_path: Path) -
 # ---------------------------------------------------------------- failures
 
 
+@pytest.mark.slow
 async def test_a_dead_shard_is_replaced_and_its_locks_end(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with sharded(data_dir=tmp_path, shard_carrier="process") as node, Channel.from_url(node.url) as channel:
         here, there = (node.actor(Probe, key(Probe, shard)) for shard in (0, 1))

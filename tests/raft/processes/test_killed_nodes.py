@@ -20,7 +20,7 @@ slow_to_start = pytest.mark.skipif(
     sys.implementation.name == "pypy",
     reason="PyPy's processes start slowly; that they survive is seen where leaders and where all are killed",
 )
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 Processes = Callable[..., ProcessCluster]
 
 

@@ -85,6 +85,7 @@ def certificate(postgres: LocalPostgres) -> Iterator[Path]:
     restart("", "host all all all trust")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 async def test_certificates_and_passwords_are_checked(
     postgres: LocalPostgres, certificate: Path, tmp_path: Path
