@@ -2,7 +2,8 @@
 
 The text of arguments is an array. Orbit-RS's client puts each argument into an object `{"value": …, "type_name":
 "dynamic"}`; others write bare values. We read both. We wrap a bare value that itself looks like such an object, so the
-receiver always reads what was sent.
+receiver always reads what was sent. We also wrap a value that has notes, such as a time zone: its `type_name` holds
+them, which other receivers ignore.
 """
 
 from __future__ import annotations
@@ -10,8 +11,10 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from json.encoder import encode_basestring
-from typing import TypeGuard
+from typing import Any, TypeGuard
 
+from orbit_lite.actors._conversion.base import ARGUMENT, Run
+from orbit_lite.actors._conversion.notes import attach, detach, note_of
 from orbit_lite.errors import Executed, SerializationError, quote
 from orbit_lite.model import Json, JsonText
 from orbit_lite.model._limits import DEEPEST_VALUE
@@ -29,6 +32,7 @@ __all__ = [
 
 _WRAPPER = frozenset({"value", "type_name"})
 _TYPE_NAME = "dynamic"
+_NOTES = "dynamic;notes="
 
 MAX_DEPTH = DEEPEST_VALUE
 #: Python writes no integer of more than 4300 digits (sys.set_int_max_str_digits).
@@ -56,7 +60,16 @@ def parse_arguments(text: JsonText) -> list[Json]:
         raise SerializationError(f"arguments {_shown(text)!r} are not a JSON array; write [] for none")
     if dict not in map(type, values):
         return values
-    return [value["value"] if type(value) is dict and _is_wrapper(value) else value for value in values]
+    return [_unwrapped(value) if type(value) is dict and _is_wrapper(value) else value for value in values]
+
+
+def _unwrapped(wrapper: dict[str, Any]) -> Any:
+    if not wrapper["type_name"].startswith(_NOTES):
+        return wrapper["value"]
+    try:
+        return attach(wrapper["value"], parse_strictly(wrapper["type_name"].removeprefix(_NOTES)), Run(ARGUMENT))
+    except (AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
+        raise SerializationError("the notes in the `type_name` of an argument do not fit its value") from error
 
 
 def parsed_size(text: JsonText) -> int:
@@ -88,10 +101,14 @@ def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
     """
     if not wrapped and (texts := _simple_texts(args)) is not None:
         return f"[{','.join(texts)}]"
-    values = [
-        {"value": arg, "type_name": _TYPE_NAME} if wrapped or _is_wrapper(arg) else arg
-        for arg in (json_copy(arg, f"argument {position}") for position, arg in enumerate(args, 1))
-    ]
+    values: list[Json] = []
+    for position, arg in enumerate(args, 1):
+        value = json_copy(arg, f"argument {position}")
+        if note_of(arg):
+            value = {"value": value, "type_name": _NOTES + write_json(detach(arg))}
+        elif wrapped or _is_wrapper(value):
+            value = {"value": value, "type_name": _TYPE_NAME}
+        values.append(value)
     return write_json(values)
 
 

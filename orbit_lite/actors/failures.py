@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 import secrets
 
-from orbit_lite.actors.raised import write_exception
+from orbit_lite.actors.raised import registered_class, write_exception
 from orbit_lite.actors.registry import ActorType
+from orbit_lite.actors.state import BadState
 from orbit_lite.errors import Executed, InvocationFailed, LeaseExpired, NetworkError, quote
 from orbit_lite.model import AddressableReference, NodeId
 
@@ -20,14 +21,14 @@ def method_failed(
 ) -> InvocationFailed:
     """Return the caller's error for what a method or hook raised. doing: put before an unexpected error's class.
 
-    It has the text of an InvocationFailed or of a registered exception. It has only the class of any other error;
-    the log has the rest.
+    It has the text of an InvocationFailed, of a registered exception, and of an error in the state. It has only the
+    class of any other error; the log has the rest.
     """
     name = actor_type.name
-    if type(cause) in actor_type.errors:
+    if (registered := registered_class(cause, actor_type.errors)) is not None:
         text = str(cause)
         failed = InvocationFailed.of(method, name, f"{type(cause).__name__}{text and f': {text}'}")
-        failed.raised = write_exception(cause)
+        failed.raised = write_exception(cause, registered)
         return failed
     if isinstance(cause, InvocationFailed):
         return InvocationFailed.of(method, name, cause.message)
@@ -43,7 +44,8 @@ def method_failed(
         exc_info=cause,
         extra={"method": f"{name}.{method}", "code": InvocationFailed.orb_code},
     )
-    return InvocationFailed.of(method, name, f"{doing}{type(cause).__name__} (reference {mark})")
+    problem = cause.message if isinstance(cause, BadState) else type(cause).__name__
+    return InvocationFailed.of(method, name, f"{doing}{problem} (reference {mark})")
 
 
 def lease_over(node_id: NodeId, reference: AddressableReference, method: str, executed: Executed) -> LeaseExpired:

@@ -1,18 +1,18 @@
-"""How values travel as JSON, by their annotations.
+"""How arguments and results travel as JSON, by their annotations.
 
-Plain JSON values are only checked (`plain`). All others need `conversion`, which is loaded when the first annotation
-asks for it: that takes a tenth of a second.
+Plain JSON values are only checked (`plain`). All others are converted (`_conversion`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache
 from typing import Any
 
-from orbit_lite.actors.plain import ANYTHING, Misfit, Plain, name_of, placed, plain_of, shown
-from orbit_lite.errors import ConfigurationError, SerializationError
+from orbit_lite.actors._conversion.base import ARGUMENT, RESULT, Run, placed, refused
+from orbit_lite.actors._conversion.build import Conversion, conversion_of
+from orbit_lite.actors._conversion.notes import difference, note_of, noted
+from orbit_lite.actors.plain import ANYTHING, Misfit, Plain, plain_of
 from orbit_lite.model import Json
 
 __all__ = ["Form", "form_of"]
@@ -20,34 +20,43 @@ __all__ = ["Form", "form_of"]
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """How the values of one annotation travel. plain: set if they are JSON as they are."""
+    """How the values of one annotation travel. plain: set if they are JSON as they are.
 
-    annotation: Any
+    An argument is input: the constructors and validators of its classes have the last word. A result arrives as it was.
+    """
+
     plain: Plain | None
-    to_json: Callable[[Any], Any]
-    from_json: Callable[[Any, Any], Any]
+    conversion: Conversion
 
     @property
     def is_known_by_type(self) -> bool:
         """Whether checking a value's type is enough to validate it."""
         return self.plain is not None and not self.plain.items
 
-    def dump(self, value: object, name: str) -> Json:
-        """Return the value as JSON. Raises SerializationError, which begins with `name`, if it does not fit."""
+    def dump(self, value: object, name: str, *, is_argument: bool = False) -> Json:
+        """Return the value as JSON. Raises SerializationError, which begins with `name`, if it would not come back."""
+        use, conversion = ARGUMENT if is_argument else RESULT, self.conversion
         try:
-            done: Json = self.to_json(value)
+            written: Json = conversion.dump(value, run := Run(use))
+            if conversion.has_hooks:
+                copy = conversion.dump(value, Run(use))  # a constructor may change what it is given
+                back = conversion.load(copy, Run(use, is_verbatim=not is_argument))
+                if places := difference(written, conversion.dump(back, Run(use))):
+                    raise placed(Misfit("would be changed by its class when it is read"), places[0])
         except Exception as error:  # a value of another class may raise anything
-            problem = error if isinstance(error, Misfit) else f"must be {name_of(self.annotation)}, not {shown(value)}"
-            raise SerializationError(f"{name} {problem}") from error
-        return done
+            raise refused(name, error) from error
+        if run.has_notes and not note_of(written):
+            written = noted(written, {"inside": True}, run)  # so `render_arguments` looks for them
+        return written
 
-    def load(self, value: Json, name: str) -> Any:
+    def load(self, value: Json, name: str, *, is_argument: bool = False) -> Any:
         """Convert JSON to a value. Raises SerializationError, which begins with `name`."""
         try:
-            return self.from_json(value, self.annotation)
+            if self.plain is not None:
+                return self.plain.check(value)
+            return self.conversion.load(value, Run(ARGUMENT) if is_argument else Run(RESULT, is_verbatim=True))
         except Exception as error:  # the constructors of users' classes may raise anything
-            misfit = placed(error, name)
-            raise SerializationError(f"{misfit.place} {misfit}") from error
+            raise refused(name, error) from error
 
 
 @cache
@@ -57,19 +66,4 @@ def form_of(annotation: Any) -> Form | None:
     Raises ConfigurationError for an annotation whose values JSON cannot carry.
     """
     plain = plain_of(annotation)
-    if plain is ANYTHING:
-        return None
-    if plain is not None:
-        check = plain.check
-        return Form(annotation, plain, check, lambda value, _: check(value))
-    from orbit_lite.actors.conversion import converter  # noqa: PLC0415  # see above
-
-    try:
-        load = converter.get_structure_hook(annotation)
-        return Form(annotation, None, converter.get_unstructure_hook(annotation), load)
-    except ConfigurationError:
-        raise
-    except Exception as error:
-        culprit = name_of(getattr(error, "type_", annotation))  # cattrs names the inner type that it does not know
-        problem = f"no JSON stands for {culprit}, so it can be no argument, result or field of a state"
-        raise ConfigurationError(f"{name_of(annotation)}: {problem}") from error
+    return None if plain is ANYTHING else Form(plain, conversion_of(annotation))

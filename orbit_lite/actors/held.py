@@ -10,15 +10,14 @@ from __future__ import annotations
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Final
 
 from orbit_lite.actors.methods import Method, refusal
-from orbit_lite.actors.state import StateType, inherit
 from orbit_lite.errors import Status, StorageError
 from orbit_lite.model import Json
 
-__all__ = ["PREPARE", "HeldState", "held_state", "holding", "prepare_method"]
+__all__ = ["PREPARE", "HeldState", "Prepared", "held_state", "prepare_method"]
 
 #: Name of the call. No method of a class has such a name.
 PREPARE: Final = "$prepare"
@@ -35,6 +34,19 @@ class HeldState:
     before: bytes
     after: bytes
 
+    def to_bytes(self) -> bytes:
+        """Return the record; `held_state` reads it."""
+        parts = [self.transaction, b64encode(self.before).decode(), b64encode(self.after).decode()]
+        return _MARK + json.dumps(parts).encode()
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """What `PREPARE` leaves as the actor's state. It is written as a HeldState."""
+
+    transaction: str
+    state: object
+
 
 def held_state(record: bytes | None) -> HeldState | None:
     """Return what a record holds for a transaction; None for the record of an actor that is free."""
@@ -47,30 +59,15 @@ def held_state(record: bytes | None) -> HeldState | None:
         raise StorageError(f"the record of an actor that a transaction holds is damaged: {error}") from error
 
 
-def holding(states: StateType) -> StateType:
-    """Extend a state type to accept HeldState as well."""
-
-    def dump(state: Any) -> bytes:
-        if not isinstance(state, HeldState):
-            return states.dump(state)
-        parts = [state.transaction, b64encode(state.before).decode(), b64encode(state.after).decode()]
-        return _MARK + json.dumps(parts).encode()
-
-    return replace(states, dump=dump)
-
-
-def prepare_method(owner: str, methods: Mapping[str, Method], states: StateType) -> Method:
+def prepare_method(owner: str, methods: Mapping[str, Method]) -> Method:
     """Return the method behind PREPARE. It takes the transaction's name and a list of [method, data]."""
 
     async def prepare(instance: Any, transaction: str, operations: Sequence[tuple[str, Json]]) -> None:
-        given = instance.state
-        before = states.dump(given)
         for name, data in operations:
             if (method := methods.get(name)) is None or method.gives_many:
                 raise refusal(name, owner, "no such method takes part in transactions", Status.UNIMPLEMENTED)
             await method.function(instance, *method.take(_arguments(method, data)))
-        inherit(given, instance.state)
-        instance.state = HeldState(transaction, before, states.dump(instance.state))
+        instance.state = Prepared(transaction, instance.state)
 
     return Method(owner, PREPARE, prepare, "transaction, operations", 2, 2)
 

@@ -136,7 +136,9 @@ class Method:
         forms = self.forms(len(args))
         pairs = zip(args, forms, strict=True)
         try:
-            taken = tuple([arg if form is None else form.load(arg, name) for arg, (name, form) in pairs])
+            taken = tuple(
+                [arg if form is None else form.load(arg, name, is_argument=True) for arg, (name, form) in pairs]
+            )
         except SerializationError as error:
             raise refusal(self.name, self.owner, error.message, Status.INVALID_ARGUMENT) from error
         if len(self.fitting) < _REMEMBERED and all(form is None or form.is_known_by_type for _, form in forms):

@@ -1,6 +1,6 @@
 """Annotations whose values are JSON as they are, and a quick check that a value fits.
 
-Most methods take and return nothing else. They need neither a conversion nor the library that does it (`forms`).
+Most methods take and return nothing else. They need no conversion (`forms`).
 """
 
 from __future__ import annotations
@@ -9,15 +9,12 @@ from collections import abc
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from types import NoneType, UnionType
-from typing import Annotated, Any, ForwardRef, NewType, Union, get_args, get_origin
+from typing import Annotated, Any, ForwardRef, Literal, NewType, Union, get_args, get_origin
 
 from orbit_lite.errors import quote
 from orbit_lite.model import Json
 
-__all__ = ["ANYTHING", "UNKNOWN", "Misfit", "Plain", "name_of", "placed", "plain_of", "shown"]
-
-#: Attribute of an object for the fields that its class does not know.
-UNKNOWN = "__orbit_unknown__"
+__all__ = ["ANYTHING", "Misfit", "Plain", "name_of", "plain_of", "shown"]
 
 _SCALARS: dict[object, frozenset[type]] = {
     None: frozenset({NoneType}),
@@ -44,21 +41,6 @@ class Misfit(ValueError):
     place = ""
 
 
-def placed(error: Exception, place: str) -> Misfit:
-    """Convert an error in a part to an error of the whole value. place: the part's path."""
-    while isinstance(error, ExceptionGroup):  # cattrs collects the errors of a class's fields
-        error = error.exceptions[0]
-        place += next((f".{note.name}" for note in getattr(error, "__notes__", ()) if hasattr(note, "name")), "")
-    if isinstance(error, Misfit):
-        misfit = Misfit(*error.args)
-    elif isinstance(error, KeyError):
-        misfit = Misfit("is missing")
-    else:
-        misfit = Misfit(f"is refused: {error}")
-    misfit.place = place + getattr(error, "place", "")
-    return misfit
-
-
 @dataclass(frozen=True, slots=True)
 class Plain:
     """The values of one annotation. kinds: their types. items: for lists and dicts, what may be in them."""
@@ -66,13 +48,6 @@ class Plain:
     name: str
     kinds: frozenset[type]
     items: Mapping[type, Plain] = field(default_factory=dict)
-
-    @property
-    def has_names(self) -> bool:
-        """Whether a value may hold a dict."""
-        if dict in self.kinds:
-            return True
-        return list in self.kinds and (list not in self.items or self.items[list].has_names)
 
     def fits(self, value: object) -> bool:
         """Return whether the value fits the annotation."""
@@ -151,6 +126,8 @@ def name_of(annotation: object) -> str:
     args = get_args(annotation)
     if get_origin(annotation) in (Union, UnionType):
         return " | ".join(map(name_of, args))
+    if get_origin(annotation) is Literal:
+        return f"Literal[{', '.join(map(repr, args))}]"
     if args:
         inside = ", ".join("..." if arg is ... else name_of(arg) for arg in args)
         return f"{name_of(get_origin(annotation))}[{inside}]"

@@ -83,7 +83,9 @@ def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., 
         if is_plain:
             return args
         pairs = zip(args, method.forms(len(args)), strict=True)
-        return [arg if form is None or form.plain else form.dump(arg, name) for arg, (name, form) in pairs]
+        return [
+            arg if form is None or form.plain else form.dump(arg, name, is_argument=True) for arg, (name, form) in pairs
+        ]
 
     is_direct = method.result is None and not errors
 

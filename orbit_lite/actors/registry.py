@@ -15,7 +15,7 @@ from types import FunctionType
 from typing import Any, TypedDict, TypeVar, Unpack
 
 from orbit_lite.actors.actor_config import ActorConfig
-from orbit_lite.actors.held import PREPARE, holding, prepare_method
+from orbit_lite.actors.held import PREPARE, prepare_method
 from orbit_lite.actors.methods import Method, refusal
 from orbit_lite.actors.state import StateType, Upgrade, state_type
 from orbit_lite.errors import ConfigurationError, ParseError, Status, quote
@@ -76,10 +76,10 @@ class ActorType:
             raise ConfigurationError(f"actor {self.name}: {error}; {hint}") from error
         methods = {name: method.typed() for name, method in self.methods.items()}
         make = partial(self.cls, **given) if given else self.cls
-        if (state := state_type(self.cls, self.upgrades)) is None:
+        if (state := state_type(self.cls, self.upgrades, given)) is None:
             return replace(self, methods=methods, make=make)
-        methods[PREPARE] = prepare_method(self.name, dict(methods), state)
-        return replace(self, methods=methods, state=holding(state), make=make)
+        methods[PREPARE] = prepare_method(self.name, dict(methods))
+        return replace(self, methods=methods, state=state, make=make)
 
     def method(self, name: str) -> Method:
         """Return a method by its name. Raises InvocationFailed (UNIMPLEMENTED, not executed) if there is none."""
@@ -144,7 +144,7 @@ def actor(
 
     - name: the type's name in references; not empty and without ':'.
     - key: the kind of keys; None = any, and then "1" and 1 are different actors.
-    - errors: exceptions that callers get as they were raised, if they hold only JSON values. Any other becomes an
+    - errors: exceptions that callers get as they were raised, with their subclasses. Any other becomes an
       InvocationFailed.
     - upgrades: functions that migrate the fields of older states to the current ones, oldest first; see `state`.
     - reentrant: calls that come back to the actor through other actors run while its method waits for them. Otherwise

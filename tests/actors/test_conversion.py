@@ -193,7 +193,7 @@ def test_the_json_is_what_other_languages_expect(annotation: Any, written: objec
         (Options, {"since": 5}, r"order\.since must be date, not 5"),
         (list[Item], [{"price": "1"}, {"price": None}], r"order\[1\]\.price must be Decimal, not None"),
         (dict[str, Item], {"a": 5}, r"order\['a'\] must be Item, not 5"),
-        (dict[int, str], {"a": "x"}, r"order\['a'\] is refused: invalid literal"),
+        (dict[int, str], {"a": "x"}, r"order\['a'\] must be int, not the text 'a'"),
         (Item | Refund, {"Order": {}}, r"order must be Item \| Refund, not an object"),
     ],
 )

@@ -75,16 +75,22 @@ def test_errors_show_values_in_one_short_line() -> None:
     assert len(shown(values[0])) < 80
 
 
-def test_actors_with_plain_values_start_without_the_library_that_converts() -> None:
+def test_actors_start_without_the_libraries_whose_classes_they_accept() -> None:
     program = """
 import sys
+from dataclasses import dataclass
 from orbit_lite.actors import ActorRegistry, actor
+
+@dataclass
+class Balance:
+    cents: int = 0
 
 @actor("Account")
 class Account:
+    state: Balance
     async def credit(self, cents: int, notes: list[str]) -> dict[str, int]: ...
 
 ActorRegistry().register(Account)
-sys.exit("cattrs" in sys.modules)
+sys.exit("attr" in sys.modules or "pydantic" in sys.modules)
 """
     assert subprocess.run([sys.executable, "-c", program]).returncode == 0

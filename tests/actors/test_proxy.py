@@ -55,9 +55,7 @@ class Shop:
         return await self.context.actor(Shop, other).total(Order(Decimal(3)))
 
     async def fail(self, kind: str) -> None:
-        raise {"funds": InsufficientFundsError(5), "key": KeyError("x", 1), "object": KeyError(self)}.get(
-            kind
-        ) or Unknown(kind)
+        raise {"funds": InsufficientFundsError(5), "key": KeyError("x", 1)}.get(kind) or Unknown(kind)
 
 
 @pytest.fixture
@@ -106,10 +104,9 @@ async def test_registered_exceptions_arrive_as_they_were_raised(shop: Shop) -> N
     assert key.value.args == ("x", 1)
 
 
-@pytest.mark.parametrize(("kind", "reason"), [("object", "KeyError: <"), ("other", r"Unknown \(reference")])
-async def test_any_other_exception_is_a_failed_invocation(shop: Shop, kind: str, reason: str) -> None:
-    with pytest.raises(InvocationFailed, match=f"fail on Shop - {reason}"):
-        await shop.fail(kind)
+async def test_any_other_exception_is_a_failed_invocation(shop: Shop) -> None:
+    with pytest.raises(InvocationFailed, match=r"fail on Shop - Unknown \(reference"):
+        await shop.fail("other")
 
 
 async def test_async_generators_give_their_values_and_their_exception(shop: Shop) -> None:

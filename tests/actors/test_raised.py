@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from functools import partial
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.actors.raised import read_exception, write_exception
+from orbit_lite import actor
+from orbit_lite.actors.raised import read_exception, registered_class, write_exception
+from orbit_lite.errors import TransactionAborted
 from orbit_lite.rpc import Metadata
+from orbit_lite.testing import MemoryNode
 
 
 class Refused(Exception):
@@ -38,10 +46,93 @@ def test_a_dataclass_may_be_an_exception() -> None:
     assert read_exception(write_exception(Late(5)), [Late]) == Late(5)
 
 
-def test_what_is_not_json_or_too_long_does_not_travel() -> None:
-    assert write_exception(KeyError(object())) == ""
-    assert write_exception(KeyError(float("nan"))) == ""
-    assert write_exception(KeyError("x" * 5000)) == ""
+@pytest.mark.parametrize(("value", "arrives"), [(object(), "<object>"), (float("nan"), "<float>"), ("x" * 5000, "xxx")])
+def test_a_value_that_cannot_travel_is_replaced_and_the_class_stays(value: object, arrives: str) -> None:
+    text = write_exception(KeyError(5, value))
+    error = read_exception(text, [KeyError])
+    assert isinstance(error, KeyError)
+    assert (len(text) < 4096, error.args[0], error.args[1][: len(arrives)]) == (True, 5, arrives)
+    assert "args[1]" in error.__notes__[0]
+
+
+@dataclass
+class Line:
+    price: Decimal
+
+
+class Short(Exception):
+    def __init__(self, line: Line, due: date) -> None:
+        super().__init__(line, Decimal("1.10"))
+        self.line, self.due, self.tried = line, due, (1, 2)
+
+
+def test_values_are_converted_by_their_annotation_or_their_type() -> None:
+    raised = Short(Line(Decimal(5)), date(2030, 1, 2))
+    error = read_exception(write_exception(raised), [Short])
+    assert (type(error), error.args, vars(error)) == (Short, raised.args, vars(raised))
+
+
+def test_an_error_of_the_system_keeps_its_number_and_its_file() -> None:
+    raised = FileNotFoundError(2, "No such file", "a.txt")
+    error = read_exception(write_exception(raised, OSError), [OSError])
+    assert (type(error), error.errno, str(error)) == (FileNotFoundError, 2, str(raised))
+
+
+def test_a_caller_without_the_subclass_gets_the_nearest_base() -> None:
+    class Declined(Refused): ...
+
+    class Expired(Declined): ...
+
+    text = write_exception(Expired(5, note=""), Refused)
+    assert json.loads(text)[0] == "Refused"  # all that a caller needs to know
+    assert type(read_exception(text.replace("Expired", "Stolen"), [Refused])) is Declined
+
+
+class PaymentError(Exception): ...
+
+
+class CardExpired(PaymentError): ...
+
+
+@dataclass(frozen=True)
+class TooMuch(Exception):
+    limit: Decimal
+
+
+@dataclass(frozen=True, slots=True)
+class TooLate(Exception):
+    hours: int
+
+
+ERRORS = [CardExpired("03/20"), TooMuch(Decimal(5)), TooLate(hours=2)]
+
+
+@dataclass
+class Takings:
+    cents: int = 0
+
+
+@actor("Till", errors=[PaymentError, TooMuch, TooLate])
+class Till:
+    state: Takings
+
+    async def pay(self, number: int) -> None:
+        raise ERRORS[number]
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+@pytest.mark.parametrize("number", range(len(ERRORS)))
+async def test_subclasses_and_frozen_dataclasses_keep_their_class(number: int, in_transaction: bool) -> None:
+    async with MemoryNode(actors=[Till]) as node:
+        pay = partial(node.actor(Till, "a").pay, number)
+        (error,) = await asyncio.gather(node.transact(pay) if in_transaction else pay(), return_exceptions=True)
+    assert error is not ERRORS[number]
+    assert repr(error) == repr(ERRORS[number])
+
+
+def test_the_errors_of_the_library_are_no_registered_subclass() -> None:
+    assert registered_class(CardExpired(), [Exception, PaymentError]) is PaymentError
+    assert registered_class(TransactionAborted("in conflict"), [Exception]) is None
 
 
 @pytest.mark.parametrize(

@@ -55,9 +55,9 @@ def with_tag(fields: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("value", [New(), New])
-def test_a_state_without_an_annotation_is_refused_because_nothing_would_keep_it(value: object) -> None:
-    with pytest.raises(ConfigurationError, match="needs an annotation instead of a value: `state: New`"):
-        state_type(type("Account", (), {"state": value}))
+def test_a_state_without_an_annotation_is_a_plain_attribute_with_a_warning(value: object) -> None:
+    with pytest.warns(UserWarning, match="Account.state is a plain attribute.*no annotation, such as `state: New`"):
+        assert state_type(type("Account", (), {"state": value})) is None
 
 
 def test_a_field_of_another_type_needs_an_upgrade() -> None:
@@ -140,7 +140,6 @@ class NoDefault:
 @pytest.mark.parametrize(
     ("cls", "problem"),
     [
-        (int, "a dataclass or a protobuf message"),
         (NoDefault, "every field of a state needs a default"),
         ("Missing", "name 'Missing' is not defined; define it at the top level"),
     ],

@@ -1,0 +1,157 @@
+"""The fields of dataclasses, attrs classes, named tuples and pydantic models, and their annotations.
+
+attrs and pydantic are recognised by the attributes that they give to classes, so neither is imported.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import MISSING
+from types import UnionType
+from typing import Any, NamedTuple, Self, TypeVar, Union, get_args, get_origin, get_type_hints
+
+from orbit_lite.errors import ConfigurationError
+
+__all__ = ["Field", "annotations_of", "fields_of", "hint_of", "hooks_of", "is_model", "is_record", "substituted"]
+
+
+class Field(NamedTuple):
+    """keyword: its name for the constructor; None: it is set afterwards. default, factory: MISSING and None if none."""
+
+    name: str
+    keyword: str | None
+    default: Any = MISSING
+    factory: Callable[..., Any] | None = None
+
+    @property
+    def is_required(self) -> bool:
+        """Whether the constructor needs it."""
+        return self.keyword is not None and self.default is MISSING and self.factory is None
+
+
+def is_model(cls: type) -> bool:
+    """Return whether it is a model of pydantic 2."""
+    return hasattr(cls, "__pydantic_generic_metadata__")
+
+
+def is_record(cls: object) -> bool:
+    """Return whether it is a dataclass, an attrs class or a pydantic model."""
+    return isinstance(cls, type) and (dataclasses.is_dataclass(cls) or hasattr(cls, "__attrs_attrs__") or is_model(cls))
+
+
+def fields_of(cls: Any) -> list[Field]:
+    """Return the fields of a record or of a named tuple."""
+    if is_model(cls):
+        private = [_of_pydantic(name, None, info) for name, info in cls.__private_attributes__.items()]
+        return [_of_pydantic(name, _alias(cls, name, info), info) for name, info in cls.model_fields.items()] + private
+    if hasattr(cls, "__attrs_attrs__"):
+        return [_of_attrs(attribute) for attribute in cls.__attrs_attrs__]
+    if not dataclasses.is_dataclass(cls):
+        return [Field(name, name, cls._field_defaults.get(name, MISSING)) for name in cls._fields]
+    infos = getattr(cls, "__pydantic_fields__", {})
+    return [
+        _of_pydantic(field.name, _alias(cls, field.name, infos[field.name]), infos[field.name])
+        if field.name in infos and field.init
+        else Field(
+            field.name,
+            field.name if field.init else None,
+            field.default,
+            None if field.default_factory is MISSING else field.default_factory,
+        )
+        for field in dataclasses.fields(cls)
+    ]
+
+
+def _alias(cls: Any, name: str, info: Any) -> str:
+    config = cls.model_config if is_model(cls) else cls.__pydantic_config__
+    alias = getattr(info.validation_alias, "choices", [info.validation_alias])[0]
+    return alias if isinstance(alias, str) and config.get("validate_by_alias", True) else name
+
+
+def _of_pydantic(name: str, keyword: str | None, info: Any) -> Field:
+    is_undefined = info.default is sys.modules["pydantic_core"].PydanticUndefined
+    return Field(name, keyword, MISSING if is_undefined else info.default, info.default_factory)
+
+
+def _of_attrs(attribute: Any) -> Field:
+    attr, default = sys.modules["attr"], attribute.default
+    keyword = getattr(attribute, "alias", attribute.name.lstrip("_")) if attribute.init else None
+    if isinstance(default, attr.Factory):
+        return Field(attribute.name, keyword, factory=default.factory)
+    return Field(attribute.name, keyword, MISSING if default is attr.NOTHING else default)
+
+
+def hooks_of(cls: type) -> Iterator[Callable[..., Any]]:
+    """Yield the user's functions that run when an object of the class is made."""
+    names = ("__new__", "__init__", "__setattr__", "__post_init__", "__attrs_post_init__", "model_post_init")
+    found = [vars(base)[name] for base in cls.__mro__ for name in names if name in vars(base)]
+    if (decorators := getattr(cls, "__pydantic_decorators__", None)) is not None:
+        found += [validator.func for validator in decorators.model_validators.values()]
+    for item in found:
+        function = inspect.unwrap(getattr(item, "__func__", item))
+        if (code := getattr(function, "__code__", None)) is None:
+            continue
+        is_generated = code.co_qualname.startswith("__create_fn__") or code.co_filename.startswith("<attrs generated")
+        library = function.__globals__.get("__name__", "").partition(".")[0]
+        if not is_generated and library not in ("attr", "pydantic") and not library.startswith("namedtuple_"):
+            yield function
+
+
+def annotations_of(cls: type) -> dict[str, Any]:
+    """Return the class's own annotations. Since Python 3.14 they are evaluated on demand, and not in its `__dict__`."""
+    if sys.version_info >= (3, 14):
+        import annotationlib  # noqa: PLC0415
+
+        return annotationlib.get_annotations(cls, format=annotationlib.Format.FORWARDREF)
+    return dict(vars(cls).get("__annotations__", {}))
+
+
+def hint_of(annotation: Any, name: str, otherwise: Any = Any, *, include_extras: bool = False) -> Any:
+    """Return the annotation of one attribute of a class, with the class's type arguments filled in.
+
+    The class's other annotations may name what only type checkers see. Raises ConfigurationError.
+    """
+    for base, arguments in _bases(annotation):
+        if name in (own := annotations_of(base)):
+            module = getattr(sys.modules.get(base.__module__), "__dict__", {})
+            parameters = {parameter.__name__: parameter for parameter in getattr(base, "__type_params__", ())}
+            names = {"Json": Any, **vars(base), **module, base.__name__: base, **parameters}
+            holder = type("Holder", (), {"__annotations__": {name: own[name]}})
+            try:
+                hint = get_type_hints(holder, module, names, include_extras)[name]
+            except NameError as error:
+                problem = f"{base.__name__}.{name}: {error}; define it at the top level of the module"
+                raise ConfigurationError(problem) from error
+            return substituted(hint, {**arguments, Self: annotation})
+    return otherwise
+
+
+def _bases(annotation: Any) -> list[tuple[type, dict[Any, Any]]]:
+    """Return the class and its bases in their order, each with the values of its type variables."""
+    cls = get_origin(annotation) or annotation
+    found = {cls: dict(zip(getattr(cls, "__parameters__", ()), get_args(annotation), strict=False))}
+    for base in cls.__mro__:
+        for parent in vars(base).get("__orig_bases__", ()):
+            values = [substituted(arg, found.get(base, {})) for arg in get_args(parent)]
+            parameters = getattr(get_origin(parent), "__parameters__", ())
+            found.setdefault(get_origin(parent), dict(zip(parameters, values, strict=False)))
+    if issubclass(cls, dict):  # a TypedDict copies the annotations of its bases, and does not inherit from them
+        return [(cls, {key: value for arguments in found.values() for key, value in arguments.items()})]
+    return [(base, found.get(base, {})) for base in cls.__mro__]
+
+
+def substituted(hint: Any, arguments: dict[Any, Any]) -> Any:
+    """Return the annotation with these values for its type variables."""
+    if isinstance(hint, TypeVar) or hint is Self:
+        return arguments.get(hint, hint)
+    args = get_args(hint)
+    changed = tuple(substituted(arg, arguments) for arg in args)
+    if all(new is old for new, old in zip(changed, args, strict=True)):
+        return hint
+    if hasattr(hint, "__metadata__"):  # Annotated
+        return changed[0]
+    origin = get_origin(hint)
+    return Union[changed] if origin is UnionType else origin[changed if len(changed) > 1 else changed[0]]  # noqa: UP007
