@@ -3,7 +3,7 @@
 import asyncio
 import json
 from collections import deque
-from datetime import datetime
+from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address
@@ -48,7 +48,7 @@ class Page(BaseModel, Generic[T]):
 
 
 class Frozen(BaseModel, frozen=True, strict=True):
-    at: datetime | None = None
+    at: pydantic.AwareDatetime | None = None
     pair: tuple[int, UUID] | None = None
     hidden: int = Field(0, exclude=True)
     deep: int = Field(0, validation_alias=pydantic.AliasPath("a", 0))
@@ -64,6 +64,19 @@ class Special(BaseModel):
     address: IPv4Address | None = None
     password: pydantic.SecretStr | None = None
     recent: deque[int] = Field(default_factory=lambda: deque(maxlen=2))
+
+
+class German(BaseModel):
+    day: date = date.min
+
+    @pydantic.field_validator("day", mode="before")
+    @classmethod
+    def parse(cls, text):
+        return date(*map(int, reversed(text.split("."))))
+
+    @pydantic.field_serializer("day")
+    def write(self, day):
+        return f"{day.day}.{day.month}.{day.year}"
 
 
 class Cat(BaseModel):
@@ -84,7 +97,7 @@ class Numbers(pydantic.RootModel[list[Decimal]]):
 
 @pydantic.dataclasses.dataclass
 class Checked:
-    count: int = Field(0, ge=0, alias="Count")
+    count: int = Field(0, gt=0, alias="Count")
     address: IPv4Address | None = None
 
 
@@ -141,6 +154,7 @@ def call(host, records):
         ),
         (Open, Open(color="red", more=[1])),
         (Special, Special(url="https://example.com/a", address="10.0.0.1", password="secret")),
+        (German, German(day="2.3.2027")),
         (Home, Home(pet=Dog())),
         (Numbers, Numbers([Decimal("1.0")])),
         (Checked, Checked(Count=2, address="10.0.0.1")),
@@ -155,6 +169,7 @@ async def test_an_object_passes_as_argument_state_and_result(host, records, cls,
         await system.close()
     assert result == value
     assert type(result) is cls
+    assert (b"Asia/Tokyo" in records.rows[BOX].state) == (cls is Frozen)
 
 
 async def test_a_model_knows_which_fields_were_set(host, records, call):

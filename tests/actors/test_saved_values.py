@@ -24,6 +24,7 @@ from orbit_lite.actors.state import show_state, state_type
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, SerializationError
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing import MemoryNode
+from orbit_proto.orbit.shared import NodeIdProto
 
 BOX = AddressableReference.of("Box", "a")
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -437,6 +438,12 @@ async def test_fields_of_a_newer_class_stay_with_their_object_at_any_depth(run, 
     await stored(json.dumps(CART).encode())
     await run(Cart, change)
     assert json.loads(records.rows[BOX].state) == CART | expected
+
+
+async def test_a_message_in_a_state_keeps_the_fields_of_a_newer_schema(run, stored, records):
+    await stored(b'{"value":{"key":"a","zone":1}}')
+    await run(holder(NodeIdProto | None), lambda state: setattr(state.value, "key", "b"))
+    assert records.rows[BOX].state == b'{"value":{"key":"b","zone":1}}'
 
 
 async def test_a_time_zone_survives_an_older_class_and_an_upgrade(run):

@@ -10,15 +10,15 @@ from enum import Enum
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, LiteralString, NewType, TypeVar, Union, get_args, get_origin
 
-from orbit_lite.actors._conversion.base import Converter, Run, misfit
-from orbit_lite.actors._conversion.classes import of_class, of_named_tuple, of_typed_dict
+from orbit_lite.actors._conversion.base import Converter, Run
+from orbit_lite.actors._conversion.classes import of_class, of_message, of_named_tuple, of_typed_dict
 from orbit_lite.actors._conversion.containers import ANY, ARRAYS, MAPS, of_array, of_map
 from orbit_lite.actors._conversion.fields import Field, fields_of, hint_of, is_model, is_record, substituted
-from orbit_lite.actors._conversion.models import of_field, of_model, of_secret, refers_to
+from orbit_lite.actors._conversion.models import of_field, of_model, of_special, refers_to
 from orbit_lite.actors._conversion.scalars import SCALARS, of_enum, of_literal, of_scalar
 from orbit_lite.actors._conversion.texts import TEXTS, of_text
 from orbit_lite.actors._conversion.unions import of_union
-from orbit_lite.actors.messages import MessageCodec, codec_of
+from orbit_lite.actors.messages import codec_of
 from orbit_lite.actors.plain import ANYTHING, name_of, plain_of
 from orbit_lite.errors import ConfigurationError
 
@@ -91,7 +91,7 @@ class _Builder:
         if not isinstance(cls, type):
             raise _unknown(annotation)
         if (codec := codec_of(cls)) is not None:
-            return _of_message(cls, codec)
+            return of_message(cls, codec)
         if issubclass(cls, Enum):
             return of_enum(cls)
         if is_model(cls):
@@ -102,8 +102,8 @@ class _Builder:
             return of_named_tuple(annotation, cls, self)
         if issubclass(cls, dict) and hasattr(cls, "__required_keys__"):
             return of_typed_dict(annotation, cls, self)
-        if cls.__module__.startswith("pydantic") and cls.__name__ in ("SecretStr", "SecretBytes"):
-            return of_secret(cls, self)
+        if cls.__module__ == "pydantic.types" and (converter := of_special(cls, self)) is not None:
+            return converter
         self.has_hooks |= cls not in SCALARS and cls not in TEXTS
         if issubclass(cls, tuple(SCALARS)):
             return of_scalar(cls)
@@ -203,15 +203,6 @@ def _recursive(built: list[Converter], cls: type | None) -> Converter:
         return built[0].load(value, run)
 
     return Converter(dump, load, cls)
-
-
-def _of_message(cls: type, codec: MessageCodec) -> Converter:
-    def dump(value: Any, _: Run) -> Any:
-        if not isinstance(value, cls):
-            raise misfit(cls, value)
-        return codec.to_json(value)
-
-    return Converter(dump, lambda value, _: codec.from_json(cls, value), cls)
 
 
 def _unknown(annotation: Any) -> ConfigurationError:

@@ -1,4 +1,4 @@
-"""Converters of dataclasses, attrs classes, named tuples and typed dicts."""
+"""Converters of dataclasses, attrs classes, named tuples, typed dicts and messages."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from orbit_lite.actors._conversion.containers import ANY
 from orbit_lite.actors._conversion.defaults import has_constant_hooks, is_constant
 from orbit_lite.actors._conversion.fields import Field, annotations_of, fields_of, hint_of, hooks_of
 from orbit_lite.actors._conversion.unknown import UNKNOWN, keep, with_unknown
+from orbit_lite.actors.messages import MessageCodec
 from orbit_lite.actors.plain import Misfit
-from orbit_lite.errors import quote
+from orbit_lite.errors import OrbitError, quote
 
-__all__ = ["generated_fields", "of_class", "of_named_tuple", "of_typed_dict", "refusal", "set_fields"]
+__all__ = ["generated_fields", "of_class", "of_message", "of_named_tuple", "of_typed_dict", "refusal", "set_fields"]
 
 
 def of_class(annotation: Any, cls: type, parts: Sequence[tuple[Field, Converter]], builder: Builder) -> Converter:
@@ -70,10 +71,11 @@ def of_class(annotation: Any, cls: type, parts: Sequence[tuple[Field, Converter]
         return made
 
     def construct(given: dict[str, Any], run: Run) -> Any:
+        taken = [field for field in fields if field.keyword and field.name in given]
+        if hasattr(cls, "__pydantic_fields__"):  # pydantic does not validate defaults, and might refuse them
+            taken = [field for field in taken if not field.is_default(given[field.name])]
         try:
-            made = cls(
-                **{field.keyword: given[field.name] for field in fields if field.keyword and field.name in given}
-            )
+            made = cls(**{str(field.keyword): given[field.name] for field in taken})
         except Exception as error:  # noqa: BLE001  # it is raised again, with its place
             if not run.is_forced:
                 raise refusal(error, fields)  # noqa: B904  # `refusal` keeps the cause
@@ -187,3 +189,33 @@ def _is_required(cls: Any, name: str) -> bool:
     while (origin := get_origin(hint)) is Annotated or getattr(origin, "_name", "") == "ReadOnly":
         hint = get_args(hint)[0]
     return origin is Required or (origin is not NotRequired and name in cls.__required_keys__)
+
+
+def of_message(cls: type, codec: MessageCodec) -> Converter:
+    """Return the converter of a message, whose JSON its schema defines."""
+
+    def dump(value: Any, run: Run) -> Any:
+        if not isinstance(value, cls):
+            raise misfit(cls, value)
+        written = codec.to_json(value)
+        return with_unknown(value, written, run) if run.unknown and isinstance(written, dict) else written
+
+    def is_known(name: str) -> bool:
+        try:
+            codec.from_json(cls, {name: None})
+        except OrbitError:
+            return False
+        return True
+
+    def load(value: Any, run: Run) -> Any:
+        try:
+            return codec.from_json(cls, value)
+        except OrbitError:
+            if run.use is not STATE or not isinstance(value, dict):
+                raise
+        unknown = {name: item for name, item in value.items() if not is_known(name)}
+        made = codec.from_json(cls, {name: item for name, item in value.items() if name not in unknown})
+        keep(made, unknown, run)
+        return made
+
+    return Converter(dump, load, cls)

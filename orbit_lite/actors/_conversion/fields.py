@@ -31,6 +31,10 @@ class Field(NamedTuple):
         """Whether the constructor needs it."""
         return self.keyword is not None and self.default is MISSING and self.factory is None
 
+    def is_default(self, value: object) -> bool:
+        """Return whether the value is its `default`."""
+        return type(value) is type(self.default) and value == self.default
+
 
 def is_model(cls: type) -> bool:
     """Return whether it is a model of pydantic 2."""

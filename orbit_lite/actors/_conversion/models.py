@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from dataclasses import MISSING
+from datetime import date, datetime
 from enum import Enum
 from typing import Any, get_args
 
@@ -24,7 +25,7 @@ from orbit_lite.actors.plain import Misfit, name_of
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model.json import write_json
 
-__all__ = ["of_field", "of_model", "of_secret", "refers_to"]
+__all__ = ["of_field", "of_model", "of_special", "refers_to"]
 
 
 def of_model(cls: Any, builder: Builder) -> Converter:
@@ -94,6 +95,8 @@ class _Model:
             if field.name not in self._generated
         }
         has_paths = any(not isinstance(info.validation_alias, str | None) for info in infos.values())
+        remarks = [type(remark).__name__ for info in infos.values() for remark in info.metadata]
+        self._has_serializers = bool(cls.__pydantic_decorators__.field_serializers) or "PlainSerializer" in remarks
         self._options = {"by_name": True} if has_paths else {}
 
     def converter(self) -> Converter:
@@ -152,7 +155,7 @@ class _Model:
         if run.use is ARGUMENT or self._cls.model_config.get("extra") == "allow":
             taken, rest = {**ANY.load(rest, run), **taken}, {}
         try:
-            made = self._cls.model_validate(taken, **self._options)
+            made = self._validated(taken)
         except Exception as error:  # noqa: BLE001  # it is raised again, with its place
             if not run.is_forced:
                 raise refusal(error, self._fields)  # noqa: B904  # `refusal` keeps the cause
@@ -168,6 +171,19 @@ class _Model:
         if rest:
             keep(made, rest, run)
         return made
+
+    def _validated(self, taken: dict[str, Any]) -> Any:
+        try:
+            return self._cls.model_validate(taken, **self._options)
+        except Exception:
+            if not self._has_serializers:
+                raise
+            # A validator may take only what its serializer writes, such as a date in a format of its own.
+            with suppress(Exception):
+                options = {"by_alias": True, "exclude_unset": True, "round_trip": True, "warnings": False}
+                written = self._cls.model_construct(**taken).model_dump(mode="json", **options)
+                return self._cls.model_validate(taken | written, **self._options)
+            raise
 
 
 def _made_by(factory: Any) -> Any:
@@ -221,8 +237,13 @@ def _by_pydantic(annotation: Any, config: dict[str, Any] | None) -> Converter:
     return Converter(dump, load)
 
 
-def of_secret(cls: Any, builder: Builder) -> Converter:
-    """Return the converter of SecretStr or SecretBytes, which pydantic itself would write as stars."""
+def of_special(cls: Any, builder: Builder) -> Converter | None:
+    """Return the converter of a type that pydantic itself would write with a loss: a secret as stars, a time without
+    its zone. None for its other types."""
+    if cls.__name__.endswith(("Datetime", "Date")):  # such as AwareDatetime; the model checks the condition
+        return builder.build(date if cls.__name__.endswith("Date") else datetime)
+    if cls.__name__ not in ("SecretStr", "SecretBytes"):
+        return None
     inner = builder.build(bytes if cls.__name__ == "SecretBytes" else str)
 
     def dump(value: Any, run: Run) -> Any:
