@@ -8,12 +8,15 @@ out of range. So `5.0`, `"5s"` and `ORBIT_…_TIMEOUT=5s` mean the same everywhe
 from __future__ import annotations
 
 import dataclasses
+import operator
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 from pathlib import Path
 from typing import Any, Self
 
+from orbit_lite._text import path_of, trim
 from orbit_lite.errors import ConfigurationError, Status, quote
 
 __all__ = [
@@ -52,6 +55,18 @@ class Kind:
     none: str | None = None
     is_secret: bool = False
 
+    def take(self, value: object) -> Any:
+        """Return `read` of a setting's value, without stray blanks around its texts."""
+        return self.read(value if self.read is _read_path else _trimmed(value))  # a path trims itself
+
+
+def _trimmed(value: object) -> object:
+    if isinstance(value, str):
+        return trim(value)
+    if isinstance(value, dict):
+        return {_trimmed(name): _trimmed(item) for name, item in value.items()}
+    return value
+
 
 class Config:
     """The base of all configuration classes: validates each field that has a kind, then their combination.
@@ -67,7 +82,7 @@ class Config:
             if value is field.default or "kind" not in field.metadata:
                 continue
             try:
-                read = field.metadata["kind"].read(value)
+                read = field.metadata["kind"].take(value)
             except ValueError as error:
                 raise ConfigurationError(f"{field.name}={shown(value)}: must be {error}") from error
             if read is not value:
@@ -225,11 +240,9 @@ def _read_text(value: object) -> str:
 
 
 def _read_path(value: object) -> Path:
-    if isinstance(value, Path):
-        return value
-    if not isinstance(value, str) or not value or "\0" in value:
+    if not isinstance(value, str | Path):
         raise ValueError("a path")
-    return Path(value)
+    return path_of(value)
 
 
 def _read_whole(value: object) -> int:
@@ -284,19 +297,27 @@ def optional(kind: Kind, *, word: str = "off") -> Kind:
 
 # ---------------------------------------------------------------- durations and sizes
 
-_DURATION = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,9})?) ?(ms|s|m|h|d)?", re.ASCII)
+_AMOUNT = r"[0-9]{1,15}(?:\.[0-9]{1,9})?|\.[0-9]{1,9}"
 _SECONDS = {"d": 86_400.0, "h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
-_SIZE = re.compile(r"([0-9]{1,15}) ?(B|KiB|MiB|GiB)?", re.ASCII)
+#: The spellings of each unit, in any case. A lone M might be months.
+_TIME_UNITS = ("d|days?", "h|hrs?|hours?", "(?-i:m)|mins?|minutes?", "s|secs?|seconds?", "ms|msecs?|milliseconds?")
+_DURATION = re.compile("".join(rf"(?:({_AMOUNT})\s?(?ai:{unit})\s?)?" for unit in _TIME_UNITS))
+_SIZE = re.compile(rf"({_AMOUNT})\s?(?ai:b|bytes?|([kmgt])(ib?|b)?)?")
 _BYTES = {"GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
 
 
 def _read_duration(value: object) -> float:
     if isinstance(value, int | float) and not isinstance(value, bool):
         return value
-    if isinstance(value, str) and (match := _DURATION.fullmatch(value)):
-        amount = float(match[1])
-        return amount / 1000 if match[2] == "ms" else amount * _SECONDS[match[2] or "s"]
-    raise ValueError('seconds, or a duration such as "250ms", "30s", "5m"')
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    if isinstance(value, str) and (text := trim(value)):
+        if re.fullmatch(_AMOUNT, text):
+            return float(text)
+        if match := _DURATION.fullmatch(text):
+            *amounts, milliseconds = map(float, match.groups("0"))
+            return sum(map(operator.mul, amounts, _SECONDS.values()), milliseconds / 1000)
+    raise ValueError('seconds, or a duration such as "250ms", "30s", "1m30s"')
 
 
 def _show_duration(value: float) -> str:
@@ -311,8 +332,17 @@ def _read_size(value: object) -> int:
     if isinstance(value, int) and not isinstance(value, bool):
         return value
     if isinstance(value, str) and (match := _SIZE.fullmatch(value)):
-        return int(match[1]) * _BYTES[match[2] or "B"]
-    raise ValueError('bytes, or a size such as "64KiB", "16MiB"')
+        amount, prefix, ending = match.groups("")
+        if prefix and not ending:
+            unit = prefix.upper()
+            raise ValueError(f'"{amount}{unit}iB" or "{amount}{unit}B": {prefix} alone may count by 1024 or by 1000')
+        units, _, decimals = amount.partition(".")
+        factor: int = (1000 if ending.lower() == "b" else 1024) ** ("kmgt".index(prefix.lower()) + 1) if prefix else 1
+        if re.fullmatch(r"[1-9][0-9]{0,2}\.[0-9]{3}", amount):
+            raise ValueError("a size without a point before three digits, which may separate thousands or decimals")
+        if prefix or not decimals:
+            return int(units + decimals) * factor // int(10 ** len(decimals))
+    raise ValueError('bytes, or a size such as "64KiB", "16MiB", "16MB"')
 
 
 def _show_size(value: int) -> str | int:
@@ -326,14 +356,14 @@ def _show_size(value: int) -> str | int:
 
 
 def words(value: object, expected: str) -> list[str]:
-    """Read an array of strings, or a comma-separated string. Raises ValueError(expected)."""
+    """Read an array of strings, or one string with commas or line ends between them. Raises ValueError(expected)."""
     if isinstance(value, str):
-        value = [word.strip() for word in value.split(",") if word.strip()]
+        value = [word for word in re.split("[,\r\n]", value) if trim(word)]
     if not isinstance(value, list | tuple | frozenset | set):
         raise ValueError(expected)
-    if not all(isinstance(word, str) and word for word in value):
+    if not all(isinstance(word, str) and trim(word) for word in value):
         raise ValueError(expected)
-    return list(value)
+    return list(map(trim, value))
 
 
 def _read_names(value: object) -> tuple[str, ...]:

@@ -7,11 +7,11 @@ import binascii
 import sys
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite._text import decode, path_of
 from orbit_lite.cli.options import connected, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json
 from orbit_lite.errors import ConversionError, IoError, ParseError, quote
@@ -81,13 +81,14 @@ def read_data(text: str) -> Json:
     if text.startswith("@"):
         name = "stdin" if text == "@-" else text[1:]
         try:
-            data = sys.stdin.buffer.read() if text == "@-" else Path(text[1:]).read_bytes()
-            text = data.decode("utf-8-sig")
-        except UnicodeDecodeError as error:
-            raise ParseError(f"--data: {quote(name)!r} is not UTF-8: {error.reason} at byte {error.start}") from error
+            data = sys.stdin.buffer.read() if text == "@-" else path_of(text[1:]).read_bytes()
         except (OSError, ValueError) as error:
-            reason = error.strerror if isinstance(error, OSError) else str(error)
+            reason = error.strerror if isinstance(error, OSError) else f"must be {error}"
             raise IoError(f"--data: cannot read {quote(name)!r}: {reason}") from error
+        try:
+            text = decode(data)
+        except ValueError as error:
+            raise ParseError(f"--data: {quote(name)!r} {error}") from error
     try:
         return load_json_strictly("--data", text)
     except ConversionError as error:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli.options import (
     Duration,
     connected,
@@ -152,7 +153,7 @@ def _left(expires: int, now: float) -> str:
 
 
 @cert.command(short_help="Write a cluster file for another program.")
-@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("file", type=UserPath())
 @click.option("--role", type=_ROLES, default="client", show_default=True, help="What its owner may do.")
 @click.option("--name", help="Name of its owner. Default: the name of FILE.")
 @click.option("--ca", is_flag=True, help="Write only the CA's public certificate, for clients with a bearer token.")
@@ -189,7 +190,7 @@ async def _export_ca(file: Path, endpoint: str, timeout: float) -> None:
 
 @cert.command(short_help="Get a cluster file with an invitation.")
 @click.argument("token", metavar="TOKEN@HOST:PORT")
-@click.option("--out", "file", type=click.Path(path_type=Path), help="File to write. Default: HOST.pem.")
+@click.option("--out", "file", type=UserPath(), help="File to write. Default: HOST.pem.")
 @click.option("--name", help="Name of its owner. Default: USER@HOSTNAME.")
 @json_option
 def join(*, token: str, file: Path | None, name: str | None, as_json: bool) -> None:

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite._text import decode
+from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli.options import WholeNumber, connected, endpoint_option, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json, print_table
 from orbit_lite.errors import IoError, OrbitError, ParseError, quote
@@ -23,7 +25,7 @@ __all__ = ["dump", "timeline"]
 
 
 @click.command(short_help="Save the recent events of a node.")
-@click.option("--out", type=click.Path(path_type=Path), metavar="FILE", help="Write to this file instead of stdout.")
+@click.option("--out", type=UserPath(), metavar="FILE", help="Write to this file instead of stdout.")
 @endpoint_option
 @timeout_option
 @json_option
@@ -59,7 +61,7 @@ def _document(name: str, event: Event) -> dict[str, object]:
 
 
 @click.command(short_help="Show what happened in a cluster, in order.")
-@click.argument("files", nargs=-1, type=click.Path(path_type=Path), metavar="[FILE]...")
+@click.argument("files", nargs=-1, type=UserPath(), metavar="[FILE]...")
 @click.option("--last", type=WholeNumber(1), default=50, show_default=True, help="How many events to show.")
 @endpoint_option
 @timeout_option
@@ -113,10 +115,12 @@ def _read(files: Iterable[Path]) -> Recordings:
     found: dict[str, list[Event]] = {}
     for file in files:
         try:
-            lines = file.read_text(encoding="utf-8").splitlines()
+            lines = decode(file.read_bytes()).split("\n")
         except (OSError, ValueError) as error:
             raise IoError(f"{file}: {getattr(error, 'strerror', None) or error}") from error
         for number, line in enumerate(lines, 1):
+            if not line.strip():
+                continue
             try:
                 item = json.loads(line)
                 event = Event(float(item["at"]), int(item["term"]), int(item["index"]), str(item["text"]))

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli.options import json_option
 from orbit_lite.cli.output import print_json
 from orbit_lite.cli.problems import FAILED
@@ -27,7 +28,7 @@ _MARK = b"# This file has been @generated"
     multiple=True,
     default=["."],
     show_default=True,
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    type=UserPath(exists=True, file_okay=False),
     metavar="PROTO_DIR",
     help="Folder in which to look up FILEs and imports; repeat for more.",
 )
@@ -35,7 +36,7 @@ _MARK = b"# This file has been @generated"
     "-o",
     "--out",
     required=True,
-    type=click.Path(file_okay=False, path_type=Path),
+    type=UserPath(file_okay=False),
     metavar="OUT_DIR",
     help="Folder of the generated package; created if missing.",
 )

@@ -13,9 +13,11 @@ import io
 import logging
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import redirect_stderr, redirect_stdout
 
 import click
 
+from orbit_lite.cli.output import Escaping
 from orbit_lite.cli.problems import INTERRUPTED, Problem, show_verbs
 from orbit_lite.errors import OrbitError
 
@@ -81,10 +83,17 @@ class _Program(click.Group):
     epilog="Every command has --help, and --json for scripts.",
     invoke_without_command=True,
 )
+@click.option("--version", "wants_version", is_flag=True, help="Print the versions of orbit-lite and Python.")
 @click.pass_context
-def cli(context: click.Context) -> None:
+def cli(context: click.Context, wants_version: bool) -> None:
     """Run, inspect and manage an orbit-lite cluster."""
+    if wants_version:
+        context.invoke(_Verbs()["version"])
+        context.exit()
     show_verbs(context)
+    if context.invoked_subcommand != "serve":  # whose actors print what their authors want
+        context.with_resource(redirect_stdout(Escaping(sys.stdout)))
+        context.with_resource(redirect_stderr(Escaping(sys.stderr)))
 
 
 #: Keeps library logs off the terminal, since each command reports its errors itself. `serve` adds its own handler.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -43,20 +42,22 @@ _T = TypeVar("_T")
 
 #: The values of `KeyKind`, which is slow to import.
 _KINDS = ("string", "int32", "int64", "none")
-_DURATION = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h)?", re.ASCII)
-_SECONDS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, None: 1.0}
 
 
 class Duration(_ParamType):
-    """A duration such as `250ms`, `30s`, `5m`, `1h` or `30`, as seconds. More than 0, at most a day."""
+    """A duration as settings take it, in seconds. More than 0, at most a day."""
 
     name = "duration"
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
         if isinstance(value, float | int):
             return float(value)
-        match = _DURATION.fullmatch(str(value))
-        seconds = float(match[1]) * _SECONDS[match[2]] if match else 0.0
+        from orbit_lite.config import DURATION
+
+        try:
+            seconds: float = DURATION.read(value)
+        except ValueError:
+            seconds = 0.0
         if not 0 < seconds <= 86400:
             self.fail(f"{quote(str(value))!r} is no duration: write 250ms, 30s or 5m, at most a day", param, ctx)
         return seconds

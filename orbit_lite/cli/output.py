@@ -1,17 +1,19 @@
 """Print the output of verbs on stdout: tables and lines for people, JSON for programs.
 
 Only terminals get styles, and not if NO_COLOR is set (no-color.org). In a pipe, lines are as long as their content,
-without trailing spaces. `errors.quote` makes text from a peer safe for a terminal.
+without trailing spaces. `errors.quote` keeps a peer's text on one line, and `Escaping` keeps the control characters
+of any text from the terminal.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, TextIO
+from typing import TYPE_CHECKING, Any, TextIO
 
 from orbit_lite.errors import quote
 
@@ -20,20 +22,49 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Column",
+    "Escaping",
     "console",
     "duration",
+    "escaped",
     "is_terminal",
     "json_text",
     "moment",
     "print_json",
     "print_pairs",
     "print_table",
+    "unescaped",
 ]
 
 #: A heading. A leading ">" marks a column of numbers, which is aligned to the right.
 Column = str
 
 _PIPE_WIDTH = 1_000_000
+_UNUSUAL = re.compile(r"[^\w\n\t -~]")
+
+
+def escaped(text: str) -> str:
+    """Return text with JSON's escapes for control characters other than LF and tab. So JSON keeps its meaning."""
+    return _UNUSUAL.sub(lambda found: found[0] if quote(found[0]) == found[0] else f"\\u{ord(found[0]):04x}", text)
+
+
+class Escaping:
+    """Takes the place of stdout or stderr, and writes all text `escaped`."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self.stream = stream
+
+    def write(self, text: str) -> int:
+        """Write the text, and return its length."""
+        self.stream.write(escaped(text))
+        return len(text)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.stream, name)
+
+
+def unescaped(stream: TextIO) -> TextIO:
+    """Return the stream behind stdout or stderr, for our own styles and cursor movements."""
+    return getattr(stream, "stream", stream)
 
 
 def is_terminal(stream: TextIO | None = None) -> bool:
@@ -45,7 +76,7 @@ def console(*, stderr: bool = False) -> Console:
     """Return a console that prints text without interpreting markup."""
     from rich.console import Console
 
-    stream = sys.stderr if stderr else sys.stdout
+    stream = unescaped(sys.stderr if stderr else sys.stdout)
     return Console(
         file=stream,
         color_system="auto" if is_terminal(stream) and not os.environ.get("NO_COLOR") else None,
@@ -95,7 +126,7 @@ def print_table(columns: Sequence[Column], rows: Iterable[Sequence[object]], *, 
         out.width = _PIPE_WIDTH
     with out.capture() as capture:
         out.print(table)
-    print("\n".join(line.rstrip() for line in capture.get().splitlines()))
+    print("\n".join(line.rstrip() for line in capture.get().splitlines()), file=unescaped(sys.stdout))
 
 
 def print_pairs(pairs: Iterable[tuple[str, object]]) -> None:

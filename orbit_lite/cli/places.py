@@ -14,6 +14,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from orbit_lite._text import trim
+from orbit_lite.cli._paths import UserPath
+
 if TYPE_CHECKING:
     from orbit_lite.security.credentials import ClusterCredentials
 
@@ -50,7 +53,7 @@ def endpoint_option(function: _Function) -> _Function:
     """Add -e/--endpoint, the node to ask, and --cluster-file, which `place_of` reads."""
     function = click.option(
         "--cluster-file",
-        type=click.Path(path_type=Path),
+        type=UserPath(),
         envvar="ORBIT_CLUSTER_FILE",
         show_envvar=True,
         metavar="FILE",
@@ -66,6 +69,7 @@ def endpoint_option(function: _Function) -> _Function:
         show_default=True,
         show_envvar=True,
         metavar="URL",
+        callback=lambda _, __, value: trim(value),
         help="The node to ask: HOST:PORT, http(s)://HOST:PORT or unix:/PATH.",
     )(function)
 

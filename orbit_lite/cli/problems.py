@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 
 import click
 
+from orbit_lite.cli.output import escaped
 from orbit_lite.errors import (
     AddressableNotFound,
     ConfigurationError,
@@ -151,9 +152,9 @@ class Problem:
                 "hint": self.hint,
             }
             document = {"error": {name: value for name, value in fields.items() if value}}
-            print(json.dumps(document, ensure_ascii=False), file=sys.stderr)
+            print(escaped(json.dumps(document, ensure_ascii=False)), file=sys.stderr)
             return self.exit_status
-        print(f"error: {self.message}" + (f" ({self.orb_code})" if self.orb_code else ""), file=sys.stderr)
+        print(f"error: {escaped(self.message)}" + (f" ({self.orb_code})" if self.orb_code else ""), file=sys.stderr)
         if self.hint:
             print(f"hint: {self.hint}", file=sys.stderr)
         return self.exit_status

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit_lite.cli import stores
+from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json, print_pairs, print_table
 from orbit_lite.cli.problems import show_verbs
@@ -227,11 +228,9 @@ async def _remove(node_id: NodeId, endpoint: str, timeout: float, *, as_json: bo
 
 
 @raft.command(short_help="Take a snapshot or a backup.")
-@click.option("--out", type=click.Path(path_type=Path), metavar="FILE", help="Write a backup to this file instead.")
+@click.option("--out", type=UserPath(), metavar="FILE", help="Write a backup to this file instead.")
 @click.option("--replace", is_flag=True, help="With --out: replace an existing FILE once the new backup is complete.")
-@click.option(
-    "--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="With --out: back up a node that is not running."
-)
+@click.option("--data-dir", type=UserPath(), metavar="DIR", help="With --out: back up a node that is not running.")
 @click.option("--all", "everything", is_flag=True, help="With --data-dir: include entries that may be uncommitted.")
 @endpoint_option
 @timeout_option

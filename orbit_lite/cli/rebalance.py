@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit_lite.cli.options import WholeNumber, connected, endpoint_option, json_option, run, timeout_option
-from orbit_lite.cli.output import is_terminal, print_json, print_table
+from orbit_lite.cli.output import is_terminal, print_json, print_table, unescaped
 from orbit_lite.errors import OrbitError, quote
 
 if TYPE_CHECKING:
@@ -131,4 +131,4 @@ async def _hosts(endpoint: str, include: Sequence[str], timeout: float) -> Mappi
 
 def _show_progress(text: str) -> None:
     if is_terminal(sys.stderr):
-        print(f"{text:<30}", end="\r", file=sys.stderr, flush=True)
+        print(f"{text:<30}", end="\r", file=unescaped(sys.stderr), flush=True)

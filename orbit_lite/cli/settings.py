@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli.options import WholeNumber, json_option
 from orbit_lite.cli.output import print_json, print_table
 
@@ -28,7 +29,7 @@ _Function = TypeVar("_Function", bound=Callable[..., Any])
 _DEFAULTS = {"protocols.http.port": "auto"}
 
 _OPTIONS = (
-    click.option("-c", "--config", "config_file", type=click.Path(), metavar="FILE", help="TOML file to read."),
+    click.option("-c", "--config", "config_file", type=UserPath(), metavar="FILE", help="TOML file to read."),
     click.option("--no-config", is_flag=True, help="Read no configuration file, not even from the default places."),
     click.option("-b", "--bind", metavar="ADDRESS", help="Address to listen on."),
     click.option(

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit_lite.cli.options import WholeNumber, json_option
-from orbit_lite.cli.output import is_terminal, print_json, print_pairs, print_table
+from orbit_lite.cli.output import is_terminal, print_json, print_pairs, print_table, unescaped
 from orbit_lite.cli.problems import FAILED
 
 if TYPE_CHECKING:
@@ -89,9 +89,9 @@ def sim(
                 break
             if not as_json and is_terminal(sys.stderr) and time.monotonic() - shown > _PROGRESS_INTERVAL:
                 shown = time.monotonic()
-                print(f"\r{summary.seeds} of {seeds} seeds", end="", file=sys.stderr, flush=True)
+                print(f"\r{summary.seeds} of {seeds} seeds", end="", file=unescaped(sys.stderr), flush=True)
     if shown != began:
-        print(end="\r\033[K", file=sys.stderr, flush=True)
+        print(end="\r\033[K", file=unescaped(sys.stderr), flush=True)
     elapsed = time.monotonic() - began
     shortest = failed if failed is None or brief else explain(failed, run=run, config=config)
     if as_json:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli.options import json_option
 from orbit_lite.cli.output import is_terminal, print_json, print_pairs, print_table
 from orbit_lite.cli.problems import FAILED, Problem
@@ -32,7 +33,7 @@ def _data_dir(function: _Function) -> _Function:
     return click.option(
         "--data-dir",
         required=True,
-        type=click.Path(path_type=Path),
+        type=UserPath(),
         metavar="DIR",
         help="The node's server.data_dir. The node must not be running.",
     )(function)
@@ -56,8 +57,8 @@ def _attempt(work: Callable[[], int], *, as_json: bool) -> int:
 
 
 @click.command(short_help="Check a store or a backup, and show what is in it.")
-@click.option("--data-dir", type=click.Path(path_type=Path), metavar="DIR", help="The data_dir of a stopped node.")
-@click.option("--backup", "file", type=click.Path(path_type=Path), metavar="FILE", help="File from `snapshot --out`.")
+@click.option("--data-dir", type=UserPath(), metavar="DIR", help="The data_dir of a stopped node.")
+@click.option("--backup", "file", type=UserPath(), metavar="FILE", help="File from `snapshot --out`.")
 @json_option
 def inspect(*, data_dir: Path | None, file: Path | None, as_json: bool) -> int:
     """Check every byte of a node's store, or of a backup, and show what is in it. Changes nothing."""
@@ -216,7 +217,7 @@ def _names(members: Iterable[Member]) -> str:
 
 
 @click.command(short_help="Create a node's store from a backup.")
-@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("file", type=UserPath())
 @_data_dir
 @click.option("-n", "--node-id", required=True, metavar="[NS:]KEY", help="The node that will use the store.")
 @click.option("-s", "--seed-nodes", metavar="ID@URL,...", help="The other founders of the new cluster. Default: none.")

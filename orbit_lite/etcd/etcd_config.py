@@ -9,9 +9,9 @@ import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from pathlib import Path
 from urllib.parse import unquote
 
+from orbit_lite._text import decode, path_of
 from orbit_lite.errors import ConfigurationError, ParseError
 from orbit_lite.rpc.endpoint import Endpoint
 
@@ -53,6 +53,7 @@ class EtcdConfig:
 
         Raises ConfigurationError.
         """
+        environ = {name: value.rstrip("\r\n") for name, value in environ.items()}  # from a file with CRLF
         if url and (match := _URL.fullmatch(url)):
             scheme, login, hosts, path, query = match.groups("")
         else:
@@ -100,7 +101,10 @@ def _files(query: str, environ: Mapping[str, str]) -> dict[str, str]:
         files[option] = unquote(path)
     if "key" in files and "cert" not in files:
         raise ConfigurationError("the key for etcd has no certificate. Set ETCD_TLS_CERT_FILE, or cert= in the URL")
-    return files
+    try:
+        return {option: str(path_of(path)) for option, path in files.items()}
+    except ValueError as error:
+        raise ConfigurationError(f"each file for etcd must be {error}") from None
 
 
 def _login(login: str, environ: Mapping[str, str]) -> tuple[str, str]:
@@ -114,6 +118,8 @@ def _login(login: str, environ: Mapping[str, str]) -> tuple[str, str]:
 def read_password(path: str) -> str:
     """Return the password in a file. Raises ConfigurationError."""
     try:
-        return Path(path).read_text(encoding="utf-8").rstrip("\r\n")
-    except (OSError, UnicodeError) as error:
-        raise ConfigurationError(f"ETCD_PASSWORD_FILE={path} cannot be read: {type(error).__name__}") from None
+        return decode(path_of(path).read_bytes()).strip("\n")
+    except (OSError, ValueError) as error:
+        raise ConfigurationError(
+            f"ETCD_PASSWORD_FILE={path} cannot be read: {getattr(error, 'strerror', error)}"
+        ) from None

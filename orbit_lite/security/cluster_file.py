@@ -25,16 +25,21 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from orbit_lite._text import decode, trim, wide_encoding
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError
 from orbit_lite.model import Identity
 from orbit_lite.storage.files import make_directory, replacing
 
-__all__ = ["ClusterFile", "blocks", "read_private", "write_private"]
+__all__ = ["ClusterFile", "blocks", "check_pem", "header", "read_private", "write_private"]
 
 #: Larger than any key, certificates of two CAs and the endpoints of many nodes.
 _MOST_BYTES: Final = 256 * 1024
 
 _BLOCK = re.compile(r"-----BEGIN ([A-Z ]{1,40})-----\s[A-Za-z0-9+/=\s]{1,65536}-----END \1-----", re.ASCII)
+_UNREADABLE: Final = {
+    rb"-----\r[^\r\n]": "lines that end in CR alone",
+    rb"(?m)^[ \t]+-----(BEGIN|END) ": "blanks at the start of its lines",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,7 +77,7 @@ class ClusterFile:
     @classmethod
     def parse(cls, text: str) -> ClusterFile:
         """Read the text of a file. Raises ConfigurationError, which never quotes the text."""
-        head = dict(line.split(": ", 1) for line in text.partition("-----BEGIN")[0].splitlines() if ": " in line)
+        head = header(text)
         keys, chain, roots = (blocks(text, kind) for kind in ("PRIVATE KEY", "CERTIFICATE", "TRUSTED CERTIFICATE"))
         try:
             if len(keys) != 1 or not chain or not roots:
@@ -82,7 +87,7 @@ class ClusterFile:
                 serial=int(head["serial"], 16),
                 issued=int(head["issued"]),
                 expires=int(head["expires"]),
-                endpoints=tuple(filter(None, head["endpoints"].split(", "))),
+                endpoints=tuple(filter(None, map(trim, head["endpoints"].split(",")))),
                 key=keys[0],
                 chain=tuple(chain),
                 roots=tuple(root.replace(" TRUSTED ", " ") for root in roots),
@@ -106,9 +111,28 @@ class ClusterFile:
         write_private(path, self.text)
 
 
+def header(text: str) -> dict[str, str]:
+    """Return the lines before the first PEM block, by their names."""
+    lines = (line.partition(":") for line in text.partition("-----BEGIN")[0].splitlines())
+    return {trim(name): trim(value) for name, colon, value in lines if colon}
+
+
 def blocks(text: str, kind: str) -> list[str]:
     """Return the PEM blocks of one kind, such as `CERTIFICATE`."""
-    return [match[0] for match in _BLOCK.finditer(text) if match[1] == kind]
+    return ["\n".join(map(trim, match[0].split("\n"))) for match in _BLOCK.finditer(text) if match[1] == kind]
+
+
+def check_pem(path: Path) -> None:
+    """Raise ConfigurationError if OpenSSL, which reads the file itself, would fail on how it was saved."""
+    try:
+        data = path.read_bytes() if path.is_file() else b""  # a pipe can be read only once
+    except OSError:
+        return  # OpenSSL reports that
+    if wide := wide_encoding(data):
+        raise ConfigurationError(f"{path} is {wide}, which OpenSSL does not read: save it as UTF-8")
+    for pattern, problem in _UNREADABLE.items():
+        if re.search(pattern, data):
+            raise ConfigurationError(f"{path} has {problem}, which OpenSSL does not read")
 
 
 def read_private(path: Path) -> str:
@@ -123,7 +147,10 @@ def read_private(path: Path) -> str:
         raise ConfigurationError(f"{path} holds a key, and others can read it: chmod 600 {path}")
     if len(data) > _MOST_BYTES:
         raise ConfigurationError(f"{path} is larger than {_MOST_BYTES} bytes")
-    return data.decode("utf-8", "replace")
+    try:
+        return decode(data, "replace")
+    except ValueError as error:
+        raise ConfigurationError(f"{path} {error}") from None
 
 
 def _is_exposed(about: os.stat_result) -> bool:

@@ -17,7 +17,7 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model import Role
 from orbit_lite.rpc import Endpoint
 from orbit_lite.security.bookmarks import bookmarks, folder
-from orbit_lite.security.cluster_file import ClusterFile, read_private
+from orbit_lite.security.cluster_file import ClusterFile, check_pem, header, read_private
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 
 __all__ = ["credentials_of", "find", "known", "nearby", "remember"]
@@ -36,11 +36,12 @@ def credentials_of(path: Path) -> tuple[ClusterFile | None, ClusterCredentials]:
     The first is None for plain PEM from another CA: a key, its certificate, and the CA's certificate.
     """
     files, text = CredentialFiles(certificate=path, key=path, roots=path), read_private(path)
-    if "PRIVATE KEY-----" in text and not text.startswith("identity:"):
+    if "PRIVATE KEY-----" in text and "identity" not in header(text):
         credentials = ClusterCredentials(files, None)
         credentials.load()
         return None, credentials
     file = ClusterFile.read(path)
+    check_pem(path)
     return file, ClusterCredentials(files, file.identity.cluster)
 
 

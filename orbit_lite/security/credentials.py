@@ -24,6 +24,7 @@ from typing import Any, Final
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc.tls import Sessions, restrict_to_http2
+from orbit_lite.security.cluster_file import check_pem
 from orbit_lite.security.signing import BACKDATED
 
 __all__ = ["ClusterCredentials", "CredentialFiles", "expiry"]
@@ -268,6 +269,8 @@ def _reason(error: Exception) -> str:
 def _load(files: CredentialFiles) -> _Loaded:
     signature = files.signature()  # first, so that a change during loading is noticed
     certificate, key = files.certificate, files.key
+    for path in filter(None, dict.fromkeys((certificate, key, files.roots))):
+        check_pem(path)
     server, client = _context(files, ssl.PROTOCOL_TLS_SERVER), _context(files, ssl.PROTOCOL_TLS_CLIENT)
     server.verify_mode = ssl.CERT_OPTIONAL  # some methods need no identity, and some clients have a token
     server.num_tickets = 1  # each takes as long as a signature

@@ -15,7 +15,7 @@ import click
 import pytest
 
 import orbit_lite
-from orbit_lite.cli.main import cli
+from orbit_lite.cli.main import cli, main
 
 VERBS = sorted(cli.commands)
 
@@ -156,3 +156,10 @@ def test_the_shell_gets_completions() -> None:
         text=True,
     )
     assert "status" in told.stdout.split("\n")
+
+
+def test_the_option_version_prints_what_the_verb_does(capsys) -> None:
+    assert [main(["--version"]), main(["version"])] == [0, 0]
+    by_option, by_verb = capsys.readouterr().out.splitlines()
+    assert by_option == by_verb
+    assert by_option.startswith("orbit-lite ")

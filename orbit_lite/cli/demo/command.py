@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite._text import path_of
 from orbit_lite.cli.demo.money import parse_cents
 from orbit_lite.cli.options import WholeNumber, json_option, run
 from orbit_lite.cli.output import is_terminal, print_json
@@ -184,10 +185,10 @@ def _read(source: str | None) -> tuple[str, bytes]:
         if source == "-":
             data = sys.stdin.buffer.read(_MOST_BYTES + 1)
         else:
-            with Path(source).open("rb") as file:
+            with path_of(source).open("rb") as file:
                 data = file.read(_MOST_BYTES + 1)
-    except (OSError, ValueError) as error:  # ValueError: a NUL in the name
-        reason = error.strerror if isinstance(error, OSError) else str(error)
+    except (OSError, ValueError) as error:
+        reason = error.strerror if isinstance(error, OSError) else f"must be {error}"
         raise IoError(f"cannot read {quote(name)!r}: {reason}") from error
     if len(data) > _MOST_BYTES:
         raise IoError(f"{quote(name)!r} is larger than the {_MOST_BYTES >> 20} MiB that the demo takes")

@@ -12,6 +12,7 @@ from time import monotonic
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
+from orbit_lite._text import path_of, trim
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
 from orbit_lite.actors.arguments import parse_result
 from orbit_lite.actors.transactions.running import current_run, join_run, refuse_stream, run_transaction
@@ -53,7 +54,7 @@ _DEFAULT = "http://localhost:50051"
 
 def _surroundings() -> tuple[Path | None, Sequence[str] | None]:
     """Return the cluster file and the URLs that the command line would use here."""
-    url, file = os.environ.get("ORBIT_ENDPOINT"), os.environ.get("ORBIT_CLUSTER_FILE")
+    url, file = (trim(os.environ.get(name, "")) for name in ("ORBIT_ENDPOINT", "ORBIT_CLUSTER_FILE"))
     if file:
         return Path(file), [url] if url else None
     return nearby(url or local_node(_DEFAULT))
@@ -65,7 +66,7 @@ def _entrances(
     """Return the nodes to balance over, or the URL of the only one."""
     only = target[0] if isinstance(target, list | tuple) and len(target) == 1 else target
     if isinstance(only, str) and "," not in only and not only.startswith("dns:") and service_config is None:
-        return pool.credentials.member(only).url
+        return pool.credentials.member(trim(only)).url
     from orbit_lite.rpc.client.balance.group import EndpointGroup  # noqa: PLC0415  # a single node needs none of it
 
     return EndpointGroup(target, pool, service_config=service_config)
@@ -131,7 +132,11 @@ class OrbitClient(ActorAccess):
         if cluster_file is not None:
             if ssl is not None:
                 raise ConfigurationError("ssl: the cluster file has the certificates already")
-            file, credentials = credentials_of(Path(cluster_file))
+            try:
+                cluster_file = path_of(cluster_file)
+            except ValueError as error:
+                raise ConfigurationError(f"cluster_file: must be {error}") from error
+            file, credentials = credentials_of(cluster_file)
         if server_urls is None:
             server_urls = (_DEFAULT,) if file is None else file.endpoints
         if not server_urls:
@@ -146,7 +151,7 @@ class OrbitClient(ActorAccess):
         )
         self._tracing = None if trace_ratio is None else Tracing(trace_ratio)
         tracing = None if trace_ratio is None else CallTracing(0.0)
-        shown = Credentials(credentials or ssl, None if token is None else {"authorization": f"Bearer {token}"})
+        shown = Credentials(credentials or ssl, None if token is None else {"authorization": f"Bearer {trim(token)}"})
         target = tuple(server_urls) if isinstance(server_urls, list) else server_urls
 
         def make_pool() -> ConnectionPool:

@@ -9,12 +9,14 @@ from __future__ import annotations
 import dataclasses
 import difflib
 import operator
+import re
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from orbit_lite._text import decode, path_of, trim
 from orbit_lite.config import Config, shown, suggestion
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import Json
@@ -63,9 +65,13 @@ def load_config(
     the program's own, by key, instead of those of NodeConfig. Raises ConfigurationError, which names the file, variable
     or option, the key, the value, and what is expected.
     """
+    environ = {name: value for name, value in environ.items() if trim(value)}
     if path is None:
         path = environ.get("ORBIT_CONFIG") or next((candidate for candidate in search if candidate.is_file()), None)
-    file = None if path is None else Path(path)
+    try:
+        file = None if path is None else path_of(path)
+    except ValueError as error:
+        raise ConfigurationError(f"the configuration file {shown(str(path))}: must be {error}") from error
     said = _options(overrides or {})
     written = {} if file is None else _flatten(_read_file(file), file)
     found: dict[str, tuple[object, str]] = {}
@@ -75,7 +81,7 @@ def load_config(
             continue
         raw, origin = source
         try:
-            found[setting.key] = setting.kind.read(raw), origin
+            found[setting.key] = setting.kind.take(raw), origin
         except ValueError as error:
             raise ConfigurationError(f"{origin}: {setting.key} = {shown(raw)}: must be {error}") from error
     if found.get("server.dev_mode", (False,))[0] and "logging.level" not in found:
@@ -119,13 +125,28 @@ def _options(overrides: Mapping[str, object]) -> dict[str, object]:
 
 def _read_file(file: Path) -> dict[str, Any]:
     try:
-        return tomllib.loads(file.read_text(encoding="utf-8"))
+        text = decode(file.read_bytes())
     except OSError as error:
         raise ConfigurationError(f"{file}: cannot be read: {error.strerror or error}") from error
-    except UnicodeDecodeError as error:
-        raise ConfigurationError(f"{file}: is not UTF-8: {error}") from error
-    except tomllib.TOMLDecodeError as error:
-        raise ConfigurationError(f"{file}: is not TOML: {error}") from error
+    except ValueError as error:
+        raise ConfigurationError(f"{file}: {error}") from error
+    try:
+        return tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
+        place = re.search(r"at line (\d+)", str(error))
+        line = text.split("\n")[int(place[1]) - 1 if place else -1]
+        cause = next((f"; {cause}" for pattern, cause in _NOT_TOML.items() if re.search(pattern, line)), "")
+        raise ConfigurationError(f"{file}: is not TOML: {error}{cause}") from error
+
+
+#: What is wrong with a line that the parser refuses, where its own message does not say.
+_NOT_TOML = {
+    "[\u2018-\u201f]": 'write straight quotes (") instead of curly ones',
+    "[\xa0\u2000-\u200f\u202f\ufeff]": "the line has an invisible character, such as a no-break space",
+    r'"[^"]*\\[^"\\]': "write a path with backslashes in single quotes",
+    r"=\s*(True|False)\b": "write true and false in lower case",
+    r"""=\s*[^\s"'\[{#][^"'#]*$""": "write text, durations and sizes in quotes",
+}
 
 
 _KEYS = frozenset(setting.key for setting in SETTINGS)
@@ -166,10 +187,12 @@ def _build(found: Mapping[str, tuple[object, str]]) -> NodeConfig:
         try:
             return cls(**values)
         except ConfigurationError as error:
-            name, _, rest = error.message.partition("=")
-            key = keys[prefix + name]
-            origin = f"{found[key][1]}: " if key in found else ""
-            raise ConfigurationError(f"{origin}{key} = {rest}") from error
+            name = re.split(r"\W", error.message)[0]
+            inner = (key for attribute, key in keys.items() if attribute.endswith(f".{name}") and key in found)
+            if (key := keys.get(prefix + name) or next(inner, None)) is None:
+                raise
+            origin, rest = f"{found[key][1]}: " if key in found else "", error.message.removeprefix(name)
+            raise ConfigurationError(origin + key + re.sub("^=", " = ", rest)) from error
 
     config: NodeConfig = make(NodeConfig, "")
     return config
@@ -186,6 +209,8 @@ def _doubtful_variables(environ: Mapping[str, str]) -> Iterator[str]:
             close = difflib.get_close_matches(variable, known, 1, cutoff=0.85)
             if close:
                 yield f"variable {quote(variable)} has no meaning; {close[0]} has"
+        elif variable in known and re.fullmatch(r"""(["']).*\1""", trim(environ[variable])):
+            yield f"the quotes in {variable} are part of its value; `docker --env-file` does not remove them"
 
 
 def _get(config: NodeConfig, setting: Setting) -> Any:

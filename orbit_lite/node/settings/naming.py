@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote as percent_encoded
 
+from orbit_lite._text import decode, trim
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
@@ -60,7 +61,15 @@ def identified(config: NodeConfig) -> NodeConfig:
     kept = kept_name(folder)
     if config.node_id is None and kept is None and raft_directory(folder).exists():
         raise ConfigurationError(f"{folder} holds the state of a node and does not say which: name it with --node-id")
-    return replace(config, data_dir=folder, node_id=config.node_id or (drawn if kept is None else kept.node_id))
+    node_id = config.node_id or drawn
+    if kept is not None and config.node_id in (None, _trimmed(kept.node_id)):
+        node_id = kept.node_id
+    return replace(config, data_dir=folder, node_id=node_id)
+
+
+def _trimmed(node_id: NodeId) -> NodeId:
+    """Return what the setting for a name reads as. A folder may have a name with stray blanks."""
+    return NodeId(trim(node_id.key) or node_id.key, trim(node_id.namespace) or node_id.namespace)
 
 
 def _folder_name(config: NodeConfig, drawn: NodeId) -> str:
@@ -74,7 +83,7 @@ def kept_name(folder: Path) -> KeptName | None:
     """Return the node whose state the folder holds; None if it has no name. Raises ConfigurationError, IoError."""
     file = folder / FILE
     try:
-        document = json.loads(file.read_text(encoding="utf-8"))
+        document = json.loads(decode(file.read_bytes()))
         return KeptName(NodeId.parse(document["node_id"]), document["is_member"] is True)
     except (FileNotFoundError, NotADirectoryError):
         return None

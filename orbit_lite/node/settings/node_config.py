@@ -16,6 +16,7 @@ from orbit_lite.node.settings.values import (
     CONTACTS,
     DATABASE,
     DIRECTORY,
+    HOST,
     HTTP_PORT,
     NODE_ID,
     PLACEMENT,
@@ -55,7 +56,7 @@ class NodeConfig(Config):
     """This node's id; None = a random key in the namespace "default", new at every start, or the one in `data_dir` for
     a node that takes part in consensus."""
 
-    bind: str = setting("127.0.0.1", TEXT, key="server.bind_address")
+    bind: str = setting("127.0.0.1", HOST, key="server.bind_address")
     """Host or address to listen on. A node that other machines can reach needs certificates, see `secure`."""
 
     advertise: str | None = setting(None, TEXT, key="server.advertise")
@@ -96,7 +97,7 @@ class NodeConfig(Config):
     """Port of the admin page, of probes and metrics; "auto" = 8080, or the next free one. `orbit-lite serve` defaults
     to "auto"."""
 
-    http_bind: str = setting("127.0.0.1", TEXT, key="protocols.http.bind_address", variable="ORBIT_HTTP_BIND")
+    http_bind: str = setting("127.0.0.1", HOST, key="protocols.http.bind_address", variable="ORBIT_HTTP_BIND")
     """Address to listen on for HTTP. Anyone who reaches it can view the cluster, but can change nothing."""
 
     http_hosts: tuple[str, ...] = setting((), NAMES, key="protocols.http.hosts", variable="ORBIT_HTTP_HOSTS")
@@ -195,8 +196,6 @@ class NodeConfig(Config):
     """Let other machines ask this node to drain and stop."""
 
     def _check_together(self) -> None:
-        if any(char.isspace() or char in "/@" for char in self.bind):
-            raise ConfigurationError(f"bind={quote(self.bind)!r}: must be a host name or address, without a port")
         if not self.cluster_id.isascii() or not self.cluster_id.isprintable():
             raise ConfigurationError(f"cluster_id={quote(self.cluster_id)!r}: must be printable ASCII")
         if self.node_id is not None and node_of(self.node_id) != self.node_id:

@@ -19,6 +19,7 @@ __all__ = [
     "CONTACTS",
     "DATABASE",
     "DIRECTORY",
+    "HOST",
     "HTTP_PORT",
     "NODE_ID",
     "PLACEMENT",
@@ -140,6 +141,19 @@ def _read_directory(value: object) -> SecretUrl:
     return SecretUrl(value)
 
 
+def _read_host(value: object) -> str:
+    """Read an address to listen on, in the one spelling that all checks know: `::1` for `[::1]`, in lower case."""
+    if isinstance(value, str):
+        host = value[1:-1] if value.startswith("[") and value.endswith("]") else value
+        if host == "*" or _is_ipv6(host):
+            return host
+        with suppress(ParseError, UnicodeError):
+            host.encode("idna")  # as the system's resolver does
+            if name := Endpoint.parse(f"http://{host}:1").host:
+                return "localhost" if name == "localhost." else name
+    raise ValueError("a host name or address, without a port")
+
+
 def _read_port(value: object) -> int | str:
     expected = f'a port from 0 to 65535, or "{AUTO}"'
     if isinstance(value, str) and value.lower() == AUTO:
@@ -175,6 +189,7 @@ def _bare(node_id: NodeId) -> str:
     return f"{node_id.namespace}:{node_id.key}"
 
 
+HOST = Kind("text", _read_host, str)
 HTTP_PORT = optional(Kind(f'number, "{AUTO}"', _read_port, lambda value: value))
 SHARDS = Kind(f'number, "{AUTO}"', _read_shards, lambda value: value)
 DATABASE = Kind("URL", _read_database, lambda url: url.shown, is_secret=True)

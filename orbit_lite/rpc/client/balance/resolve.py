@@ -19,6 +19,7 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import NamedTuple, TypeAlias
 
+from orbit_lite._text import trim
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.rpc.client.balance.backend import Locality
@@ -52,11 +53,11 @@ TargetLike: TypeAlias = str | Address | Resolver | Sequence[str | Address | Reso
 def sources_of(target: TargetLike, credentials: Credentials) -> list[Source]:
     """Return the sources of a target, in its order. Raises ParseError, and ConfigurationError if it is empty."""
     if isinstance(target, str):
-        target = [part.strip() for part in target.split(",")]
+        target = target.split(",")
     parts = [target] if isinstance(target, Address) or callable(target) else target
     if not parts:
         raise ConfigurationError("the list of endpoints is empty: name at least one")
-    return [Source(Address(part) if isinstance(part, str) else part, credentials) for part in parts]
+    return [Source(Address(trim(part)) if isinstance(part, str) else part, credentials) for part in parts]
 
 
 class Source:

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, NoReturn, TypeVar
 
+from orbit_lite._text import trim
 from orbit_lite.backoff import Backoff
 from orbit_lite.config import shown
 from orbit_lite.errors import ConfigurationError, Status
@@ -41,10 +42,11 @@ _NUMBER = re.compile(r"[0-9]{1,18}(\.[0-9]{1,18})?")
 def read_service_config(config: str | Mapping[str, Any]) -> ServiceConfig:
     """Return the values in JSON text, or in its parsed form. Raises ConfigurationError, which names the field."""
     try:
-        top = _Object(json.loads(config) if isinstance(config, str) else config, "service_config")
+        top = _Object(json.loads(trim(config)) if isinstance(config, str) else config, "service_config")
         balancing = _balancing(top, "loadBalancingConfig") if "loadBalancingConfig" in top else _named_policy(top)
     except (ValueError, RecursionError) as error:
-        raise ConfigurationError(f"service_config: must be JSON: {error}") from error
+        problem = "give the file's content, not its name" if str(config).rstrip().endswith(".json") else error
+        raise ConfigurationError(f"service_config: must be JSON: {problem}") from error
     methods: dict[str, MethodRules] = {}
     for entry in top.children("methodConfig"):
         rules = _method_rules(entry)

@@ -1,0 +1,76 @@
+"""Read text and paths as people save and type them. Every file that a person may have edited goes through `decode`."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from pathlib import Path
+
+__all__ = ["decode", "path_of", "trim", "wide_encoding"]
+
+#: PowerShell's `>` and Excel's "Unicode text" write UTF-16. UTF-32 comes first, since one of its marks begins alike.
+_MARKS = {
+    "UTF-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
+    "UTF-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
+}
+#: What comes along unseen when a value is copied: blanks of all kinds, the zero-width space and the byte order mark.
+_UNSEEN = " \t\r\n\v\f\x85\xa0\u2007\u2009\u200b\u202f\u3000\ufeff"
+_VARIABLE = re.compile(r"\$\{?[A-Za-z_]\w*\}?|%[A-Za-z_]\w*%")
+
+
+def wide_encoding(data: bytes) -> str | None:
+    """Return UTF-16 or UTF-32 if the file begins with such a byte order mark."""
+    return next((name for name, marks in _MARKS.items() if data.startswith(marks)), None)
+
+
+def decode(data: bytes, errors: str = "strict") -> str:
+    """Return the text of a file, with LF at the end of its lines and without byte order marks.
+
+    The encoding is UTF-8 unless a mark names another. errors: for UTF-8, as in `bytes.decode`. Raises ValueError, whose
+    message can follow the file's name and quotes nothing of it.
+    """
+    wide = wide_encoding(data)
+    if wide is None and b"\0" in data[:2] and b"\0" in data[2:4]:
+        raise ValueError("seems to be UTF-16 without a byte order mark: save it as UTF-8")
+    try:
+        text = data.decode("UTF-8", errors) if wide is None else data.decode(wide)
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        raise ValueError(f"is not {wide or 'UTF-8'} in line {line}: save it as UTF-8") from None
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    return text.removeprefix("\ufeff").replace("\n\ufeff", "\n")  # `cat` leaves the marks of further files
+
+
+def trim(text: str) -> str:
+    """Return a value without the blanks around it; the same object if there are none."""
+    trimmed = text.strip(_UNSEEN)
+    return text if len(trimmed) == len(text) else trimmed
+
+
+def path_of(written: str | Path) -> Path:
+    """Return the path that a person means: trimmed, and with the home folder for `~`.
+
+    A path that exists exactly as it is written stays so, because it may hold a node's data. Raises ValueError, whose
+    message can follow "must be".
+    """
+    text = trim(str(written))
+    if not text or "\0" in text:
+        raise ValueError("a path")
+    is_plain = text == str(written) and text.isprintable() and not text.startswith(("~", "$", "%"))
+    if is_plain or _exists(Path(written)):
+        return Path(written)
+    if re.search("[\x00-\x1f]", text):
+        raise ValueError("a path without control characters; in TOML, write one with backslashes in single quotes")
+    if _VARIABLE.match(text):
+        raise ValueError("a path without variables, which only a shell expands; ~ is the home folder")
+    try:
+        return Path(text).expanduser()
+    except RuntimeError:
+        raise ValueError("a path whose ~ names a user with a home folder") from None
+
+
+def _exists(path: Path) -> bool:
+    try:
+        return path.exists()
+    except OSError:
+        return False
