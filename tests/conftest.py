@@ -242,8 +242,7 @@ def postgres() -> Iterator[LocalPostgres]:
     pytest.importorskip("pg8000")
     if find_postgres() is None:
         pytest.skip("PostgreSQL is not installed")
-    # A session that sets synchronous_commit waits for a standby that never comes.
-    with LocalPostgres(fsync="off", synchronous_standby_names="absent", synchronous_commit="local") as server:
+    with LocalPostgres(fsync="off") as server:
         yield server
 
 

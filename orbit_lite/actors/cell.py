@@ -508,6 +508,10 @@ class Cell:
         if self.mailbox.is_idle:
             self._rest()
 
+    def reactivate(self) -> None:
+        """Deactivate the actor after its running call or transaction. Waiting calls get a new activation."""
+        self._request_retirement()
+
     def move(self) -> None:
         """Deactivate the actor after its running call or transaction. Waiting calls then raise `Moved`."""
         self.mailbox.is_moving = self.mailbox.holds_readers = True

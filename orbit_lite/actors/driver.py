@@ -599,6 +599,10 @@ class ActorSystem:
         """Give up these actors, so that their next calls place them anew; see `Population.move`."""
         return await self._population.move(references)
 
+    async def reactivate(self, references: Sequence[AddressableReference]) -> None:
+        """Let these actors read their saved state again at their next call; see `Population.reactivate`."""
+        await self._population.reactivate(references)
+
     async def references(self, addressable_type: str) -> list[AddressableReference]:
         """Return the actors of a type that are active on this node."""
         return [reference for reference in self._cells if reference.addressable_type == addressable_type]

@@ -171,6 +171,15 @@ class Population:
                     cell.let_read(cell.mailbox.current)
         return sum(move.done() for move in moves.values())
 
+    async def reactivate(self, references: Iterable[AddressableReference]) -> None:
+        """Deactivate actors, the busy ones after their running call or transaction. They keep their waiting calls."""
+        cells = (cell for reference in references if (cell := self.cells.get(reference)) is not None)
+        while batch := list(islice(cells, _HOOKS_AT_ONCE)):
+            for cell in batch:
+                if not cell.mailbox.is_idle:
+                    cell.reactivate()
+            await self.retire(batch)
+
     def _forget(self, cell: Cell) -> None:
         del self.cells[cell.reference]
         self.by_type[cell.reference.addressable_type] -= 1

@@ -8,7 +8,8 @@ import os
 from dataclasses import replace
 from itertools import chain
 
-from orbit_lite.background import spawn
+from orbit_lite.background import Tasks
+from orbit_lite.converters.records import actor_from_text
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.cluster.ports import LocalNode, Membership
@@ -47,7 +48,8 @@ class PostgresStorage:
         store = self._store = PostgresStore(self._database)
         etcd = node.config.directory
         self._lease = None if etcd is None else SchemaLease(node, membership.directory, etcd, self._database)
-        self._work: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
+        store.on_ended = self._reactivate
         records = self.records = HoldingJournal(
             self,
             store,
@@ -99,7 +101,7 @@ class PostgresStorage:
                 await self._open()
         except StateUnavailable as error:
             _log.warning("durable actors wait: %s", error.message)
-        self._work = spawn(self._run(), "database")
+        self._tasks.spawn(self._run(), "database")
 
     async def _open(self) -> None:
         raft = self._raft
@@ -126,11 +128,24 @@ class PostgresStorage:
         async with asyncio.TaskGroup() as tasks:
             if self._lease is not None:
                 tasks.create_task(self._lease.keep(), name="renew the schema's lease")
+            tasks.create_task(self._follow_failovers(), name="follow failovers")
             await Upkeep(self._store).run()
 
+    def _reactivate(self, actors: list[str]) -> None:
+        self._tasks.spawn(self._node.actors.reactivate(list(map(actor_from_text, actors))), "end stale activations")
+
+    async def _follow_failovers(self) -> None:
+        """Let all durable actors read their records again on a new server. Else reads could show lost changes."""
+        while await self._database.has_new_server.wait():
+            self._database.has_new_server.clear()
+            _log.warning("%s has a new server, or has restarted: durable actors read their state again", self._database)
+            registry = self._node.actors.registry
+            for actor_type in map(registry.get, registry.types):
+                if actor_type is not None and actor_type.state is not None:
+                    await self._node.actors.reactivate(await self._node.actors.references(actor_type.name))
+
     async def _close(self) -> None:
-        if self._work is not None:
-            self._work.cancel()
-            await asyncio.gather(self._work, return_exceptions=True)
+        self._store.on_ended = lambda _: None
+        await self._tasks.cancel()
         await self.records.close()
         await self._database.close()

@@ -28,6 +28,7 @@ CREATE TABLE IF NOT EXISTS $schema.lease (
     id BIGINT PRIMARY KEY, directory TEXT, node TEXT, until_ms BIGINT, renewals BIGINT
 )
 """
+_IS_OURS: Final = "SELECT 1 FROM pg_attribute WHERE attrelid = '$schema.lease'::REGCLASS AND attname = 'until_ms'"
 #: Writes the row if it has at most `left_ms` to live. So the rate of writes does not grow with the cluster.
 _WRITE: Final = f"""
 UPDATE $schema.lease SET directory = :directory, node = :node, until_ms = {NOW_MS} + :ttl_ms::BIGINT,
@@ -58,6 +59,8 @@ class SchemaLease:
         # Even with IF NOT EXISTS, CREATE needs a privilege that the user may have lost since the first start.
         if await run("SELECT to_regclass('$schema.lease') IS NULL") == [[True]]:
             await run(_CREATE)
+        if await run(_IS_OURS) != [[1]]:
+            raise ConfigurationError(f"in {self._database}, the table `lease` belongs to another application")
         await run("INSERT INTO $schema.lease VALUES (1, '', '', 0, 0) ON CONFLICT DO NOTHING")
         await self._write(left=0, renewals=0)
         [(name, holder, renewals)] = await run("SELECT directory, node, renewals FROM $schema.lease")

@@ -131,6 +131,9 @@ class NodeActors(ShardActors):
     async def move(self, references: Sequence[AddressableReference]) -> int:
         return sum(await self._everywhere(super().move(references), "move", references))
 
+    async def reactivate(self, references: Sequence[AddressableReference]) -> None:
+        await self._everywhere(super().reactivate(references), "reactivate", references)
+
     async def make_room(self) -> int:
         return sum(await self._everywhere(super().make_room(), "make_room"))
 

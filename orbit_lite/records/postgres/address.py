@@ -1,107 +1,213 @@
-"""Where a database is and how to log in: a URL and variables, as libpq reads them."""
+"""Where a database is and how to log in: a URL and variables, as libpq reads them.
+
+The source is "Connection Strings" in PostgreSQL's manual. Each parameter of libpq is obeyed, has no effect on a node,
+or is refused by its name. So a demand for protection is never dropped.
+"""
 
 from __future__ import annotations
 
 import re
-import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
+from orbit_lite.config import suggestion
+
 __all__ = ["Address"]
 
+#: libpq also takes an @ in the database's name. But there it is the rest of a password with a /, which logs would show.
 _URL: Final = re.compile(
-    r"postgres(?:ql)?://(?:(?P<user>[^:@/?]*)(?::(?P<password>[^@/?]*))?@)?(?P<host>[^@/?]*)"
-    r"(?:/(?P<dbname>[^@/?]*))?(?:\?(?P<query>[^@]*))?"
+    r"postgres(?:ql)?://(?:(?P<user>[^:@/?]*)(?::(?P<password>[^@/]*))?@)?(?P<hosts>[^@/?]*)"
+    r"(?:/(?P<dbname>[^@?]*))?(?:\?(?P<query>.*))?"
 )
-_HOST: Final = re.compile(r"(?:\[([0-9A-Fa-f:.]+)\]|([^:\[\]\0]+))(?::([0-9]{1,5}))?")
-_MODES: Final = ("disable", "prefer", "require", "verify-ca", "verify-full")
+_HOST: Final = re.compile(r"(?:\[([^\[\]]+)\]|([^:\[\]]*))(?::([0-9]*))?")
 #: The URL's parameters, and the environment variables that they fall back to.
 _VARIABLES: Final = {
     "host": "PGHOST",
+    "hostaddr": "PGHOSTADDR",
     "port": "PGPORT",
     "dbname": "PGDATABASE",
     "user": "PGUSER",
     "password": "PGPASSWORD",
     "password_file": "PGPASSWORD_FILE",
-    "sslmode": "PGSSLMODE",
-    "sslrootcert": "PGSSLROOTCERT",
-    "sslcert": "PGSSLCERT",
-    "sslkey": "PGSSLKEY",
+    "passfile": "PGPASSFILE",
+    "channel_binding": "PGCHANNELBINDING",
+    "require_auth": "PGREQUIREAUTH",
+    "connect_timeout": "PGCONNECT_TIMEOUT",
+    "load_balance_hosts": "PGLOADBALANCEHOSTS",
+    "application_name": "PGAPPNAME",
+    "fallback_application_name": "",
     "options": "PGOPTIONS",
+    "sslmode": "PGSSLMODE",
+    "requiressl": "PGREQUIRESSL",
+    "sslnegotiation": "PGSSLNEGOTIATION",
+    "sslrootcert": "PGSSLROOTCERT",
+    "sslcrl": "PGSSLCRL",
+    "sslcrldir": "PGSSLCRLDIR",
+    "sslcert": "PGSSLCERT",
+    "sslcertmode": "PGSSLCERTMODE",
+    "sslkey": "PGSSLKEY",
+    "sslpassword": "",
+    "ssl_min_protocol_version": "PGSSLMINPROTOCOLVERSION",
+    "ssl_max_protocol_version": "PGSSLMAXPROTOCOLVERSION",
     "schema": "",
+    # These are only checked.
+    "target_session_attrs": "",
+    "gssencmode": "PGGSSENCMODE",
+    "min_protocol_version": "PGMINPROTOCOLVERSION",
+    "replication": "",
+    "requirepeer": "PGREQUIREPEER",
+    "service": "",
+    "scram_client_key": "",
+    "scram_server_key": "",
 }
+#: A node has its own limit for silence, speaks UTF-8 and protocol 3.0, and uses neither Kerberos nor OAuth.
+_WITHOUT_EFFECT: Final = re.compile(
+    r"keepalives(_idle|_interval|_count)?|tcp_user_timeout|client_encoding|max_protocol_version"
+    r"|ssl(compression|sni|keylogfile)|krbsrvname|gss(lib|delegation)|oauth_(issuer|client_id|client_secret|scope)"
+)
+_TLS_VERSIONS: Final = ("TLSv1", "TLSv1.1", "TLSv1.2", "TLSv1.3")
+#: The values that a node can obey.
+_CHOICES: Final[Mapping[str, tuple[str, ...]]] = {
+    "channel_binding": ("disable", "prefer", "require"),
+    "load_balance_hosts": ("disable", "random"),
+    "sslmode": ("disable", "allow", "prefer", "require", "verify-ca", "verify-full"),
+    "sslnegotiation": ("postgres", "direct"),
+    "sslcertmode": ("disable", "allow"),
+    "ssl_min_protocol_version": _TLS_VERSIONS,
+    "ssl_max_protocol_version": _TLS_VERSIONS,
+    "target_session_attrs": ("any", "read-write", "primary", "prefer-standby"),
+    "gssencmode": ("disable", "prefer"),
+    "min_protocol_version": ("3.0",),
+    "replication": ("false", "off", "no", "0"),
+    **dict.fromkeys(("requirepeer", "service", "scram_client_key", "scram_server_key"), ()),
+}
+_METHODS: Final = ("none", "password", "md5", "scram-sha-256", "gss", "sspi", "oauth")
+_LONGEST_TIMEOUT: Final = 86_400
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Address:
-    """hosts: (host, port) pairs; a host that begins with "/" is a Unix socket's folder. Empty texts: not set."""
+    """The parameters that a node obeys, by libpq's names. Empty texts and 0: not set.
+
+    hosts: (host, port) pairs; a host that begins with "/" is a Unix socket's folder. hostaddr: for each host, the
+    address to dial instead of its name. require_auth: the ways in which the server may ask for a login.
+    """
 
     hosts: tuple[tuple[str, int], ...]
+    hostaddr: tuple[str, ...] = ()
     user: str = "postgres"
     dbname: str = ""
     password: str = field(default="", repr=False)
     password_file: str = ""
-    sslmode: str = "prefer"
-    sslrootcert: str = ""
-    sslcert: str = ""
-    sslkey: str = ""
+    passfile: str = "~/.pgpass"
+    channel_binding: str = "prefer"
+    require_auth: tuple[str, ...] = _METHODS
+    connect_timeout: int = 0
+    load_balance_hosts: str = "disable"
+    application_name: str = "orbit-lite"
     options: str = ""
+    sslmode: str = "prefer"
+    sslnegotiation: str = "postgres"
+    sslrootcert: str = ""
+    sslcrl: str = ""
+    sslcrldir: str = ""
+    sslcert: str = ""
+    sslcertmode: str = "allow"
+    sslkey: str = ""
+    sslpassword: str = field(default="", repr=False)
+    ssl_min_protocol_version: str = ""
+    ssl_max_protocol_version: str = ""
     schema: str = ""
 
     @classmethod
     def parse(cls, url: str, environ: Mapping[str, str]) -> Address:
-        """Parse a URL. Raises ValueError, which states the expected form and never quotes the URL."""
-        if (match := _URL.fullmatch(url)) is None:
-            raise ValueError("postgresql://USER@HOST:PORT/DATABASE, with any @, / or ? in a part percent-encoded")
-        parts = match.groupdict("")
-        for pair in filter(None, parts.pop("query").split("&")):
-            name, _, parts[name] = pair.partition("=")
-        if not parts.keys() <= _VARIABLES.keys():
-            raise ValueError(f"a URL with no other parameters than {', '.join(_VARIABLES)}")
+        """Parse a URL. Raises ValueError, which states the expected form and quotes no value."""
         said = {name: environ[variable] for name, variable in _VARIABLES.items() if environ.get(variable)}
-        said |= {name: unquote(value) for name, value in parts.items() if value}
-        if said.setdefault("sslmode", "verify-full" if "sslrootcert" in said else "prefer") not in _MODES:
-            raise ValueError(f"a URL whose sslmode is one of {', '.join(_MODES)}")
+        default_ports = said.pop("port", "")
+        said |= _parameters(url)
+        for name, choices in _CHOICES.items():
+            if name in said and said[name] not in choices:
+                wanted = f"whose {name} is one of {', '.join(choices)}"
+                raise ValueError(f"a URL {wanted if choices else f'without {name}, which nodes do not support'}")
         if not re.fullmatch(r"[A-Za-z0-9_-]{0,63}", said.get("schema", "")):
             raise ValueError("a URL whose schema has at most 63 letters, digits, _ and -")
-        port = said.pop("port", "5432")
-        hosts = tuple(_host(host, port) for host in said.pop("host", "localhost").split(","))
-        return cls(hosts=hosts, **said)
-
-    def read_password(self) -> str | None:
-        """Return the password. Reread its file each time, so that it can be rotated. Raises OSError."""
-        if self.password_file:
-            return Path(self.password_file).read_text(encoding="utf-8").rstrip("\r\n")
-        return self.password or None
-
-    def tls(self) -> ssl.SSLContext | bool | None:
-        """Return the context if TLS is required, False if it is off, None if the server decides. Raises OSError."""
-        if self.sslmode == "disable":
-            return False
-        if self.sslmode == "prefer" and not (self.sslcert or self.sslrootcert):
-            return None
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = self.sslmode == "verify-full"
-        if self.sslrootcert not in ("", "system"):
-            context.load_verify_locations(self.sslrootcert)
-        elif self.sslrootcert or self.sslmode.startswith("verify"):
-            context.check_hostname = True  # public CAs sign for anybody
-            context.load_default_certs()
-        else:
-            context.verify_mode = ssl.CERT_NONE
-        if self.sslcert:
-            context.load_cert_chain(self.sslcert, self.sslkey or None, password="")  # never ask at the terminal
-        return context
+        usual_mode = "require" if said.get("requiressl") == "1" else "prefer"
+        said.setdefault("sslmode", "verify-full" if "sslrootcert" in said else usual_mode)
+        if "fallback_application_name" in said:
+            said.setdefault("application_name", said["fallback_application_name"])
+        hostaddr = tuple(said.pop("hostaddr").split(",")) if "hostaddr" in said else ()
+        return cls(
+            hosts=_hosts(said.pop("host", ""), hostaddr, said.pop("port", ""), default_ports),
+            hostaddr=hostaddr,
+            require_auth=_methods(said.pop("require_auth", "")),
+            connect_timeout=_seconds(said.pop("connect_timeout", "0")),
+            **{name: value for name, value in said.items() if name in cls.__dataclass_fields__},
+        )
 
     def __str__(self) -> str:
         return f"{','.join(f'{host}:{port}' for host, port in self.hosts)}/{self.dbname or self.user}"
 
 
-def _host(text: str, port: str) -> tuple[str, int]:
-    match = _HOST.fullmatch(text)
-    if match is None or not (port := match[3] or port).isdecimal() or not 0 < int(port) < 1 << 16:
+def _parameters(url: str) -> dict[str, str]:
+    """Return the parameters that a URL sets, with those before its `?`."""
+    if (match := _URL.fullmatch(url)) is None or "\0" in unquote(url):
+        raise ValueError("postgresql://USER@HOST:PORT/DATABASE, with any @, / or ? in a part percent-encoded")
+    parts = match.groupdict("")
+    hosts, ports = zip(*map(_split, parts.pop("hosts").split(",")), strict=True)
+    parts.update(host=",".join(hosts), port=",".join(ports) if any(ports) else "")
+    for pair in filter(None, parts.pop("query").split("&")):
+        name, equals, value = pair.partition("=")
+        if not equals or not re.fullmatch(r"[\w.-]{1,64}", name := unquote(name)):  # perhaps a piece of a password
+            raise ValueError("a URL whose parameters are NAME=VALUE, with any & in a value percent-encoded")
+        if (name, value) == ("ssl", "true"):  # as for JDBC
+            name, value = "sslmode", "require"
+        if name in _VARIABLES:
+            parts[name] = value
+        elif not _WITHOUT_EFFECT.fullmatch(name):
+            raise ValueError(f"a URL without the unknown parameter {name}{suggestion(name, _VARIABLES)}")
+    return {name: unquote(value, errors="surrogateescape") for name, value in parts.items() if value}
+
+
+def _split(text: str) -> tuple[str, str]:
+    """Return host and port of HOST:PORT. Both may be empty."""
+    if (match := _HOST.fullmatch(text)) is None:
         raise ValueError("a URL whose hosts are HOST or HOST:PORT, with commas between them")
-    return match[1] or match[2], int(port)
+    return match[1] or match[2], match[3] or ""
+
+
+def _hosts(names: str, addresses: tuple[str, ...], ports: str, default_ports: str) -> tuple[tuple[str, int], ...]:
+    """Pair the lists of hosts and ports. A single port applies to all hosts."""
+    listed = names.split(",") if names or not addresses else addresses
+    if addresses and len(addresses) != len(listed):
+        raise ValueError("a URL with one hostaddr for each host")
+    numbers = (ports or default_ports).split(",")
+    if len(numbers) not in (1, len(listed)):
+        raise ValueError("a URL with one port, or one for each host")
+    usual = default_ports if default_ports and "," not in default_ports else "5432"
+    hosts = []
+    for position, text in enumerate(listed):
+        is_bare = text.startswith("/") or (text.count(":") > 1 and not text.startswith("["))  # a folder, or IPv6
+        host, port = (text, "") if is_bare else _split(text.strip())
+        port = port or numbers[position % len(numbers)].strip() or usual
+        if not re.fullmatch(r"[0-9]{1,5}", port) or not 0 < int(port) < 1 << 16:
+            raise ValueError("a URL whose ports are numbers from 1 to 65535")
+        hosts.append((host or "localhost", int(port)))
+    return tuple(hosts)
+
+
+def _methods(text: str) -> tuple[str, ...]:
+    """Return the methods that `require_auth` allows: those that it lists, or all that it does not exclude."""
+    listed = text.split(",") if text else []
+    if set(listed) <= {f"!{method}" for method in _METHODS}:
+        return tuple(method for method in _METHODS if f"!{method}" not in listed)
+    if set(listed) <= set(_METHODS):
+        return tuple(listed)
+    raise ValueError(f"a URL whose require_auth lists some of {', '.join(_METHODS)}, all or none of them after a !")
+
+
+def _seconds(text: str) -> int:
+    if not re.fullmatch(r"\s*[+-]?[0-9]{1,10}\s*", text):
+        raise ValueError("a URL whose connect_timeout is a whole number of seconds")
+    return min(max(int(text), 0), _LONGEST_TIMEOUT)

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 from orbit_lite.errors import ConfigurationError, OrbitError, StateUnavailable
+from orbit_lite.records.postgres._driver import Server
 from orbit_lite.records.postgres.address import Address
 from orbit_lite.records.postgres.connection import Conflict, Connection, Run
 from orbit_lite.records.postgres.excerpt import Lookup
@@ -35,6 +36,10 @@ class Database:
     def __init__(self, address: Address, cluster_id: str, *, timeout: float = 10.0) -> None:
         #: Identifies these records. Empty until the first connection, unless the node expects a specific id.
         self.identity = ""
+        #: Set when another server answers, or the same one after a restart. It may lack changes that were committed.
+        self.has_new_server = asyncio.Event()
+        self._starts: set[str] = set()
+        self._fsync = "on"
         self._address = address
         self._schema = address.schema or schema_of(cluster_id)
         self.writer, self.reader = self.connect(timeout), self.connect(timeout)
@@ -45,7 +50,19 @@ class Database:
 
     def connect(self, timeout: float) -> Connection:
         """Return another connection, which the caller closes."""
-        return Connection(self._address, self._schema, self._check, timeout)
+        return Connection(self._address, self._schema, self._check, timeout, self._note)
+
+    def _note(self, server: Server) -> None:
+        if self._starts and server.start not in self._starts:
+            self.has_new_server.set()
+        self._starts.add(server.start)
+        if server.fsync == "off" != self._fsync:
+            _log.warning(
+                "the database at %s has fsync=off: unless its storage makes up for that, a crash of its machine "
+                "loses acknowledged changes",
+                self._address,
+            )
+        self._fsync = server.fsync
 
     def _check(self, run: Run) -> None:
         """Create the tables at the first contact. Later, refuse a database that has others or none."""

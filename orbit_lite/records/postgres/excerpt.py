@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Container, Generator, Iterator, Sequence
 from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
@@ -83,6 +83,22 @@ def rows_of(recent: Recent, index: int, span: int) -> Iterator[tuple[Table, Any,
             yield CALLS, number, (number, index, *keys, body.at_ms, actor.encode(), bytes(body))
 
 
+def _stale(
+    state: RecordsState, entry: lite.RecordsEntry, reply: bytes, loaded: Container[bytes]
+) -> Iterator[tuple[str, int]]:
+    """Yield actor and epoch of the activations that have given a refused transaction a version that is not stored."""
+
+    def differs(change: lite.RecordChange) -> bool:
+        record = state.record(change.actor)
+        return record is not None and record[0] == change.epoch and record[1] != change.read
+
+    for refused in lite.RecordsReply.FromString(reply).refused:
+        commit = entry.commits[refused.position]
+        # The rules stop at the first reason. Only if that is a version are the other records worth loading.
+        if commit.transaction and any(key_of(one.actor) in loaded and differs(one) for one in commit.changes):
+            yield from ((change.actor, change.epoch) for change in commit.changes if differs(change))
+
+
 class Excerpt:
     """now_ms: the database's clock. found: the rows that are loaded or presumed. missing: what to load next."""
 
@@ -90,6 +106,8 @@ class Excerpt:
         self.now_ms = now_ms
         self.found: dict[Lookup, Sequence[Row]] = {}
         self.missing: set[Lookup] = set()
+        #: Actors and epochs of the activations whose version `apply` has refused to a transaction.
+        self.stale: set[tuple[str, int]] = set()
 
     def state(self) -> RecordsState:
         """Return the records, to answer a query."""
@@ -129,7 +147,9 @@ class Excerpt:
         begun = [one.begun for commit in entry.commits for one in (commit, *vars(commit).get("nested", ()))]
         index = 1 + max([self.now_ms * 1000, *earlier, *begun])
         reply = state.apply(index, entry)
-        if self.missing or (author is not None and entry.number <= author[1]):
+        is_new = author is None or entry.number > author[1]
+        self.stale = set(_stale(state, entry, reply, read[RECORDS])) if is_new else set()
+        if self.missing or not is_new:
             return reply, None
         writes: Writes = {
             ("check", table): [row[: table.checked] for row in rows.values()] for table, rows in read.items() if rows

@@ -7,13 +7,14 @@ BYTEA, because keys may contain NUL, and must not depend on the encoding or the 
 from __future__ import annotations
 
 import hashlib
+import logging
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final, Literal, TypeAlias
 
-from orbit_lite.errors import ConfigurationError
+from orbit_lite.errors import ConfigurationError, quote
 
 __all__ = [
     "ANSWERS",
@@ -35,6 +36,8 @@ __all__ = [
     "import_statement",
     "schema_of",
 ]
+
+_log = logging.getLogger("orbit_lite.records")
 
 _VERSION: Final = 1
 _WALL_MS: Final = "(extract(epoch FROM now()) * 1000)::BIGINT"
@@ -85,6 +88,16 @@ ANSWERS: Final = Table("answers", TRANSACTIONS.columns)
 REPEATED: Final = Table("repeated", {"id": _BYTES, "span": _NUMBER, "answers": _BYTES})
 #: The last entry of each node.
 JOURNALS: Final = Table("journals", {"id": _BYTES, "number": _NUMBER, "span": _NUMBER, "reply": _BYTES})
+#: The columns by which tables are told from those of another application that have the same names.
+_OURS: Final = {
+    **{table.name: set(table.columns) for table in (RECORDS, TRANSACTIONS, CALLS, ANSWERS, REPEATED, JOURNALS)},
+    "store": {"version", "uuid"},
+}
+#: The columns of all that has one of our names. A type has the name of its table, or would keep us from creating one.
+_COLUMNS: Final = f"""
+SELECT typname, attname FROM pg_type JOIN pg_namespace ON pg_namespace.oid = typnamespace
+LEFT JOIN pg_attribute ON attrelid = typrelid WHERE nspname = '{{}}' AND typname IN {tuple(_OURS)}
+"""
 
 Row: TypeAlias = Sequence[Any]
 #: check: lock the rows, which must be as they were read. insert: the rows must be new. put: new or not.
@@ -108,6 +121,14 @@ def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
     # Even with IF NOT EXISTS this needs a privilege that the owner of a schema may lack.
     if not run(f"SELECT 1 FROM pg_namespace WHERE nspname = '{schema}'"):
         run("CREATE SCHEMA IF NOT EXISTS $schema")
+    tables = run(f"SELECT tablename FROM pg_tables WHERE schemaname = '{schema}' ORDER BY 1")
+    if others := [name for (name,) in tables if name not in (*_OURS, "lease")]:
+        _log.warning(
+            "schema %s has tables of another application, such as %s, whose migrations may drop the state of actors. "
+            "Nodes get a schema of their own if `state` has no ?schema=",
+            schema,
+            quote(others[0]),
+        )
     index = "CREATE INDEX IF NOT EXISTS {0}_{1} ON $schema.{0} ({1} ASC)".format
     for statement in (
         *map(_definition, (RECORDS, TRANSACTIONS, ANSWERS, REPEATED, JOURNALS)),
@@ -130,16 +151,24 @@ def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
 def identify(run: Callable[[str], list[Any]], schema: str) -> str:
     """Return the id that the tables got when they were created; empty: they are not all there.
 
-    Raises ConfigurationError for tables of a newer version.
+    Raises ConfigurationError for tables of a newer version, or of another application.
     """
-    if run(f"SELECT 1 FROM pg_tables WHERE schemaname = '{schema}' AND tablename = 'store'"):
-        for version, identity in run("SELECT version, uuid FROM $schema.store"):
-            if version > _VERSION:
-                raise ConfigurationError(
-                    f"schema {schema} has version {version}, and this program knows up to {_VERSION}: use a newer one"
-                )
-            return str(identity)
-    return ""
+    found: dict[str, set[str]] = {}
+    for table, column in run(_COLUMNS.format(schema)):
+        found.setdefault(table, set()).add(column)
+    foreign = sorted(table for table, columns in found.items() if not _OURS[table] <= columns)
+    rows = run("SELECT version, uuid FROM $schema.store") if "store" in found and "store" not in foreign else []
+    version, identity = rows[0] if rows else (_VERSION, "")
+    if version > _VERSION:
+        raise ConfigurationError(
+            f"schema {schema} has version {version}, and this program knows up to {_VERSION}: use a newer one"
+        )
+    if foreign:
+        raise ConfigurationError(
+            f"in schema {schema}, another application has taken names that nodes need: {', '.join(foreign)}. "
+            "Remove ?schema= from `state`, or name an unused schema there"
+        )
+    return str(identity)
 
 
 # ---------------------------------------------------------------- writing

@@ -9,6 +9,9 @@ keeps the first statement from taking effect later. Nodes wait for each other on
 in all rows that the entry has read. An attempt of a transaction counts as begun `_MARGIN_MS` ago, or at the last abort
 of its id. So every later abort refuses it: the margin exceeds all errors of the clock and of its estimates.
 
+**Lost changes.** After a failover or a restore, an activation may have a version that its record lacks. A transaction
+that is refused for that ends the activation's epoch, which the actor's node notices wherever the transaction ran.
+
 **Recorded calls.** Each node leases calls that are due, and renews the leases while it makes them.
 """
 
@@ -46,6 +49,7 @@ _READ_PATIENCE: Final = 2.0
 #: Maximum lives queued for a check, and maximum remembered as ended.
 _MOST_LIVES: Final = 1_000
 _EPOCHS: Final = "SELECT id, epoch FROM $schema.records WHERE id = ANY(:keys::BYTEA[])"
+_END_EPOCH: Final = "UPDATE $schema.records SET epoch = greatest(epoch + 1, :index) WHERE id = :id AND epoch = :epoch"
 #: A commit whose wait for the standby was interrupted is visible, and a failover would lose it. A write waits again.
 _CONFIRM: Final = "UPDATE $schema.journals SET span = span WHERE id = :id RETURNING 1"
 
@@ -82,6 +86,8 @@ class PostgresStore:
         self.waits = f"this node has not opened {database} yet"
         self.counted = Counts()
         self.on_recorded: Callable[[], None] | None = None
+        #: Learns of actors whose epoch has ended, and whose activation may still answer reads.
+        self.on_ended: Callable[[list[str]], object] = lambda _: None
         self._listeners: list[tuple[Callable[[TransactionEnd], None], Collection[str]]] = []
         self._awaited: set[str] = set()  # transactions that held actors at the last poll
         self._doubted: set[tuple[str, int]] = set()
@@ -120,7 +126,7 @@ class PostgresStore:
         has_calls = any("later" in vars(change) for commit in entry.commits for change in commit.changes)
         for attempt in range(_ATTEMPTS):
             try:
-                reply, statement, values = await self._decide(entry, has_calls=has_calls, presumes=not attempt)
+                reply, statement, values, stale = await self._decide(entry, has_calls=has_calls, presumes=not attempt)
             except OrbitError as error:
                 error.executed = Executed.NO
                 raise
@@ -129,6 +135,7 @@ class PostgresStore:
                     self._writes += 1
                     if self.on_recorded is not None and (has_calls or entry.updates):
                         self.on_recorded()
+                    await self._end_epochs(stale)
                     return reply
             self._conflicts += 1
             if attempt:
@@ -137,8 +144,8 @@ class PostgresStore:
 
     async def _decide(
         self, entry: lite.RecordsEntry, *, has_calls: bool, presumes: bool
-    ) -> tuple[bytes, str, dict[str, object]]:
-        """Return the reply, and the statement that applies the entry, with its values."""
+    ) -> tuple[bytes, str, dict[str, object], Collection[tuple[str, int]]]:
+        """Return the reply, the statement that applies the entry, its values, and `Excerpt.stale`."""
         last_number = 0
         if has_calls or not presumes:
             [last_number] = await self.database.read_clock("nextval('$schema.call_numbers')" if has_calls else "0")
@@ -147,11 +154,24 @@ class PostgresStore:
             excerpt.presume(entry)
         reply, writes = await self._complete(excerpt, lambda: excerpt.apply(entry, last_number))
         if writes is None:
-            return reply, _CONFIRM, {"id": key_of(entry.journal)}
+            return reply, _CONFIRM, {"id": key_of(entry.journal)}, ()
         statement, values = entry_statement(writes)
         values.update(id=key_of(entry.journal), number=entry.number, reply=reply)
         values.update(now_ms=excerpt.now_ms, span=excerpt.now_ms // SPAN_MS)
-        return reply, statement, values
+        return reply, statement, values, excerpt.stale
+
+    async def _end_epochs(self, stale: Collection[tuple[str, int]]) -> None:
+        for actor, epoch in stale:
+            with suppress(OrbitError):  # the next refusal tries again
+                await self.database.writer.run(
+                    _END_EPOCH, id=key_of(actor), epoch=epoch, index=self.database.now_ms * 1000
+                )
+                self._note_ended([(actor, epoch)])
+
+    def _note_ended(self, ended: Collection[tuple[str, int]]) -> None:
+        if news := [life for life in ended if life not in self._ended]:
+            self._ended = dict.fromkeys([*self._ended, *news][-_MOST_LIVES:])
+            self.on_ended([actor for actor, _ in news])
 
     def _excerpt(self) -> Excerpt:
         if self.waits:
@@ -219,8 +239,7 @@ class PostgresStore:
         lives, self._doubted = self._doubted, set()
         if lives:
             epochs = dict(await self.database.reader.run(_EPOCHS, keys=[key_of(actor) for actor, _ in lives]))
-            ended = [(actor, epoch) for actor, epoch in lives if epochs.get(key_of(actor)) != epoch]
-            self._ended = dict.fromkeys([*self._ended, *ended][-_MOST_LIVES:])
+            self._note_ended([(actor, epoch) for actor, epoch in lives if epochs.get(key_of(actor)) != epoch])
         before, self._awaited = self._awaited, {name for _, wanted in self._listeners for name in wanted}
         slow = before & self._awaited
         for name, result in await self._read(lambda state: [(one, state.result(one)) for one in slow]):

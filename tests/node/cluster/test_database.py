@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,9 @@ class Purse:
 
     async def add(self, cents: int) -> int:
         self.state.cents += cents
+        return self.state.cents
+
+    async def cents(self) -> int:
         return self.state.cents
 
     async def promise(self, cents: int) -> None:
@@ -176,3 +180,60 @@ async def test_nodes_that_only_announce_themselves_refuse_durable_actors(databas
         await asyncio.gather(one.wait_for_members(2), other.wait_for_members(2))
         with pytest.raises(OrbitError, match="must agree on where"):
             await other.actor(Purse, "alice").add(1)
+
+
+async def reads(way: ActorAccess, **expected: int) -> None:
+    """Wait until the purses read so. No read changes anything, so none is refused."""
+    for _ in range(300):
+        if (found := {key: await way.actor(Purse, key).cents() for key in expected}) == expected:
+            break
+        await asyncio.sleep(0.1)
+    assert found == expected
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("postgres")
+async def test_after_a_failover_to_a_standby_that_lagged_actors_forget_what_is_lost() -> None:
+    with LocalPostgres(fsync="off") as primary, LocalPostgres(fsync="off") as standby:
+        standby.kill()
+        shutil.rmtree(data := standby.folder / "data")
+        url = f"postgresql://postgres@127.0.0.1:{primary.port},127.0.0.1:{standby.port}/postgres"
+        async with node_with(url, shards=2, shard_carrier="thread") as node:
+            await node.transact(transfer, node, 5)
+            source = f"--dbname={primary.url}"
+            await asyncio.to_thread(
+                primary._run, "pg_basebackup", source, "--checkpoint=fast", "--no-sync", f"--pgdata={data}"
+            )
+            (data / "standby.signal").touch()  # without the primary's address, it gets nothing more
+            await asyncio.to_thread(standby.start)
+            await node.transact(transfer, node, 100)
+            keys = [f"new{number}" for number in range(6)]
+            for key in keys:
+                await node.actor(Purse, key).add(1)
+            primary.kill()
+            await asyncio.to_thread(standby.sql, "SELECT pg_promote()")
+            await reads(node, alice=-5, bob=5, **dict.fromkeys(keys, 0))
+            assert await node.transact(transfer, node, 1) == 6
+
+
+@pytest.mark.parametrize("is_retried", [True, False])
+async def test_a_version_that_a_transaction_is_refused_ends_the_activation_on_any_node(
+    database_url: str, postgres: LocalPostgres, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_retried: bool
+) -> None:
+    async def once() -> int:
+        runs.append(None)
+        return await transfer(one, 1) if is_retried or len(runs) == 1 else 0
+
+    monkeypatch.setattr("orbit_lite.records.postgres.upkeep._PROBE", 0.02)
+    placement, records, runs = {"Purse:alice": "b", "Purse:bob": "a"}, f"{database_url.rpartition('=')[2]}.records", []
+    async with (
+        node_with(database_url, node_id="a", data_dir=tmp_path / "a", placement=placement) as one,
+        node_with(database_url, node_id="b", data_dir=tmp_path / "b", placement=placement, join=[one.url]),
+    ):
+        await one.wait_for_members(2)
+        await one.transact(transfer, one, 5)
+        postgres.sql(f"CREATE TABLE {records}_dump AS TABLE {records}")
+        await one.transact(transfer, one, 100)
+        postgres.sql(f"DELETE FROM {records}; INSERT INTO {records} TABLE {records}_dump")
+        await one.transact(once, timeout=30)
+        await reads(one, alice=-5 - is_retried, bob=5 + is_retried)

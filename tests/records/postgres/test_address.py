@@ -1,18 +1,19 @@
+"""URLs mean what they mean to libpq, which is asked itself where it is installed."""
+
 from __future__ import annotations
 
-import shutil
-import subprocess
-from collections.abc import Iterator
-from contextlib import closing
-from pathlib import Path
+import ctypes
+import ctypes.util
+from typing import Any
+from urllib.parse import quote
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.node import NodeConfig
 from orbit_lite.records.postgres.address import Address
-from orbit_lite.records.postgres.connection import Connection
-from orbit_lite.testing.postgres import LocalPostgres
 
 
 def test_a_url_counts_more_than_the_variables() -> None:
@@ -20,7 +21,16 @@ def test_a_url_counts_more_than_the_variables() -> None:
     assert found == Address(hosts=(("::1", 5432), ("h", 7)), user="a@b", dbname="shop", password="p", sslmode="require")
 
 
-@pytest.mark.parametrize("url", ["postgresql://u:hunter2@h/d", "postgresql://h/d?password=hunter2&user=u"])
+@pytest.mark.parametrize(
+    "url",
+    [
+        "postgresql://u:hunter2@h/d",
+        "postgresql://u:a?hunter2@h/d",
+        "postgresql://h/d?password=hunter2&user=u",
+        "postgresql://h/d?password=a@hunter2",
+        "postgresql://h/d?sslpassword=hunter2",
+    ],
+)
 def test_no_text_has_the_password(url: str) -> None:
     address = Address.parse(url, {})
     assert "hunter2" not in f"{NodeConfig(state=url)!r} {address} {address!r}"
@@ -36,6 +46,7 @@ def test_no_text_has_the_password(url: str) -> None:
         "postgresql://u:hunter2@h?sslmode=maybe",
         "postgresql://h?password=a&hunter2",
         "postgresql://h?schema=a'b",
+        "postgresql://u:hunter2%00@h",
         "host=h password=hunter2",
     ],
 )
@@ -45,64 +56,97 @@ def test_a_wrong_url_is_refused_without_its_password(url: str) -> None:
     assert "hunter2" not in str(caught.value)
 
 
-async def is_encrypted(url: str, **environ: str) -> bool:
-    with closing(Connection(Address.parse(url, environ), "", lambda _: None, 30)) as connection:
-        return await connection.run("SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()") == [[True]]
+@pytest.mark.parametrize(
+    ("url", "hosts"),
+    [
+        ("postgresql://", [("localhost", 6000)]),
+        ("postgresql://:7/d", [("localhost", 7)]),
+        ("postgresql://a,b:7", [("a", 6000), ("b", 7)]),
+        ("postgresql:///d?host=a,b&port=7,8", [("a", 7), ("b", 8)]),
+        ("postgresql:///d?host=a,b&port=7", [("a", 7), ("b", 7)]),
+        ("postgresql://a:7?port=8", [("a", 8)]),
+        ("postgresql://a:7?host=b", [("b", 7)]),
+        ("postgresql://?host=::1,[::2]:7,a:8", [("::1", 6000), ("::2", 7), ("a", 8)]),
+        ("postgresql://[fe80::1%25eth0]:7", [("fe80::1%eth0", 7)]),
+        ("postgresql://%2Frun%2Fa%3Ab:7/d", [("/run/a:b", 7)]),
+        ("postgresql://?hostaddr=10.0.0.1,10.0.0.2", [("10.0.0.1", 6000), ("10.0.0.2", 6000)]),
+    ],
+)
+def test_hosts_and_ports_are_paired(url: str, hosts: list[tuple[str, int]]) -> None:
+    assert list(Address.parse(url, {"PGPORT": "6000"}).hosts) == hosts
 
 
-async def test_a_node_tries_each_host_and_takes_none_that_is_read_only_or_lacks_tls(postgres: LocalPostgres) -> None:
-    assert not await is_encrypted(postgres.url.replace("@", "@127.0.0.1:1,"))
-    assert not await is_encrypted(f"postgresql://?host={postgres.folder}&port={postgres.port}")
-    with pytest.raises(OrbitError, match="read-only"):
-        await is_encrypted(postgres.url, PGOPTIONS="-c default_transaction_read_only=on")
-    with pytest.raises(OrbitError, match="refuses SSL"):
-        await is_encrypted(postgres.url, PGSSLMODE="require")
+@pytest.mark.parametrize(
+    ("query", "problem"),
+    [
+        ("sslmod=require", r"unknown parameter sslmod \(did you mean sslmode"),
+        ("pgbouncer=true", "unknown parameter pgbouncer"),
+        ("host=a,b&port=1,2,3", "one for each host"),
+        ("host=a,b&hostaddr=10.0.0.1", "one hostaddr for each"),
+        ("connect_timeout=soon", "connect_timeout"),
+        ("require_auth=md5,!none", "require_auth"),
+        ("target_session_attrs=standby", "target_session_attrs"),
+        ("gssencmode=require", "gssencmode"),
+        ("service=shop", "without service"),
+    ],
+)
+def test_a_parameter_that_cannot_be_obeyed_is_named(query: str, problem: str) -> None:
+    with pytest.raises(ConfigurationError, match=problem):
+        NodeConfig(state=f"postgresql:///shop?{query}")
 
 
-async def test_a_host_that_is_down_does_not_hide_that_another_one_refuses_the_node(postgres: LocalPostgres) -> None:
-    with pytest.raises(ConfigurationError, match="does not exist"):
-        await is_encrypted(f"postgresql://127.0.0.1:{postgres.port},127.0.0.1:1/misspelt")
+@pytest.mark.parametrize(
+    ("query", "environ"), [("ssl=true", {}), ("requiressl=1", {}), ("", {"PGREQUIRESSL": "1"})], ids=str
+)
+def test_other_ways_to_demand_tls_count(query: str, environ: dict[str, str]) -> None:
+    assert Address.parse(f"postgresql://h?{query}", environ).sslmode == "require"
 
 
-@pytest.fixture
-def certificate(postgres: LocalPostgres) -> Iterator[Path]:
-    """The server's, for localhost. The user `localhost` logs in with it, and `app` with a password."""
-    data = postgres.folder / "data"
-    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost"
-    command += " -addext subjectAltName=DNS:localhost -keyout server.key -out server.crt"
-    subprocess.run(command.split(), cwd=data, check=True, capture_output=True)
-    shutil.chown(data / "server.key", data.owner())
-    postgres.sql("CREATE USER app PASSWORD 'hunter2'; CREATE USER localhost")
-
-    def restart(settings: str, logins: str) -> None:
-        (data / "postgresql.auto.conf").write_text(settings)
-        (data / "pg_hba.conf").write_text(f"local all all trust\n{logins}\n")
-        postgres.kill()
-        postgres.start()
-
-    restart("ssl = on\nssl_ca_file = 'server.crt'", "hostssl all localhost all cert\nhost all app all scram-sha-256")
-    yield data / "server.crt"
-    restart("", "host all all all trust")
+class Option(ctypes.Structure):
+    _fields_ = (
+        *((name, ctypes.c_char_p) for name in ("keyword", "variable", "compiled", "value", "label", "shown")),
+        ("size", ctypes.c_int),
+    )
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
-async def test_certificates_and_passwords_are_checked(
-    postgres: LocalPostgres, certificate: Path, tmp_path: Path
+@pytest.fixture(scope="module")
+def libpq() -> Any:
+    """Return a function that parses a URL by libpq, into all its parameters."""
+    library = ctypes.CDLL(ctypes.util.find_library("pq") or pytest.skip("libpq is not installed"))
+    library.PQconninfoParse.restype = ctypes.POINTER(Option)
+
+    def parse(url: str) -> dict[str, str]:
+        options, found = library.PQconninfoParse(url.encode(), None), {}
+        while (option := options[len(found)]).keyword:
+            found[option.keyword.decode()] = (option.value or b"").decode()
+        library.PQconninfoFree(options)
+        return found
+
+    return parse
+
+
+def test_no_parameter_of_libpq_is_unknown(libpq: Any) -> None:
+    def problem(name: str) -> str:
+        try:
+            Address.parse(f"postgresql://h?{name}=", {})
+        except ValueError as error:
+            return str(error)
+        return ""
+
+    assert {problem(name) for name in libpq("postgresql://")} == {""}
+
+
+def parts(safe: str) -> st.SearchStrategy[str]:
+    """Return texts, with these characters left as they are."""
+    return st.text("ab1 %@:/?&=#+,ä", min_size=1).map(lambda text: quote(text, safe=safe))
+
+
+@given(parts("#+&="), parts(":?#+&="), parts(":/#+&="), parts("@:/?#+"))
+def test_the_parts_of_a_url_are_those_that_libpq_finds(
+    libpq: Any, user: str, password: str, dbname: str, name: str
 ) -> None:
-    root, url = str(certificate), f"postgresql://app@localhost:{postgres.port}/postgres"
-    (tmp_path / "password").write_text("hunter2\n")
-    assert await is_encrypted(f"{url}?password_file={tmp_path}/password&sslrootcert={root}")
-    assert await is_encrypted(url, PGPASSWORD="hunter2")
-    assert not await is_encrypted(url, PGPASSWORD="hunter2", PGSSLMODE="disable")
-    with pytest.raises(ConfigurationError, match="password authentication failed"):
-        await is_encrypted(url)
-    with pytest.raises(ConfigurationError, match="certificate verify failed"):
-        await is_encrypted(url, PGSSLMODE="verify-full")
-    by_number = url.replace("localhost", "127.0.0.1")
-    with pytest.raises(ConfigurationError, match="mismatch"):
-        await is_encrypted(by_number, PGSSLROOTCERT=root)
-    assert await is_encrypted(by_number, PGSSLROOTCERT=root, PGSSLMODE="verify-ca", PGPASSWORD="hunter2")
-    assert await is_encrypted(f"{url}?user=localhost&sslcert={root}&sslkey={certificate.with_suffix('.key')}")
-    with pytest.raises(ConfigurationError, match="requires a valid client certificate"):
-        await is_encrypted(f"{url}?user=localhost")
+    url = f"postgres://{user}:{password}@[::1]:7,%2Frun:8/{dbname}?application_name={name}"
+    ours, theirs = Address.parse(url, {}), libpq(url)
+    assert ours.hosts == tuple(zip(theirs["host"].split(","), map(int, theirs["port"].split(",")), strict=True))
+    for part in ("user", "password", "dbname", "application_name"):
+        assert getattr(ours, part) == theirs[part]

@@ -230,29 +230,100 @@ async def test_results_and_aborts_outlast_a_jump_of_the_servers_clock(connect: C
     assert await store.database.read_clock("abs(ticked_ms - clock_ms) < 600000") == [True]  # it ticks again
 
 
-async def test_an_entry_is_not_acknowledged_before_a_synchronous_standby_has_it(connect: Connect) -> None:
+@pytest.mark.parametrize("level", ["on", "off", "local", "remote_write"])
+async def test_an_entry_is_not_acknowledged_before_a_synchronous_standby_has_it(
+    connect: Connect, postgres: LocalPostgres, level: str
+) -> None:
+    async def name_standby(name: str) -> None:
+        postgres.sql(f"ALTER SYSTEM SET synchronous_standby_names = '{name}'")
+        postgres.sql("SELECT pg_reload_conf()")
+        while name:  # until commits wait: another process than the session's own turns that on
+            commit = asyncio.create_task(store.database.writer.run("UPDATE $schema.store SET id = id"))
+            await cancel_wait(commit)
+            if commit.exception():
+                break
+
+    async def cancel_wait(task: asyncio.Task[Any]) -> None:
+        cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+        while not task.done() and not await store.database.reader.run(cancel):
+            pass
+        await asyncio.wait([task])
+
     _, store = await connect()
     entry = bytes(lite.RecordsEntry("journal", 1, claims=["Account:s:alice"]))
-    cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
-    for _ in ("it is written", "its reply is found"):
-        await store.database.writer.run("SET synchronous_commit = on")
-        proposal = asyncio.create_task(store.propose(ACTORS, entry))
-        while not proposal.done() and not await store.database.reader.run(cancel):
-            pass
-        with pytest.raises(StateUnavailable, match="standby") as caught:
-            await proposal
-        assert caught.value.executed is Executed.MAYBE
+    try:
+        await name_standby("absent")
+        for _ in ("it is written", "its reply is found"):
+            await store.database.writer.run("SELECT 1")
+            store.database.writer._driver.run(f"SET synchronous_commit = {level}; SET client_min_messages = error")
+            await cancel_wait(proposal := asyncio.create_task(store.propose(ACTORS, entry)))
+            with pytest.raises(StateUnavailable, match="standby") as caught:
+                await proposal
+            assert caught.value.executed is Executed.MAYBE
+    finally:
+        await name_standby("")
     assert await store.propose(ACTORS, entry)
 
 
-async def test_a_pooler_that_swaps_sessions_is_named_as_the_cause(connect: Connect) -> None:
-    _, store = await connect()
+async def test_a_commit_takes_one_round_trip_from_the_first_one_on(
+    connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    journal, store = await connect()
+    changes, waits = await change(journal), []
+    for connection in (store.database.writer, store.database.reader):
+        wait = connection._driver.handle_messages
+        monkeypatch.setattr(connection._driver, "handle_messages", lambda of, wait=wait: waits.append(wait(of)))
+    await journal.commit(changes)
+    assert len(waits) == 1
+
+
+async def test_a_session_that_has_lost_its_prepared_statements_goes_on(connect: Connect) -> None:
+    journal, store = await connect()
+    await journal.commit(await change(journal))
     await store.database.writer.run("DEALLOCATE ALL")
-    with pytest.raises(ConfigurationError, match="session mode"):
-        await store.database.writer.run("DEALLOCATE ALL")
+    await journal.commit(await change(journal))
+    assert (await journal.claim(ALICE)).version == 2
 
 
-async def test_plans_for_almost_empty_tables_read_few_pages_of_full_ones(connect: Connect) -> None:
+async def test_a_server_without_fsync_is_named_once(connect: Connect, caplog: pytest.LogCaptureFixture) -> None:
+    journal, _ = await connect()
+    await journal.commit(await change(journal))
+    assert caplog.text.count("has fsync=off") == 1
+
+
+@pytest.mark.parametrize(
+    "theirs",
+    [
+        "TABLE {}.transactions (id serial PRIMARY KEY, cents bigint)",
+        "TABLE {}.store (id serial PRIMARY KEY, name text)",
+        "VIEW {}.calls AS SELECT 1 AS id",
+        "TYPE {}.answers AS ENUM ('yes', 'no')",
+    ],
+)
+async def test_nothing_is_created_where_another_application_has_one_of_the_names(
+    connect: Connect, postgres: LocalPostgres, database_url: str, theirs: str
+) -> None:
+    schema = database_url.rpartition("=")[2]
+    postgres.sql(f"CREATE SCHEMA {schema}; CREATE {theirs.format(schema)}")
+    count = f"SELECT count(*) FROM pg_class WHERE relnamespace = '{schema}'::REGNAMESPACE"
+    before = postgres.sql(count)
+    with pytest.raises(ConfigurationError, match=f"nodes need: {theirs.split()[1][3:]}"):
+        await connect()
+    assert postgres.sql(count) == before
+
+
+async def test_other_tables_in_the_schema_get_a_warning(
+    connect: Connect, postgres: LocalPostgres, database_url: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    schema = database_url.rpartition("=")[2]
+    postgres.sql(f"CREATE SCHEMA {schema}; CREATE TABLE {schema}.customers (id int)")
+    await connect()
+    assert "another application, such as customers" in caplog.text
+
+
+async def test_plans_for_almost_empty_tables_read_few_pages_of_full_ones(
+    connect: Connect, postgres: LocalPostgres, database_url: str
+) -> None:
     journal, store = await connect()
     database = store.database
     if not await database.reader.run("SELECT 1 FROM pg_proc WHERE proname = 'pg_stat_force_next_flush'"):
@@ -277,7 +348,7 @@ async def test_plans_for_almost_empty_tables_read_few_pages_of_full_ones(connect
         return int(count)
 
     await journal.commit(await change(journal))
-    await database.writer.run("VACUUM ANALYZE $schema.records, $schema.calls")
+    postgres.sql("VACUUM ANALYZE {0}.records, {0}.calls".format(database_url.rpartition("=")[2]))
     await work()
     many = "FROM generate_series(1, 50000) AS n"
     await database.writer.run(f"INSERT INTO $schema.records SELECT n::TEXT::BYTEA, 1, 1 {many}")

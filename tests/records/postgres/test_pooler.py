@@ -1,0 +1,139 @@
+"""Nodes behind a real PgBouncer in transaction mode, whose few sessions they share with other clients."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import shutil
+import socket
+import subprocess
+import time
+import uuid
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from orbit_lite import OrbitNode
+from orbit_lite.cli.demo.bank import Account, transfer
+from orbit_lite.errors import ConfigurationError, StateUnavailable
+from orbit_lite.records.postgres.address import Address
+from orbit_lite.records.postgres.connection import Connection
+from orbit_lite.testing.postgres import LocalPostgres
+
+CONFIG = """
+[databases]
+one = host=127.0.0.1 port={server} dbname=postgres pool_size=1
+several = host=127.0.0.1 port={server} dbname=postgres pool_size=3 min_pool_size=3
+missing = host=127.0.0.1 port={server}
+down = host=127.0.0.1 port=1
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = {port}
+unix_socket_dir =
+pool_mode = transaction
+server_round_robin = 1
+server_login_retry = 0.1
+auth_type = scram-sha-256
+auth_file = {users}
+admin_users = postgres
+"""
+
+
+@dataclass
+class Pooler:
+    port: int
+
+    def url(self, database: str, login: str = "postgres:right") -> str:
+        return f"postgresql://{login}@127.0.0.1:{self.port}/{database}?schema=test_{uuid.uuid4().hex}"
+
+    def sql(self, database: str, text: str) -> Any:
+        """Run SQL as another client."""
+        from pg8000.native import Connection
+
+        with Connection("postgres", "127.0.0.1", database, self.port, "right") as other:
+            return other.run(text)
+
+
+@pytest.fixture(params=["keeps prepared statements", "loses them"])
+def pooler(request: pytest.FixtureRequest, postgres: LocalPostgres) -> Iterator[Pooler]:
+    program = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
+    if program is None:
+        pytest.skip("PgBouncer is not installed")
+    version = subprocess.run([program, "--version"], check=True, capture_output=True, text=True).stdout
+    can_keep, keeps = tuple(map(int, re.findall(r"\d+", version)[:2])) >= (1, 21), request.param != "loses them"
+    if keeps and not can_keep:
+        pytest.skip("needs PgBouncer 1.21")
+    with socket.socket() as reserved:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("0.0.0.0", 0))  # noqa: S104  # it never listens
+        port, users, config = reserved.getsockname()[1], postgres.folder / "users", postgres.folder / "pooler.ini"
+        users.write_text('"postgres" "right"\n')
+        further = f"max_prepared_statements = {200 * keeps}\n" if can_keep else ""
+        config.write_text(CONFIG.format(server=postgres.port, port=port, users=users) + further)
+        with subprocess.Popen([program, "-q", config], user="postgres" if os.geteuid() == 0 else None) as process:
+            try:
+                while True:
+                    assert process.poll() is None
+                    with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+                        break
+                    time.sleep(0.02)
+                yield Pooler(port)
+            finally:
+                process.kill()
+
+
+async def test_two_nodes_work_while_the_pooler_swaps_and_replaces_sessions(pooler: Pooler) -> None:
+    async def bank() -> list[int]:
+        async with OrbitNode(port=0, state=pooler.url("several"), actors=[Account]) as node:
+            await node.actor(Account, "alice").credit(100)
+            for number in range(20):
+                await node.transact(transfer, node, "alice", "bob", 1)
+                if number % 5 == 0:
+                    await asyncio.to_thread(pooler.sql, "pgbouncer", "RECONNECT")
+            assert node.readiness().is_ready
+            return [await node.actor(Account, name).balance() for name in ("alice", "bob")]
+
+    assert await asyncio.gather(bank(), bank()) == [[80, 20]] * 2
+
+
+async def test_settings_pass_neither_to_other_clients_nor_from_them(pooler: Pooler) -> None:
+    theirs = {
+        "synchronous_commit": "off",
+        "client_min_messages": "error",
+        "bytea_output": "escape",
+        "array_nulls": "off",
+    }
+    everything = "SELECT name, setting FROM pg_settings"
+    with closing(Connection(Address.parse(pooler.url("one"), {}), "", lambda _: None, 30)) as connection:
+        await connection.run("SELECT 1")
+        pooler.sql("one", "; ".join(f"SET {name} = {value}" for name, value in theirs.items()))
+        before = pooler.sql("one", everything)
+        query = (
+            "SELECT current_setting('synchronous_commit'), current_setting('client_min_messages'), unnest(:a::BYTEA[])"
+        )
+        assert await connection.run(query, a=[b"\0a", None]) == [["on", "warning", b"\0a"], ["on", "warning", None]]
+    assert pooler.sql("one", everything) == before
+    assert {**theirs, "enable_seqscan": "on", "statement_timeout": "0"}.items() <= dict(before).items()
+
+
+async def test_a_refusal_of_the_pooler_stops_the_start(pooler: Pooler) -> None:
+    for url, problem in (
+        (pooler.url("one", "postgres:wrong"), "authentication failed"),
+        (pooler.url("one", "nobody:right"), "authentication failed|no such user"),
+        (pooler.url("unlisted"), "no such database"),
+        (pooler.url("missing"), "does not exist"),
+        (pooler.url("one") + "&options=-c%20work_mem%3D8MB", "unsupported startup parameter"),
+    ):
+        with pytest.raises(ConfigurationError, match=problem):
+            await OrbitNode(port=0, state=url).start()
+
+
+async def test_a_node_waits_for_the_server_behind_the_pooler(pooler: Pooler) -> None:
+    pooler.sql("pgbouncer", "SET client_login_timeout = 1")
+    connection = Connection(Address.parse(pooler.url("down"), {}), "", lambda _: None, 30)
+    with closing(connection), pytest.raises(StateUnavailable, match="08P01"):
+        await connection.run("SELECT 1")
