@@ -8,6 +8,7 @@ out of range. So `5.0`, `"5s"` and `ORBIT_…_TIMEOUT=5s` mean the same everywhe
 from __future__ import annotations
 
 import dataclasses
+import math
 import operator
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -21,6 +22,7 @@ from orbit_lite.errors import ConfigurationError, Status, quote
 
 __all__ = [
     "Config",
+    "Duration",
     "Kind",
     "SecretUrl",
     "choice",
@@ -28,6 +30,7 @@ __all__ = [
     "names",
     "number",
     "seconds",
+    "seconds_of",
     "section",
     "setting",
     "shown",
@@ -304,6 +307,21 @@ _TIME_UNITS = ("d|days?", "h|hrs?|hours?", "(?-i:m)|mins?|minutes?", "s|secs?|se
 _DURATION = re.compile("".join(rf"(?:({_AMOUNT})\s?(?ai:{unit})\s?)?" for unit in _TIME_UNITS))
 _SIZE = re.compile(rf"({_AMOUNT})\s?(?ai:b|bytes?|([kmgt])(ib?|b)?)?")
 _BYTES = {"GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
+
+
+#: Seconds, a timedelta, or text such as "250ms".
+Duration = float | timedelta | str
+
+
+def seconds_of(value: Duration, name: str) -> float:
+    """Return the seconds of a duration that a program passes as the argument `name`. Raises ConfigurationError."""
+    try:
+        found = _read_duration(value)
+        if math.isnan(found):
+            raise ValueError("a number")
+    except ValueError as error:
+        raise ConfigurationError(f"{name}={quote(repr(value))}: must be {error}") from None
+    return found
 
 
 def _read_duration(value: object) -> float:

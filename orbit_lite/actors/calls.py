@@ -57,7 +57,7 @@ class ActorCall(Call):
     """One call. deadline: a loop time. arguments: their text, or immutable values.
 
     caller: the call whose method makes this one, even if it does not wait for it. id, attempt: see `InvocationRequest`.
-    hold: waits until the state that the method found is durable, before a call that it makes may leave.
+    hold: waits until the state that the method found is durable, before a call by it or its tasks may leave.
     """
 
     # Set every attribute in `__init__`. If calls add them in different orders, PyPy's JIT fails, and retries forever.
@@ -67,6 +67,7 @@ class ActorCall(Call):
         "arguments",
         "attempt",
         "away",
+        "begun",
         "caller",
         "deadline",
         "ending",
@@ -102,6 +103,8 @@ class ActorCall(Call):
         self.has_counted = False
         #: The start time of the transaction that the method runs.
         self.since: int | None = None
+        #: By id, the first `begun` of the transactions that made the method run again; see `Records.begin`.
+        self.begun: dict[str, int] | None = None
         #: The node to which the call was sent.
         self.away: NodeId | None = None
         self.waits_since = 0.0
@@ -142,7 +145,7 @@ class ActorCall(Call):
     def end(self) -> None:
         """Mark the call as ended. Tasks that its method left behind do not belong to it any more."""
         self.is_over = True
-        self.parent = self.caller = self.task = self.hold = None
+        self.parent = self.caller = self.task = None
 
     def take_turn(self, refusal: OrbitError | None = None) -> bool:
         """Give the waiting caller its turn, or the reason why it gets none. Return False if it no longer waits."""

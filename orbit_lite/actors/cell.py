@@ -25,7 +25,7 @@ from orbit_lite.actors.mailbox import BUSY, Mailbox, MailboxState
 from orbit_lite.actors.places import Places
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.reference import ActorContext
-from orbit_lite.actors.registry import ActorType, Method
+from orbit_lite.actors.registry import ActorRegistry, ActorType, Method
 from orbit_lite.actors.routing import Moved
 from orbit_lite.actors.tenancy import Tenancy
 from orbit_lite.actors.transactions.circles import Circles
@@ -65,6 +65,7 @@ class Surroundings:
 
     node_id: NodeId
     caller: ActorCaller
+    registry: ActorRegistry
     config: ActorConfig
     in_flight: InFlight
     places: Places[Cell]
@@ -84,7 +85,8 @@ class Cell:
 
     - of a call: `run`, `_begin`, `pass_on`
     - of a transaction: `_held` (with `_lock_number`), `_end_transaction`, `end_life`
-    - of a life: `_activate`, `_make`, `_begin_life`, `_enter_hook`, `_end_life`; it may set `_is_dropped`
+    - of a life: `_activate`, `_make`, `_enter_hook`, `_call_hook`, `_activated`, `_wind_up`, `_end_life`, `_forget`;
+      it may set `_is_dropped`
     """
 
     __slots__ = (
@@ -440,7 +442,7 @@ class Cell:
         self._make()
         if self.actor_type.activates:
             async with asyncio.timeout(self.around.config.activation_timeout):
-                await self.instance.on_activate()
+                await self._call_hook(self.instance.on_activate)
 
     async def _deactivate(self) -> None:
         hook = self._enter_hook("on_deactivate", None)
@@ -457,7 +459,10 @@ class Cell:
     async def _end_life(self) -> None:
         """Run the instance's hook."""
         if self.actor_type.deactivates:
-            await self.instance.on_deactivate()
+            await self._call_hook(self.instance.on_deactivate)
+
+    async def _call_hook(self, work: Callable[[], Awaitable[object]]) -> None:
+        await work()
 
     def _enter_hook(self, name: str, opener: ActorCall | None) -> ActorCall:
         """Return a call that represents the hook, as the parent of all calls that the hook makes."""

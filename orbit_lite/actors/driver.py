@@ -20,13 +20,15 @@ from time import monotonic
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from orbit_lite.actors._enlistment import transact_in
+from orbit_lite.actors._fairness import Fairness
 from orbit_lite.actors._home_loop import HomeLoop
+from orbit_lite.actors._turns import current_turn
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.arguments import hold_arguments, json_copy, parse_result, render_arguments, render_json
 from orbit_lite.actors.at_once import AtOnce
 from orbit_lite.actors.calls import ActorCall, Stage, call_ids, current_call
 from orbit_lite.actors.cell import Cell
-from orbit_lite.actors.durable_cell import DurableCell
 from orbit_lite.actors.failures import failure_kind
 from orbit_lite.actors.in_flight import InFlight, Passing
 from orbit_lite.actors.population import Population
@@ -36,10 +38,11 @@ from orbit_lite.actors.registry import ActorRegistry
 from orbit_lite.actors.routing import Forward, Moved, refuse_repeat
 from orbit_lite.actors.seeking import Seeker
 from orbit_lite.actors.tenancy import Tenancy
+from orbit_lite.actors.transactions._scope import Scope, current_scope, refuse_stream, scope_of
 from orbit_lite.actors.transactions.circles import Circles
 from orbit_lite.actors.transactions.driver import RemoteRun, Transactions
 from orbit_lite.actors.transactions.ports import OtherCoordinators
-from orbit_lite.actors.transactions.running import current_run, join_run, refuse_stream
+from orbit_lite.actors.transactions.running import run_nested
 from orbit_lite.actors.values import values_of
 from orbit_lite.actors.views import ActorsDrained, ActorView
 from orbit_lite.backoff import FAILOVER, Backoff
@@ -60,6 +63,7 @@ from orbit_lite.model import (
     ANSWERS_KEPT,
     AddressableReference,
     Attempt,
+    Held,
     Homes,
     InvocationReason,
     InvocationRequest,
@@ -146,6 +150,7 @@ class ActorSystem:
             self.config,
             self._in_flight,
             self._tenancy,
+            registry=registry,
             cells=self._cells,
             records=records,
             locks=locks,
@@ -159,6 +164,7 @@ class ActorSystem:
         self._gate: asyncio.Event | None = None
         #: The calls that `handle` has served, as `Type.method`, even those for other nodes.
         self.stats = CallStats()
+        self._fairness = Fairness()
         self._at_once = AtOnce(self, self.stats)
 
     @cached_property
@@ -179,17 +185,16 @@ class ActorSystem:
         if (home := self._home) is not None and home.is_elsewhere():
             limit = self._time_limit(reference.addressable_type) if timeout is None else timeout
             return await home.run(partial(self.invoke, reference, method, args, timeout=timeout), limit)
-        run = current_run.get()
-        if run is not None and run.owner is self and not run.is_over:
-            return await run.invoke(reference, method, args, timeout=timeout)
+        if current_scope.get() is not None and (scope := scope_of(self)) is not None:
+            return await self._fairness.after(scope.invoke(reference, method, args, timeout), self._loop)
         cell = self._cells.get(reference)
         call = self._call(cell, reference, method, hold_arguments(args), timeout)
         failures, doubt = 0, None
         found: Cell | Forward | None = None
-        began = monotonic()
+        began, may_yield = monotonic(), True
         try:
-            if call.caller is not None and call.caller.hold is not None:
-                await call.caller.hold(call)
+            if (origin := current_call.get()) is not None and origin.hold is not None:
+                await origin.hold(call)
                 cell = self._cells.get(reference)  # the earlier one may have closed meanwhile
             while True:
                 if cell is None or not cell.may_run():
@@ -216,6 +221,7 @@ class ActorSystem:
             self.stats.method(f"{reference.addressable_type}.{method}").latency.record(monotonic() - began)
             return result
         except BaseException as error:
+            may_yield = isinstance(error, Exception)
             if failure := failure_kind(error, is_away=isinstance(found, Forward)):
                 self._count(reference.addressable_type, method, failure, began)
             if doubt is not None and isinstance(error, OrbitError) and error.executed is Executed.NO:
@@ -223,6 +229,8 @@ class ActorSystem:
             raise
         finally:
             self._in_flight.remove(call)
+            if may_yield and self._fairness.is_due(self._loop):
+                await asyncio.sleep(0)
 
     async def _invoke_there(self, call: ActorCall, args: Sequence[Json], node_id: NodeId) -> Json:
         call.id = call.identify() or next(self._ids)
@@ -245,8 +253,8 @@ class ActorSystem:
 
     async def _produce(self, call: ActorCall, args: Sequence[Json], sink: Callable[[Json], Awaitable[None]]) -> None:
         try:
-            if call.caller is not None and call.caller.hold is not None:
-                await call.caller.hold(call)
+            if (origin := current_call.get()) is not None and origin.hold is not None:
+                await origin.hold(call)
             while not isinstance(found := await self._seeker.seek(call, 0), Forward):
                 if self._is_draining and call.parent is None:
                     raise self._draining()
@@ -416,6 +424,7 @@ class ActorSystem:
     async def _forward(self, call: ActorCall, request: InvocationRequest, node_id: NodeId, attempts: int) -> JsonText:
         timeout = self._hand_on(call, node_id)
         if request.transaction is not None:
+            self.transactions.note_sent(request.transaction, node_id)
             return await self.transactions.others.take_part(node_id, request, attempts=attempts, timeout=timeout)
         return await self._invoker.invoke(node_id, request, attempts=attempts, timeout=timeout)
 
@@ -488,17 +497,14 @@ class ActorSystem:
         if (home := self._home) is not None and home.is_elsewhere():
             limit = self.config.invocation_timeout if timeout is None else timeout
             return await home.run(partial(self.run_transaction, function, args, id=id, timeout=timeout), limit)
-        run = current_run.get()
-        if run is not None and run.owner is self and not run.is_over:
-            return await join_run(run, function, args)
+        if (scope := scope_of(self)) is not None:
+            return await run_nested(scope, function, args, id=id, timeout=timeout)
         call = current_call.get()
         if self._is_draining and (call is None or call.is_over):
             raise self._draining()
         timeout = self.config.invocation_timeout if timeout is None else timeout
-        if call is not None and call.task is asyncio.current_task():
-            cell = self._cells.get(call.reference)
-            if isinstance(cell, DurableCell) and cell.mailbox.current is call:
-                return await self.transactions.transact_for(call, cell, function, args, transaction=id, timeout=timeout)
+        if (turn := current_turn.get()) is not None and turn.call is call and turn.call.owner is self:
+            return await transact_in(turn, self.transactions, function, args, id=id, timeout=timeout)
         return await self.transactions.transact(function, args, transaction=id, timeout=timeout)
 
     async def outcome(self, id: str) -> Outcome:
@@ -538,16 +544,29 @@ class ActorSystem:
         """Run a call of a transaction in its cell. The calls that the method makes belong to the transaction, too."""
         call.caller = None
         run = self.transactions.join(transaction)
-        token = current_run.set(run)
+        scope = Scope(run)
+        token, has_returned = current_scope.set(scope), False
         try:
-            result = await cell.take_part(call)
+            try:
+                result = await cell.take_part(call)
+                has_returned = True
+            finally:
+                scope.end_method(has_returned=has_returned)
+                current_scope.reset(token)
+        except asyncio.CancelledError:
+            if isinstance(run, RemoteRun):  # no reply tells the coordinator of the lock
+                self.transactions.locks.ask_now(transaction)
+            raise
+        except OrbitError as error:
             if isinstance(run, RemoteRun) and run.flaw:
-                raise TransactionAborted(run.flaw, retryable=False)
-            return result
-        finally:
-            current_run.reset(token)
-            if isinstance(run, RemoteRun):
-                run.is_over = True  # tasks that the method left behind make ordinary calls
+                error.details = tuple(
+                    dataclasses.replace(held, flaw=run.flaw) if isinstance(held, Held) else held
+                    for held in error.details
+                )
+            raise
+        if isinstance(run, RemoteRun) and run.flaw:
+            raise TransactionAborted(run.flaw, retryable=False)
+        return result
 
     async def _wound(self, transaction: TransactionContext) -> None:
         await self.transactions.ask(transaction, wound=True)

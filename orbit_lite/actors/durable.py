@@ -27,7 +27,7 @@ _NOTHING: Mapping[str, str] = {}
 class DurableLife:
     """claimed: what the claim returned. state: the same state as the actor's class writes it today."""
 
-    __slots__ = ("_kept", "_later", "_repeated", "_saved", "actor", "epoch", "state", "version")
+    __slots__ = ("_kept", "_later", "_repeated", "actor", "epoch", "saved", "state", "version")
 
     def __init__(self, actor: AddressableReference, claimed: Life, state: bytes, *, now: float) -> None:
         self.actor = actor
@@ -36,7 +36,8 @@ class DurableLife:
         self.version = claimed.version
         #: The state that the next method sees; None: the last one deleted the record.
         self.state: bytes | None = state
-        self._saved: bytes | None = state
+        #: The state of the last accepted change.
+        self.saved: bytes | None = state
         #: What the calls since the last accepted change have recorded, and the names of calls that they have cancelled.
         self._later: list[LaterCall | str] = []
         self._kept = 0  # this many are from successful calls
@@ -45,7 +46,7 @@ class DurableLife:
     @property
     def has_changed(self) -> bool:
         """Whether the calls since the last accepted change did anything that must be saved."""
-        return self.state != self._saved or bool(self._later)
+        return self.state != self.saved or bool(self._later)
 
     def record(self, call: LaterCall | str) -> None:
         """Record a call, or cancel the recorded call of this name, if the running method succeeds."""
@@ -59,18 +60,26 @@ class DurableLife:
         """Return whether the running method has recorded or cancelled a call."""
         return len(self._later) > self._kept
 
-    def forget_recorded(self) -> None:
-        """Drop what the running method has recorded, because it failed."""
-        del self._later[self._kept :]
+    def count_recorded(self) -> int:
+        """Return how many calls were recorded or cancelled since the last accepted change."""
+        return len(self._later)
+
+    def forget_recorded(self, keep: int = 0) -> None:
+        """Drop what the running method has recorded, because it failed. keep: an earlier `count_recorded`."""
+        del self._later[max(keep, self._kept) :]
 
     def keep(self, state: bytes | None) -> None:
         """Note the state after a call that succeeded. None: the call deleted the record."""
         self.state = state
         self._kept = len(self._later)
 
+    def take_back(self) -> None:
+        """Undo `keep` for a method that still runs. What it has recorded stays."""
+        self.state, self._kept = self.saved, 0
+
     def roll_back(self) -> None:
         """Undo all calls since the last accepted change."""
-        self.state = self._saved
+        self.state = self.saved
         self._later, self._kept = [], 0
 
     def change(self, answers: Mapping[str, str] = _NOTHING, repeated: Mapping[str, str] = _NOTHING) -> Change:
@@ -90,8 +99,8 @@ class DurableLife:
     def accept(self, change: Change, *, now: float) -> None:
         """Build on a change of this life, which is on its way to the log. If it gets lost, this life ends."""
         self.version = change.version
-        self._saved = self.state = change.state
-        self._later, self._kept = [], 0
+        self.saved = self.state = change.state
+        self._later, self._kept = self._later[self._kept :], 0
         if change.repeated:
             self._repeated.update({call: (now, answer) for call, answer in change.repeated.items()})
             oldest = now - ANSWERS_KEPT

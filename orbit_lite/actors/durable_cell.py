@@ -10,14 +10,17 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import aclosing, closing
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
+from orbit_lite.actors._state_attribute import StateAttribute
+from orbit_lite.actors._turns import Turn, Turns, current_turn
+from orbit_lite.actors._working_state import WorkingState
 from orbit_lite.actors.arguments import parse_result, render_json
-from orbit_lite.actors.calls import ActorCall, Stage
+from orbit_lite.actors.calls import ActorCall, Stage, current_call
 from orbit_lite.actors.cell import Cell, Surroundings
 from orbit_lite.actors.durable import DurableLife
 from orbit_lite.actors.failures import method_failed
@@ -25,10 +28,11 @@ from orbit_lite.actors.held import held_state
 from orbit_lite.actors.mailbox import MailboxState
 from orbit_lite.actors.registry import ActorType, Method
 from orbit_lite.actors.routing import Moved
-from orbit_lite.actors.state import StateCodec, StateType
+from orbit_lite.actors.state import StateType
 from orbit_lite.errors import (
     CommitRefused,
     Executed,
+    InternalError,
     InvocationFailed,
     OrbitError,
     TransactionAborted,
@@ -39,12 +43,11 @@ from orbit_lite.model import (
     Change,
     ChangeSet,
     Held,
-    LaterCall,
     Life,
-    RecordedCall,
     Records,
     TransactionContext,
 )
+from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry.tracing import step
 
 __all__ = ["DurableCell"]
@@ -53,13 +56,13 @@ _log = logging.getLogger("orbit_lite.actors")
 
 _Result = TypeVar("_Result")
 
-#: Maximum bytes of a state, so that it fits into a log entry.
-_LARGEST = 1_000_000
 #: Maximum seconds before a method reruns after its transaction had to yield.
 _PAUSE = 0.01
 #: Prefix of a failed call's answer. `InvocationFailed.raised` and the message follow, each on a line of its own. No
 #: JSON text begins with it.
 _FAILED = "!"
+#: The result of a hook, and of a stream at its end.
+_NO_VALUE = object()
 
 
 class DurableCell(Cell):
@@ -69,7 +72,7 @@ class DurableCell(Cell):
     `life.change()`, hand it to the records, let the life accept it, and `follow` the commit.
     """
 
-    __slots__ = ("_claimed", "_codec", "_commit", "_entered", "_records", "_state_type", "life")
+    __slots__ = ("_claimed", "_commit", "_records", "_state_type", "life", "turns")
 
     def __init__(
         self,
@@ -87,8 +90,7 @@ class DurableCell(Cell):
         self._claimed = Life(0)
         self._commit: asyncio.Future[None] | None = None  # the last one, until it is durable
         self.life: DurableLife | None = None
-        #: The method that runs a transaction, and the actor's state when that began.
-        self._entered: tuple[ActorCall | None, bytes | None] = None, None
+        self.turns: Turns | None = None
 
     # ------------------------------------------------------------ calls
 
@@ -136,6 +138,8 @@ class DurableCell(Cell):
 
     async def _hold(self, stage: Stage, call: ActorCall) -> None:
         """Hold back a reply, or a call that the actor makes, until the state that it reflects is durable."""
+        if stage is Stage.HELD and self.turns is not None:
+            self.turns.catch_up()
         if self._commit is None:
             return
         call.enter(stage)
@@ -153,24 +157,49 @@ class DurableCell(Cell):
             raise type(error)(f"{problem}: {error.message}", executed=executed, retryable=may_repeat) from error
 
     def _begin(self, call: ActorCall, method: Method) -> Any:
-        life = self._living()
+        life, turns = self._living(), self._active()
+        if call.transaction is None or not self._is_locked_by(call.transaction):
+            turns.compare()
         call.hold = partial(self._hold, Stage.HELD)
         work = super()._begin(call, method)
         if method.gives_many:
-            return self._perform_many(work)
+            return self._perform_many(call, work)
         if call.id and call.transaction is None and (call.attempt or life.answer(call.id) is not None):
             return self._perform_once(call, work)
         return self._perform(call, work)
 
     async def _perform(self, call: ActorCall, work: Coroutine[Any, Any, object]) -> object:
-        """Run a method, and commit the state that it leaves. If it raises, the state is as before."""
+        """Run a method as a turn, and commit the state that it leaves. If it raises, the state is as before."""
+        turns = self._active()
+        turn = turns.begin(call, is_read_only=self.actor_type.methods[call.method].is_read_only)
+        token = current_turn.set(turn)
         try:
-            result = await work
-            self._keep(call, result)
-        except BaseException:
-            self._restore()
+            try:
+                result = await work
+                turn.has_returned = True
+                if turns.enlistment is not None:
+                    await turns.finish_transactions(turn)
+            finally:
+                current_turn.reset(token)  # before the commit, whose callbacks would keep the turn alive
+            self._keep(turn, call, result)
+        except BaseException as error:
+            if (aborted := self._fail(turn, error)) is not error:
+                raise aborted from error
             raise
+        turns.end(turn, has_failed=False)
+        turns.remember(turn)
         return result
+
+    def _fail(self, turn: Turn, error: BaseException) -> BaseException:
+        """End a turn and undo it. Return the error for the caller: a TaskGroup's is unwrapped if it only yielded."""
+        if turn.aborted:
+            leaves = _leaves(error)
+            if all(any(leaf is aborted for aborted in turn.aborted) for leaf in leaves):
+                turn.call.refused = error = leaves[0]
+        turn.turns.catch_up()
+        turn.turns.end(turn, has_failed=True)
+        self._restore()
+        return error
 
     async def _perform_once(self, call: ActorCall, work: Coroutine[Any, Any, object]) -> object:
         """Like `_perform`, but if an earlier attempt has taken effect, return its answer instead."""
@@ -189,18 +218,33 @@ class DurableCell(Cell):
                 if self.life is None or call.ending is not None or not call.blames(error):
                     raise
                 call.refused = failure = method_failed(self.actor_type, self.reference, call.method, error)
-                self._save(self.life, call, f"{_FAILED}{failure.raised}\n{failure.message}")
+                if self.mailbox.holder is None:  # else its transaction is about to commit an answer
+                    self._save(self.life, call, f"{_FAILED}{failure.raised}\n{failure.message}")
                 raise failure from error
 
-    async def _perform_many(self, values: AsyncGenerator[object, None]) -> AsyncGenerator[object, None]:
+    async def _perform_many(
+        self, call: ActorCall, values: AsyncGenerator[object, None]
+    ) -> AsyncGenerator[object, None]:
+        """Run a streaming method. Each `yield` commits; a failure undoes only what came after the last one."""
+        turns = self._active()
+        turn = turns.begin(call, is_read_only=self.actor_type.methods[call.method].is_read_only)
+        token = current_turn.set(turn)
         try:
             async with aclosing(values):
                 async for value in values:
+                    await turns.finish_transactions(turn)
+                    self._keep(turn, None, value)
                     yield value
-            self._keep()
-        except BaseException:
-            self._restore()
+            turn.has_returned = True
+            await turns.finish_transactions(turn)
+            self._keep(turn)
+        except BaseException as error:
+            self._fail(turn, error)
             raise
+        finally:
+            current_turn.reset(token)
+        turns.end(turn, has_failed=False)
+        turns.remember(turn)
 
     async def _recall(self, call: ActorCall) -> str | None:
         """Return the answer of an attempt that took effect; None: none did."""
@@ -215,6 +259,8 @@ class DurableCell(Cell):
         return answer
 
     def pass_on(self, call: ActorCall) -> None:
+        if self.turns is not None:
+            self.turns.watch()
         if self.life is not None or len(self.mailbox.running) > 1:
             super().pass_on(call)
         else:
@@ -222,22 +268,24 @@ class DurableCell(Cell):
 
     # ------------------------------------------------------------ transactions
 
-    def enlist(self, transaction: TransactionContext) -> Held:
-        """See Enlisted."""
+    def lock_for(self, transaction: TransactionContext) -> Held:
+        """Lock the actor for a transaction of its running method. Return what the transaction holds."""
+        self._living()
         self.mailbox.lock(transaction)
         if self.around.locks is not None:
             self.around.locks.add(self, transaction)
-        self._entered = self.mailbox.current, self._written()
         return self._held(0)
 
-    def written(self, *, is_commit: bool) -> Held:
-        """See Enlisted."""
-        life, call = self._living(), self.mailbox.current
-        life.keep(self._written())
+    def propose(self, turn: Turn, *, is_commit: bool) -> Held:
+        """Return what the turn has done to the actor up to now, for its transaction; see `Enlisted.written`."""
+        life, call = self._living(), turn.call
+        life.keep(self._checked(turn))
         held = self._held(self.calls + 1)
-        if call is None or not call.id or not (is_commit or life.has_changed):
+        if not call.id or not (is_commit or life.has_changed):
             return held
         # From now on the call has taken effect, although its method has not ended.
+        if delivery_of(call.id) is not None:
+            return replace(held, change=_change(life, call, "null"))  # after a failure it would be made again
         lost = InvocationFailed.of(call.method, self.actor_type.name, "its answer was lost after a transaction of it")
         return replace(held, change=_change(life, call, f"{_FAILED}\n{lost.message}"))
 
@@ -253,87 +301,72 @@ class DurableCell(Cell):
         self.life = None
 
     def _end_transaction(self, change: Change | None) -> bool:
+        enlistment = None if self.turns is None else self.turns.enlistment
         if (life := self.life) is None:
-            return False
-        (method, state), self._entered = self._entered, (None, None)
-        if change is None and not self._records.is_alive(self.reference, life.epoch):
+            pass
+        elif change is None and not self._records.is_alive(self.reference, life.epoch):
             self.life = None  # else the log would refuse all further transactions, too
-            return False
-        if change is not None and change.version != change.read:
+        elif change is not None and change.version != change.read:
             self._accept(life, change)
-            if method is not None:
-                method.has_counted = True
-        elif method is not None and method is self.mailbox.current:
-            life.roll_back()
-            self.instance.state = self._read(state)  # the method resumes with its earlier state
+        elif enlistment is not None and enlistment.turn.instance is not None:
+            life.take_back()  # the method goes on, and the enlistment restores its state
         elif life.has_changed:
             life.roll_back()
             self._restore()
+        if enlistment is not None:
+            enlistment.unlocked(is_committed=change is not None)
         return self.life is not None
 
     # ------------------------------------------------------------ state
 
-    def _written(self) -> bytes | None:
-        """Return the actor's state in the form in which it is saved; None: the actor has deleted it."""
-        try:
-            state = self.instance.state
-        except AttributeError:
-            return None
-        written = self._codec.write(state, None if self.life is None else self.life.state)
-        if len(written) > _LARGEST:
-            problem = f"the state would have {len(written):,} bytes, and at most {_LARGEST:,} are possible"
-            raise InvocationFailed.because(f"{problem}: give large things actors of their own")
-        return written
-
-    def _read(self, state: bytes | None) -> Any:
-        return self._codec.read(state)
-
     def _restore(self) -> None:
         """Give the actor the state that it had before the call."""
         if self.life is not None:
-            self.life.forget_recorded()
-            self.instance.state = self._read(self.life.state)
+            self._active().restore()
 
-    def new_name(self) -> str:
-        """See Recorder."""
-        return self._living().new_name()
+    def _checked(self, turn: Turn) -> bytes | None:
+        """Return the state that a turn has left so far. Raises InvocationFailed if the turn must not save it."""
+        turns, life = turn.turns, self._living()
+        turns.catch_up()
+        if turn.flaw:
+            raise InvocationFailed.because(turn.flaw)
+        state = turns.state.written()
+        if life.has_recorded() and held_state(state) is not None:
+            raise InvocationFailed.because("operations of a transaction from outside the cluster cannot record calls")
+        if turn.is_read_only and (state != life.state or life.has_recorded()):
+            problem = "a read-only method has changed the state"
+            if turns.has_tasks and self.actor_type.methods[turn.call.method].may_wait:
+                problem = (
+                    "the state changed during a read-only method: by it, or by a task that keeps a reference to it"
+                )
+            for reader in turns.running:  # they may have seen the change
+                reader.flaw = problem
+            raise InvocationFailed.because(problem)
+        return state
 
-    def later(self, call: LaterCall) -> None:
-        """See Recorder."""
-        if call.target == self.reference:
-            self.actor_type.method(call.method)  # raises if there is none
-        self._living().record(call)
-
-    async def recorded(self) -> Sequence[RecordedCall]:
-        """See Recorder."""
-        return await self._records.recorded(self.reference)
-
-    def cancel(self, name: str) -> None:
-        """See Recorder."""
-        self._living().record(name)
-
-    def now(self) -> int:
-        """See Recorder."""
-        return self._records.now()
-
-    def _keep(self, call: ActorCall | None = None, result: object = None) -> None:
-        """Commit the state if it has changed, and with it the result of the call that changed it.
+    def _keep(self, turn: Turn, call: ActorCall | None = None, result: object = _NO_VALUE) -> None:
+        """Commit the state if it has changed. call: the one whose result is committed with it.
 
         A repeated call always stores its result, so that a delayed earlier attempt cannot run. So does a call that has
         taken effect through a committed transaction.
         """
-        life, state = self._living(), self._written()
-        if life.has_recorded() and held_state(state) is not None:
-            raise InvocationFailed.because("operations of a transaction from outside the cluster cannot record calls")
-        if call is not None and self.actor_type.methods[call.method].is_read_only:
-            if state != life.state or life.has_recorded():
-                raise InvocationFailed.because("a read-only method has changed the state")
-        elif call is not None and call.transaction is not None:
+        if self.life is None and turn.turns.state.is_blank():
+            return  # an earlier commit of the turn has deleted the state
+        life, state = self._living(), self._checked(turn)
+        if turn.is_read_only:
+            return
+        if turn.call.transaction is not None:
             life.keep(state)  # the transaction commits it
-        elif state != life.state or life.has_recorded() or (call is not None and (call.attempt or call.has_counted)):
-            answer = "" if call is None else self._result(call, result, render_json)
+        elif state != life.state or life.has_recorded() or (call and call.id and (call.attempt or call.has_counted)):
+            answer = "" if result is _NO_VALUE else self._result(turn.call, result, render_json)
             life.keep(state)
             self._save(life, call, answer)
+
+    def _save_state(self, state: bytes | None) -> None:
+        """Commit a state that no call has made."""
+        life = self._living()
+        life.keep(state)
+        self._save(life, None, "")
 
     def _save(self, life: DurableLife, call: ActorCall | None, answer: str) -> None:
         change = _change(life, call, answer)
@@ -343,7 +376,7 @@ class DurableCell(Cell):
     def _accept(self, life: DurableLife, change: Change) -> None:
         life.accept(change, now=asyncio.get_running_loop().time())
         if change.state is None or held_state(change.state) is not None:
-            self.instance.state = self._state_type.new()  # for `on_deactivate`
+            self._active().state.clear()
             self.life = None
 
     def follow(self, commit: Awaitable[None]) -> None:
@@ -375,10 +408,15 @@ class DurableCell(Cell):
             raise CommitRefused(f"{quote(str(self.reference))} begins a new life", executed=Executed.NO)
         return self.life
 
+    def _active(self) -> Turns:
+        if self.turns is None:
+            raise InternalError(f"{quote(str(self.reference))} is not active")
+        return self.turns
+
     # ------------------------------------------------------------ life
 
     async def _activate(self, opener: ActorCall | None) -> None:
-        self.life = self._commit = None
+        self.life = self.turns = self._commit = None
         try:
             self._claimed = await self._records.claim(self.reference)
         except OrbitError as error:
@@ -388,18 +426,48 @@ class DurableCell(Cell):
 
     def _make(self) -> None:
         super()._make()
-        self.instance.context.recorder = self
-        self._codec = StateCodec(self._state_type)
-        state, written = self._codec.begin(self._claimed.state, getattr(self.instance, "state", None))
-        self.instance.state = state
-        self.life = DurableLife(self.reference, self._claimed, written or b"", now=self.loop.time())
-        if written is None:  # the next activation would make other defaults
-            self._keep()
+        state = WorkingState(self, StateAttribute.of(self.actor_type.cls), self._state_type, self._claimed)
+        self.life = state.life
+        self.turns = Turns(self, state, self._records, is_alive=partial(self._is_alive, state), save=self._save_state)
+        self.instance.context.recorder = self.turns
+        if state.must_save:
+            self._save_state(state.written())
 
-    async def _begin_life(self) -> None:
-        await super()._begin_life()
-        if self.actor_type.activates:
-            self._keep()
+    def _is_alive(self, state: WorkingState) -> bool:
+        return self.life is state.life and self.instance is not None
+
+    async def _call_hook(self, work: Callable[[], Awaitable[object]]) -> None:
+        """Run a hook as a turn."""
+        turns, hook = self._active(), current_call.get()
+        if hook is None:
+            raise InternalError("a hook without a call")
+        turn = turns.begin(hook)
+        token = current_turn.set(turn)
+        try:
+            try:
+                await work()
+            finally:
+                current_turn.reset(token)
+            if self.life is not None:
+                self._keep(turn)
+        except BaseException:
+            turns.end(turn, has_failed=True)
+            raise
+        turns.end(turn, has_failed=False)
+        turns.remember(turn)
+
+    def _activated(self) -> None:
+        self._active().watch()
+        super()._activated()
+
+    def _wind_up(self) -> asyncio.Task[None] | None:
+        if self.turns is not None:
+            self.turns.close()
+        return super()._wind_up()
+
+    def _forget(self) -> None:
+        self.turns = None  # they refer to this cell
+        super()._forget()
 
     def _enter_hook(self, name: str, opener: ActorCall | None) -> ActorCall:
         hook = super()._enter_hook(name, opener)
@@ -408,9 +476,8 @@ class DurableCell(Cell):
 
     async def _end_life(self) -> None:
         try:
+            self._active().save()
             await super()._end_life()
-            if self.life is not None:
-                self._keep()
             if self.life is not None and not self.life.version:
                 # The record holds only a claim. Delete it, or every key ever requested would stay there.
                 self._records.commit(ChangeSet((Change(self.reference, self.life.epoch, 0, 1),)))
@@ -423,3 +490,10 @@ def _change(life: DurableLife, call: ActorCall | None, answer: str) -> Change:
     """Return what the actor's calls did since the last change, with the answer of this one."""
     answers = {call.id: answer} if call is not None and call.id else {}
     return life.change(repeated=answers) if call is not None and call.attempt else life.change(answers)
+
+
+def _leaves(error: BaseException) -> list[BaseException]:
+    """Return the errors in a group at any depth, or else the error itself."""
+    if not isinstance(error, BaseExceptionGroup):
+        return [error]
+    return [leaf for inner in error.exceptions for leaf in _leaves(inner)]

@@ -20,7 +20,7 @@ from orbit_lite.actors.durable_cell import DurableCell
 from orbit_lite.actors.in_flight import InFlight
 from orbit_lite.actors.places import Places
 from orbit_lite.actors.ports import ActorCaller
-from orbit_lite.actors.registry import ActorType
+from orbit_lite.actors.registry import ActorRegistry, ActorType
 from orbit_lite.actors.tenancy import Tenancy
 from orbit_lite.actors.transactions.circles import Circles
 from orbit_lite.actors.transactions.locks import Locks
@@ -61,6 +61,7 @@ class Population:
         in_flight: InFlight,
         tenancy: Tenancy,
         *,
+        registry: ActorRegistry,
         cells: dict[AddressableReference, Cell],
         records: Records | None,
         locks: Locks | None,
@@ -79,7 +80,17 @@ class Population:
         self._records = records
         self._places: Places[Cell] = Places(config.max_addressables)
         self._around = Surroundings(
-            node_id, caller, config, in_flight, self._places, self.spawn, self._forget, tenancy, locks, circles
+            node_id,
+            caller,
+            registry,
+            config,
+            in_flight,
+            self._places,
+            self.spawn,
+            self._forget,
+            tenancy,
+            locks,
+            circles,
         )
         self._evictions = asyncio.Semaphore(_HOOKS_AT_ONCE)
         self._leaving: set[asyncio.Task[None]] = set()  # hooks of actors whose places others wait for

@@ -4,21 +4,45 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from datetime import datetime
-from typing import Any, Protocol, TypeVar, TypeVarTuple, Unpack, overload
+from typing import Any, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
+from uuid import UUID
 
 from orbit_lite.actors.arguments import render_arguments
 from orbit_lite.actors.ports import ActorCaller
-from orbit_lite.actors.proxy import proxy_to
-from orbit_lite.actors.schedule import check_time, next_time
-from orbit_lite.errors import ConfigurationError, quote
+from orbit_lite.actors.proxy import Proxy, proxy_to
+from orbit_lite.actors.registry import ActorType
+from orbit_lite.actors.routing import check_names
+from orbit_lite.actors.schedule import arguments_for, check_name, first_time, rule_of
+from orbit_lite.config import Duration, seconds_of
+from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId, Outcome, RecordedCall
+from orbit_lite.model._limits import LONGEST_ID
 from orbit_lite.model.shards import split_shard
 
-__all__ = ["ActorAccess", "ActorContext", "ActorRef"]
+__all__ = ["ActorAccess", "ActorContext", "ActorRef", "transaction_id"]
 
 _Actor = TypeVar("_Actor")
 _Result = TypeVar("_Result")
 _Args = TypeVarTuple("_Args")
+
+
+def transaction_id(id: object) -> str:
+    """Return the text of an id that a caller has chosen. Raises ParseError."""
+    if isinstance(id, UUID) or type(id) is int:
+        id = str(id)
+    if not isinstance(id, str) or not id:
+        raise ParseError(f"a transaction's id is a UUID, an integer, or text that is not empty: got {quote(repr(id))}")
+    try:
+        size = len(id.encode())
+    except UnicodeEncodeError as error:
+        raise ParseError(f"the transaction id {quote(ascii(id))} holds a lone surrogate") from error
+    if size > LONGEST_ID:
+        raise ParseError(f"{size:,} bytes in a transaction's id are past the limit of {LONGEST_ID:,}")
+    return str.__str__(id)
+
+
+def _limit(timeout: Duration | None) -> float | None:
+    return None if timeout is None else seconds_of(timeout, "timeout")
 
 
 class ActorRef:
@@ -30,15 +54,15 @@ class ActorRef:
         self._caller = caller
         self.reference = reference
 
-    def invoke(self, method: str, *args: Json, timeout: float | None = None) -> Coroutine[Any, Any, Json]:
+    def invoke(self, method: str, *args: Json, timeout: Duration | None = None) -> Coroutine[Any, Any, Json]:
         """Call a method and wait for its result. timeout: seconds; None = the default of node or client.
 
         Raises OrbitError: InvocationFailed when the method raised an error or refused the call; TimeoutError and
         NetworkError, whose `executed` says whether the method may have run.
         """
-        return self._caller.invoke(self.reference, method, args, timeout=timeout)
+        return self._caller.invoke(self.reference, method, args, timeout=_limit(timeout))
 
-    def stream(self, method: str, *args: Json, timeout: float | None = None) -> AsyncGenerator[Json, None]:
+    def stream(self, method: str, *args: Json, timeout: Duration | None = None) -> AsyncGenerator[Json, None]:
         """Call a method that is an async generator, and yield its values:
 
             async for entry in account.stream("history"):
@@ -47,7 +71,7 @@ class ActorRef:
         loop ends it; wrap the generator in `contextlib.aclosing` to end it at once. timeout: seconds for all values.
         Raises the same errors as `invoke`.
         """
-        return self._caller.stream(self.reference, method, args, timeout=timeout)
+        return self._caller.stream(self.reference, method, args, timeout=_limit(timeout))
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, ActorRef):
@@ -72,13 +96,13 @@ class ActorAccess:
 
     @overload
     def actor(
-        self, actor: type[_Actor], key: Key | str | int | None = None, *, timeout: float | None = None
+        self, actor: type[_Actor], key: Key | str | int | None = None, *, timeout: Duration | None = None
     ) -> _Actor: ...
 
     @overload
     def actor(self, actor: str, key: Key | str | int | None = None) -> ActorRef: ...
 
-    def actor(self, actor: Any, key: Key | str | int | None = None, *, timeout: float | None = None) -> Any:
+    def actor(self, actor: Any, key: Key | str | int | None = None, *, timeout: Duration | None = None) -> Any:
         """Return an actor. Given a class, return a proxy with its methods; given a type name, return an ActorRef.
 
         key: see `Key.of` for plain keys. timeout: seconds for each method call; None = the default of node or client.
@@ -88,14 +112,14 @@ class ActorAccess:
             if timeout is not None:
                 raise TypeError(f"give the time limit to the call: actor({actor!r}).invoke(…, timeout={timeout})")
             return ActorRef(self._way(), AddressableReference.of(actor, key))
-        return proxy_to(actor, key, self._way(), timeout)
+        return proxy_to(actor, key, self._way(), _limit(timeout))
 
     async def transact(
         self,
         function: Callable[[Unpack[_Args]], Awaitable[_Result]],
         *args: *_Args,
-        id: str | None = None,
-        timeout: float | None = None,
+        id: str | UUID | int | None = None,
+        timeout: Duration | None = None,
     ) -> _Result:
         """Run `function(*args)` as a transaction: its calls' changes take effect together or not at all.
 
@@ -112,11 +136,12 @@ class ActorAccess:
         """
         if not callable(function):  # such as a coroutine, which could run only once
             raise TypeError("transact takes a function and its arguments, as in transact(transfer, 'alice', 'bob')")
-        return await self._way().run_transaction(function, args, id=id, timeout=timeout)
+        name = None if id is None else transaction_id(id)
+        return await self._way().run_transaction(function, args, id=name, timeout=_limit(timeout))
 
-    async def outcome(self, id: str) -> Outcome:
+    async def outcome(self, id: str | UUID | int) -> Outcome:
         """Return how a transaction ended. If it has not committed by now, it never will, but its id may run again."""
-        return await self._way().outcome(id)
+        return await self._way().outcome(transaction_id(id))
 
 
 class Recorder(Protocol):
@@ -124,6 +149,10 @@ class Recorder(Protocol):
 
     def now(self) -> int:
         """Return the Unix time in milliseconds."""
+        ...
+
+    def actor_type(self, name: str) -> ActorType | None:
+        """Return the actor type of this name, if the node hosts it."""
         ...
 
     def new_name(self) -> str:
@@ -185,42 +214,52 @@ class ActorContext(ActorAccess):
     def later(
         self,
         method: str,
-        *args: Json,
-        to: ActorRef | None = None,
-        after: float = 0.0,
+        *args: object,
+        to: object = None,
+        after: Duration = 0.0,
         at: datetime | None = None,
-        every: str = "",
+        every: Duration = "",
         name: str = "",
     ) -> str:
-        """Record a call to this actor, or to the actor `to`. Return the call's name.
+        """Record a call to this actor, or to `to`, which `actor` has returned. Return the call's name.
 
         The record is saved together with the state that the running method leaves, or not at all if the method fails.
         Then the cluster makes the call, even if all nodes were down in between. If the call fails, it is retried; a
         durable receiver applies it once. The actor needs a `state`.
 
         Args:
-            after: seconds from now. at: a time with a timezone, instead.
+            args: as for a direct call. They are checked now, if the receiver's class is known.
+            after: the time from now. at: a time with a timezone, instead.
             every: repeat it, such as "90s", or by a cron rule in UTC, such as "0 9 * * MON-FRI". Missed times are
                 skipped.
             name: replaces the actor's recorded call of the same name; see `cancel`. By default a new name.
         """
         recorder = self._recorder()
-        now = recorder.now()
-        due = now + int(after * 1000)
-        if at is not None:
-            due = int(at.timestamp() * 1000)
-        elif every and not after:
-            due = next_time(every, now, now)
-        target = self.reference if to is None else to.reference
-        call = LaterCall(name or recorder.new_name(), target, method, render_arguments(args), check_time(due), every)
-        if every:
-            next_time(every, due, now)  # raises if the rule is invalid
+        if to is None or isinstance(to, ActorRef):
+            target, actor_type = self.reference if to is None else to.reference, None
+        elif isinstance(to, Proxy):
+            target, actor_type = to._reference, to._actor_type
+        else:
+            raise TypeError(f"to= takes what `self.context.actor(…)` returns, not {type(to).__name__}")
+        hosted = recorder.actor_type(target.addressable_type)
+        if actor_type is None or (hosted is not None and hosted.cls is actor_type.cls):
+            actor_type = hosted
+        check_names(target, method)
+        if actor_type is None:
+            arguments = render_arguments(cast("Sequence[Json]", args))
+        else:
+            target = actor_type.canonical(target, method)
+            called = actor_type.method(method)
+            arguments = arguments_for(called if actor_type is hosted else called.typed(), args)
+        rule = rule_of(every)
+        due = first_time(recorder.now(), seconds_of(after, "after"), at, rule)
+        call = LaterCall(check_name(name) or recorder.new_name(), target, method, arguments, due, rule)
         recorder.later(call)
         return call.name
 
     def cancel(self, name: str) -> None:
         """Cancel the actor's recorded call of this name, if there is one and the running method succeeds."""
-        self._recorder().cancel(name)
+        self._recorder().cancel(check_name(name))
 
     async def recorded(self) -> Sequence[RecordedCall]:
         """Return the actor's recorded calls, without those of the running method."""

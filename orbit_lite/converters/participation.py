@@ -110,13 +110,16 @@ class HeldConverter:
             lock=value.lock,
             change=None if change is None else change_to_proto(change, actor_to_text(change.actor)),
             turn=value.turn,
+            flaw=value.flaw,
         )
 
     @staticmethod
     def from_proto(proto: lite.Held) -> Held:
         state = fields(proto)
         change = optional(state, "change", _change)
-        return Held(node_id_in(state, "home"), uint64(state, "lock"), change, uint64(state, "turn"))
+        return Held(
+            node_id_in(state, "home"), uint64(state, "lock"), change, uint64(state, "turn"), text(state, "flaw")
+        )
 
 
 def _change(proto: lite.RecordChange) -> Change:

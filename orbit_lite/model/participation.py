@@ -41,13 +41,14 @@ class Held:
     home: the node that has locked the actor. lock: the number of the attempt's locks there; a new one shows that the
     locks were lost in between. change: the attempt's changes so far; None: the actor keeps no record. turn: counts the
     attempt's calls there, because replies may overtake each other; 0: a call that failed, and so left the actor as it
-    was.
+    was. flaw: why the transaction must not commit, even if its function catches the call's error.
     """
 
     home: NodeId
     lock: int = 0
     change: Change | None = None
     turn: int = 0
+    flaw: str = ""
 
 
 class Tentative(str):

@@ -7,6 +7,7 @@ does no harm, and a commit sent twice takes effect once.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -30,6 +31,14 @@ __all__ = [
 ANSWERS_KEPT = 600.0
 #: How many answers to repeated calls each life of an actor inherits.
 MOST_REPEATED = 1_000
+#: The id of a delivery. No number in it is too large for SQLite, since callers can choose their calls' ids.
+_DELIVERY = re.compile(r"@([0-9]{1,18})/([0-9]{1,18})/[0-9]+")
+
+
+def delivery_of(call_id: str) -> tuple[int, int] | None:
+    """Return the number and due time of a recorded call from the id of its delivery, or None for any other id."""
+    match = _DELIVERY.fullmatch(call_id)  # no match: for example, a call made by the delivered one
+    return None if match is None else (int(match[1]), int(match[2]))
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,8 +21,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
+from orbit_lite.actors.transactions._scope import scope_of
 from orbit_lite.actors.transactions.driver import LocalRun
-from orbit_lite.actors.transactions.running import current_run
 from orbit_lite.config import suggestion
 from orbit_lite.errors import ConfigurationError, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeCapabilities, NodeId, NodeInfo
@@ -265,12 +265,13 @@ class OrbitNode(ActorAccess):
         It applies the operation after the transaction's function returns, atomically with all other changes. See
         `two_phase.add` for databases. Raises ConfigurationError unless `transact` of this node runs the function.
         """
-        run = current_run.get()
-        if not isinstance(run, LocalRun) or run.owner is not self.actors:
+        scope = scope_of(self.actors)
+        if scope is None or not isinstance(scope.run, LocalRun):
             raise ConfigurationError("enlist belongs into a function that `transact` of this node runs")
         if self.directory.hosts_of(target.addressable_type):
             raise ConfigurationError(f"{target} lives in this cluster: call it instead")
-        run.include(target, operation, data)
+        scope.check("enlist")
+        scope.run.include(target, operation, data)
 
     @property
     def in_flight(self) -> int:

@@ -10,7 +10,7 @@ from typing import Final
 from orbit_lite.converters.records import actor_to_text, change_to_proto
 from orbit_lite.errors import OrbitError, SerializationError
 from orbit_lite.model import Change, ChangeSet
-from orbit_lite.records.state import delivery_of
+from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry.tracing import Moment
 from orbit_proto.orbit import lite
 

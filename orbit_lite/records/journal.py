@@ -39,12 +39,13 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, ChangeSet, Life, Outcome, RecordedCall, TransactionEnd
 from orbit_lite.model._limits import LARGEST_ENTRY, LONGEST_ID
+from orbit_lite.model.records import delivery_of
 from orbit_lite.raft.core.errors import MachineMissing
 from orbit_lite.raft.driver import unix_ms
 from orbit_lite.records._commit import Commit
 from orbit_lite.records.machine import ACTORS
 from orbit_lite.records.ports import Store
-from orbit_lite.records.state import ENTRY_VERSION, RecordsState, Result, delivery_of
+from orbit_lite.records.state import ENTRY_VERSION, RecordsState, Result
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.tracing import joint, moment
 from orbit_proto.orbit import lite

@@ -17,7 +17,6 @@ as of an earlier entry, so a look-up checks the newer changes first.
 
 from __future__ import annotations
 
-import re
 from bisect import bisect_left
 from collections.abc import Container, Generator, Mapping, Sequence
 from contextlib import closing
@@ -28,6 +27,7 @@ from typing import Final, Protocol, TypeAlias
 from orbit_lite.converters.records import check_fields
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, Life
+from orbit_lite.model.records import delivery_of
 from orbit_proto.orbit import lite
 
 __all__ = [
@@ -41,7 +41,6 @@ __all__ = [
     "StoredCall",
     "Tables",
     "delivery_id",
-    "delivery_of",
 ]
 
 #: The newest version of entries. 2: nested transactions, and commits in parts.
@@ -60,8 +59,6 @@ Answer: TypeAlias = tuple[int, str, str]
 #: The actor that recorded the call, and the call.
 StoredCall: TypeAlias = tuple[str, lite.RecordedCall]
 
-#: The id of a delivery. No number in it is too large for SQLite, since callers can choose their calls' ids.
-_DELIVERY: Final = re.compile(r"@([0-9]{1,18})/([0-9]{1,18})/[0-9]+")
 _DELIVERED: Final = "@"
 #: Fields that most changes lack. Reading an absent list creates it.
 _RARE: Final = frozenset({"repeated", "cancelled", "later"})
@@ -165,12 +162,6 @@ class Tables(Protocol):
 def delivery_id(call: lite.RecordedCall) -> str:
     """Return the id under which the next attempt makes a recorded call."""
     return f"@{call.number}/{call.due_ms}/{call.attempts}"
-
-
-def delivery_of(call_id: str) -> tuple[int, int] | None:
-    """Return the number and due time of a recorded call from the id of its delivery, or None for any other id."""
-    match = _DELIVERY.fullmatch(call_id)  # no match: for example, a call made by the delivered one
-    return None if match is None else (int(match[1]), int(match[2]))
 
 
 def _check_version(entry: lite.RecordsEntry) -> None:

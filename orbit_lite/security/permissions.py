@@ -43,7 +43,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         # Actors and their transactions.
         ("orbit.lite.Actors", _CALLERS, "Invoke Stream"),
         ("orbit.lite.Shards", _CALLERS, "Describe"),
-        ("orbit.lite.Transactions", _CALLERS, "Attend Begin Invoke Commit RollBack Settle"),
+        ("orbit.lite.Transactions", _CALLERS, "Attend Begin Invoke Nest Commit RollBack Settle"),
         ("orbit.lite.TransactionPeer", _MEMBERS, "TakePart Ask Release Finish Follow"),
         ("orbit.shared.ConnectionService", _CALLERS, "OpenStream"),
         ("orbit.shared.ConnectionService", _CALLERS | _OPERATORS, "GetConnectionInfo"),

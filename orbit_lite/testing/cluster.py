@@ -20,7 +20,7 @@ from typing import Any, TypeVar, cast
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem, render_arguments
 from orbit_lite.actors.arguments import parse_result
-from orbit_lite.actors.transactions.running import current_run
+from orbit_lite.actors.transactions._scope import current_scope
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, Json, NodeId, Outcome
 from orbit_lite.testing.clock import Deadlock
@@ -186,9 +186,9 @@ class _Client:
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> Json:
         """See ActorCaller."""
-        run = current_run.get()
-        if run is not None and isinstance(run.owner, ActorSystem):  # a transaction's function runs on its node
-            return await run.owner.invoke(reference, method, args, timeout=timeout)
+        scope = current_scope.get()
+        if scope is not None and isinstance(node := scope.run.owner, ActorSystem):  # a transaction runs on its node
+            return await node.invoke(reference, method, args, timeout=timeout)
         text, name = render_arguments(args), f"test-{next(self._numbers)}"
 
         async def call(attempt: Attempt, member: Member) -> Json:

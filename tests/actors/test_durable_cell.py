@@ -228,23 +228,23 @@ async def test_a_held_call_activates_an_actor_that_has_ended_meanwhile(host: Hos
     assert await bob.invoke("get") == 6
 
 
-async def test_a_stream_gives_durable_values_and_commits_at_its_end(alice: ActorRef, records: MemoryRecords) -> None:
+async def test_a_stream_gives_each_value_once_its_change_is_durable(alice: ActorRef, records: MemoryRecords) -> None:
     await alice.invoke("get")
     records.delay = lambda: 1.0
     begin = now()
     crediting = start(alice, "credit", 5)
     await asyncio.sleep(0)
     times = [now() - begin async for _ in alice.stream("each", 2)]
-    assert times == pytest.approx([1.0, 1.0])
+    assert times == pytest.approx([1.0, 2.0])
     assert now() - begin == pytest.approx(2.0)
     await crediting
     assert await alice.invoke("get") == 7
 
 
-async def test_a_stream_that_its_caller_leaves_changes_nothing(alice: ActorRef) -> None:
+async def test_a_stream_that_its_caller_leaves_keeps_what_it_has_given(alice: ActorRef) -> None:
     async with aclosing(alice.stream("each", 5)) as values:
         assert await anext(values) == 1
-    assert await alice.invoke("get") == 0
+    assert await alice.invoke("get") in (1, 2)  # the next value is made while the caller has this one
 
 
 async def test_a_time_limit_ends_the_wait_for_a_commit(alice: ActorRef, records: MemoryRecords) -> None:

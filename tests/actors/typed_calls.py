@@ -6,8 +6,10 @@ tests/docs/test_pages.py has it checked.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from datetime import timedelta
 from decimal import Decimal
 from typing import assert_type
+from uuid import uuid4
 
 from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
 from orbit_lite.actors import ActorRef
@@ -40,3 +42,5 @@ async def calls(node: OrbitNode, client: OrbitClient, context: ActorContext) -> 
     assert_type(node.actor("Account", "alice"), ActorRef)
     node.actor("Account", "alice", timeout=5)  # type: ignore[call-overload]
     node.actor(5)  # type: ignore[call-overload]
+    context.later("debit", Decimal(5), to=context.actor(Account, "bob"), after=timedelta(days=1), every="90s")
+    await client.transact(node.actor(Account, "alice", timeout="5s").debit, Decimal(5), "x", id=uuid4())

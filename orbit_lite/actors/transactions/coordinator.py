@@ -10,11 +10,16 @@ from __future__ import annotations
 
 import enum
 from collections import Counter
+from dataclasses import replace
 
 from orbit_lite.errors import InternalError, TransactionAborted, quote
-from orbit_lite.model import AddressableReference, Change, ChangeSet, Held, NodeId, TransactionContext
+from orbit_lite.model import AddressableReference, Change, ChangeSet, Held, NodeId, Outcome, TransactionContext
+from orbit_lite.model.records import NestedTransaction
 
-__all__ = ["Coordinator", "Signal", "State"]
+__all__ = ["CANCELLED", "Coordinator", "Signal", "State"]
+
+#: The flaw of an attempt whose own code has cancelled a call. Unlike other flaws, it casts no doubt on what was read.
+CANCELLED = "a call of it was cancelled"
 
 
 class State(enum.Enum):
@@ -63,6 +68,8 @@ class Coordinator:
         self.homes: dict[NodeId, int] = {}
         self._held: dict[AddressableReference, Held] = {}
         self._open_calls = 0
+        #: The nested transactions with ids. The result of one that has not ended is empty.
+        self.nested: dict[str, NestedTransaction] = {}
 
     @property
     def actors(self) -> tuple[AddressableReference, ...]:
@@ -102,15 +109,21 @@ class Coordinator:
         self._open_calls -= 1
         if self.state is not State.RUNNING:
             return held is not None
-        self.flaw = self.flaw or flaw
+        self._note(flaw)
         if held is not None:
             self.hold(held)
         return False
 
+    def _note(self, flaw: str) -> None:
+        if flaw and self.flaw in ("", CANCELLED):
+            self.flaw = flaw
+
     def hold(self, held: Held) -> None:
         """Note what the attempt holds at an actor."""
         if self.homes.setdefault(held.home, held.lock) != held.lock:
-            self.flaw = self.flaw or f"node {held.home} lost its locks"
+            self._note(f"node {held.home} lost its locks")
+        if held.flaw:
+            self.spoil(held.flaw)
         change = held.change
         if change is None:
             return
@@ -118,9 +131,32 @@ class Coordinator:
         if known is None or known.change is None:
             self._held[change.actor] = held
         elif (known.change.epoch, known.change.read) != (change.epoch, change.read):
-            self.flaw = self.flaw or f"{quote(str(change.actor))} began a new life meanwhile"
+            self._note(f"{quote(str(change.actor))} began a new life meanwhile")
         elif held.turn > known.turn:
             self._held[change.actor] = held
+
+    def begin_nested(self, transaction: str, begun: int) -> Outcome:
+        """Begin a nested transaction whose id has not committed. Return its outcome within this attempt.
+
+        Raises TransactionAborted if the attempt cannot commit.
+        """
+        known = self.nested.get(transaction)
+        if known is not None and not known.result:
+            self.spoil(f"it runs the nested transaction {quote(transaction)} twice at the same time")
+        if not self.is_running:
+            raise self.refusal()
+        if known is not None:
+            return Outcome(is_committed=True, result=known.result)
+        self.nested[transaction] = NestedTransaction(transaction, "", begun)
+        return Outcome(is_committed=False)
+
+    def end_nested(self, transaction: str, result: str) -> None:
+        """Note the result of a nested transaction, as JSON text. Raises TransactionAborted as `begin_nested`."""
+        if transaction not in self.nested:
+            self.spoil(f"the nested transaction {quote(transaction)} has not begun")
+        if not self.is_running:
+            raise self.refusal()
+        self.nested[transaction] = replace(self.nested[transaction], result=result)
 
     # ------------------------------------------------------------ the end
 
@@ -144,7 +180,8 @@ class Coordinator:
             raise self.refusal()
         self._advance(Signal.PROPOSE)
         changes = tuple(held.change for held in self._held.values() if held.change is not None)
-        return ChangeSet(changes, self.attempt.id, result, self.attempt.begun)
+        nested = tuple(inner for inner in self.nested.values() if inner.id != self.attempt.id)
+        return ChangeSet(changes, self.attempt.id, result, self.attempt.begun, nested)
 
     def give_up(self) -> bool:
         """End the attempt without a commit. Return whether its homes must be told to roll back."""
@@ -158,9 +195,14 @@ class Coordinator:
 
     def spoil(self, flaw: str) -> None:
         """Note that the transaction must not commit, nor run again. No effect if this attempt cannot commit anyway."""
-        if self.is_running:
+        if self.state is State.RUNNING and self.flaw in ("", CANCELLED):
             self.flaw = flaw
             self._is_final = True
+
+    def doubt(self) -> TransactionAborted | None:
+        """Return why an error of the function may come from wrong data, so that it must run again; None: it may not."""
+        is_sound = self.state is State.RUNNING and self.flaw in ("", CANCELLED)
+        return None if is_sound or self._is_final else self.refusal()
 
     def refusal(self) -> TransactionAborted:
         """Return the error for calls that come too late, and for a commit that is impossible."""

@@ -7,18 +7,18 @@ import itertools
 import secrets
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
 from orbit_lite.actors.arguments import parse_result, render_arguments
-from orbit_lite.actors.calls import ActorCall
-from orbit_lite.actors.transactions.coordinator import Coordinator, State
+from orbit_lite.actors.transactions._scope import Joined
+from orbit_lite.actors.transactions.coordinator import CANCELLED, Coordinator, State
 from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.actors.transactions.ports import Enlisted, OtherCoordinators
-from orbit_lite.actors.transactions.running import Joined, Run, run_transaction
+from orbit_lite.actors.transactions.running import Run, run_transaction
 from orbit_lite.errors import (
     CommitRefused,
     ConfigurationError,
@@ -54,6 +54,8 @@ _Result = TypeVar("_Result")
 
 #: Aborted attempts that a coordinator remembers. For older ones, the log says that they are aborted.
 _MOST_ABORTED = 10_000
+#: The states in which the coordinator alone can abort an attempt.
+_OPEN = (State.RUNNING, State.WOUNDED)
 
 #: Calls an actor, here or on another node: (request, seconds or None) → a Tentative.
 Call = Callable[[InvocationRequest, float | None], Awaitable[JsonText]]
@@ -103,49 +105,28 @@ class Transactions:
     ) -> _Result:
         """Run the function as a transaction; see `ActorCaller.run_transaction`."""
 
+        first: int | None = None
+
         async def begin(since: int | None) -> Run | Outcome:
-            return await self.begin(transaction, since)
-
-        settle = None if transaction is None else partial(self.outcome, transaction)
-        return await run_transaction(begin, function, args, settle=settle, timeout=timeout)
-
-    async def transact_for(
-        self,
-        call: ActorCall,
-        actor: Enlisted,
-        function: Callable[..., Awaitable[_Result]],
-        args: Sequence[object],
-        *,
-        transaction: str | None,
-        timeout: float,
-    ) -> _Result:
-        """Run the function for an actor whose method has called `transact`. The actor's own state takes part.
-
-        There is one attempt: other transactions can have the actor only when its method ends. So the method runs again
-        from its beginning, see `DurableCell.run`.
-        """
-
-        async def begin(_: int | None) -> Run | Outcome:
-            run = await self.begin(transaction, call.since)
-            if isinstance(run, LocalRun):
-                call.since = run.since
-                run.enlist(actor)
+            nonlocal first
+            run = await self.begin(transaction, since, first=first)
+            if first is None and isinstance(run, LocalRun):
+                first = run.attempt.begun
             return run
 
-        settle = None if transaction is None else partial(self.outcome, transaction)
-        try:
-            return await run_transaction(begin, function, args, settle=settle, timeout=timeout, most=1)
-        except TransactionAborted as error:
-            call.refused = error
-            raise
+        settle = None if transaction is None else partial(self.settle, transaction)
+        return await run_transaction(begin, function, args, id=transaction, settle=settle, timeout=timeout)
 
-    async def begin(self, transaction: str | None, since: int | None = None, *, name: str = "") -> LocalRun | Outcome:
+    async def begin(
+        self, transaction: str | None, since: int | None = None, *, name: str = "", first: int | None = None
+    ) -> LocalRun | Outcome:
         """Begin an attempt, or return the outcome if the id has committed.
 
         transaction: its id; None: the caller needs none. since: when the first attempt began, in Unix ms; None: this is
-        the first. name: an id that nobody has used, for a transaction that needs none; empty: generate one.
+        the first. name: an id that nobody has used, for a transaction that needs none; empty: generate one. first: see
+        `Records.begin`.
         """
-        begun = self.records.index if transaction is None else await self.records.begin(transaction)
+        begun = self.records.index if transaction is None else await self.records.begin(transaction, first)
         if isinstance(begun, Outcome):
             return begun
         name = transaction or name or secrets.token_hex(12)
@@ -160,7 +141,11 @@ class Transactions:
         return known if known is not None and known.is_committed else None
 
     async def outcome(self, transaction: str) -> Outcome:
-        """Return how a transaction ended. If it has not committed by now, it is aborted and never commits."""
+        """Return how a transaction ended. If it has not committed by now, neither it nor a retry of it ever does."""
+        return await self.recall(transaction) or await self.records.settle(transaction, is_final=True)
+
+    async def settle(self, transaction: str) -> Outcome:
+        """Like `outcome`, but a retry may still commit."""
         return await self.recall(transaction) or await self.records.settle(transaction)
 
     def find(self, attempt: TransactionContext) -> LocalRun:
@@ -169,6 +154,11 @@ class Transactions:
         if run is None:
             raise TransactionAborted(f"transaction {quote(attempt.id)} has ended", retryable=True)
         return run
+
+    def note_sent(self, attempt: TransactionContext, node_id: NodeId) -> None:
+        """Note that a call of an attempt goes to another node, which may lock an actor even if no reply comes."""
+        if (run := self._runs.get(attempt)) is not None:
+            run.reached[node_id] = None
 
     def forget(self, attempt: TransactionContext, *, is_aborted: bool) -> None:
         """Forget an ended attempt. Remember an abort for a while, for nodes that missed it and ask."""
@@ -210,14 +200,18 @@ class Transactions:
         """Release the attempt's locks on the actors of this node; see `Locks.roll_back`."""
         return self.locks.roll_back(attempt)
 
-    async def roll_back(self, homes: Iterable[NodeId], attempt: TransactionContext) -> bool:
+    async def roll_back(self, homes: Collection[NodeId], attempt: TransactionContext) -> bool:
         """Release the attempt's locks on these nodes. Return whether each node held them until now."""
-        answers = await asyncio.gather(*(self._roll_back(home, attempt) for home in homes))
-        return all(answers)
+        others = [home for home in homes if home != self.node_id]
+        was_held = self.locks.roll_back(attempt) or self.node_id not in homes
+        try:
+            answers = await asyncio.gather(*(self._roll_back(home, attempt) for home in others))
+        except asyncio.CancelledError:
+            self.undo_elsewhere(others, attempt)
+            raise
+        return was_held and all(answers)
 
     async def _roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
-        if home == self.node_id:
-            return self.locks.roll_back(attempt)
         try:
             return await self.others.roll_back(home, attempt)
         except OrbitError:
@@ -225,13 +219,16 @@ class Transactions:
 
     def undo(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
         """Like `roll_back`, but in the background for other nodes."""
-        others = [home for home in homes if home != self.node_id]
         self.locks.roll_back(attempt)
-        if others:
+        self.undo_elsewhere(homes, attempt)
+
+    def undo_elsewhere(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
+        """Like `undo`, but only for other nodes."""
+        if others := [home for home in homes if home != self.node_id]:
             self.spawn(self._undo(others, attempt), f"roll back {attempt.id}")
 
     async def _undo(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
-        await self.roll_back(homes, attempt)
+        await asyncio.gather(*(self._roll_back(home, attempt) for home in homes))
 
     def finish(self, attempt: TransactionContext, changes: Sequence[Change]) -> None:
         """Apply the attempt's committed changes to this node's actors; see `Locks.commit`."""
@@ -269,6 +266,8 @@ class LocalRun:
         self.owner = transactions.owner
         self.attempt = attempt
         self.since = attempt.since
+        #: The nodes to which calls were sent.
+        self.reached: dict[NodeId, None] = {}
         self._transactions = transactions
         self._is_named = is_named
         self._coordinator = Coordinator(attempt, transactions.tally)
@@ -282,19 +281,14 @@ class LocalRun:
         """The attempt's state."""
         return self._coordinator.state
 
-    @property
-    def is_over(self) -> bool:
-        """See `Joined.is_over`."""
-        return self.state in (State.COMMITTED, State.ABORTED)
-
     def view(self) -> TransactionView:
         """Return the attempt as operators see it."""
         return TransactionView.of(self.attempt, self.state.value, self._coordinator.actors)
 
-    def enlist(self, actor: Enlisted) -> None:
-        """Enlist the actor whose method began the transaction."""
+    def enlist(self, actor: Enlisted, held: Held) -> None:
+        """Enlist the actor whose method began the transaction, and which is locked for it."""
         self._enlisted = actor
-        self._coordinator.hold(actor.enlist(self.attempt))
+        self._coordinator.hold(held)
 
     def include(self, target: AddressableReference, operation: str, data: Json) -> None:
         """Let a participant outside the cluster's log carry out an operation when the attempt commits."""
@@ -313,8 +307,10 @@ class LocalRun:
 
     async def call(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
         """Make a call of the attempt, and return its result. Raises OrbitError."""
+        if self._enlisted is not None:
+            self._enlisted.before_call(request.reference)
         self._coordinator.begin_call()
-        held, flaw = None, "a call of it was cancelled"
+        held, flaw = None, CANCELLED
         try:
             result = await self._call_interruptibly(request, timeout)
             held, flaw = result.held if isinstance(result, Tentative) else None, ""
@@ -330,6 +326,14 @@ class LocalRun:
         finally:
             if self._coordinator.end_call(held, flaw) and held is not None:
                 self._transactions.undo([held.home], self.attempt)
+
+    async def nest(self, transaction: str, result: str | None) -> Outcome:
+        """See `Joined.nest`."""
+        if result is not None:
+            self._coordinator.end_nested(transaction, result)
+            return Outcome(is_committed=False)
+        begun = await self._transactions.records.begin(transaction)
+        return begun if isinstance(begun, Outcome) else self._coordinator.begin_nested(transaction, begun)
 
     async def _call_interruptibly(self, request: InvocationRequest, timeout: float | None) -> JsonText:
         """Make the call. If `wound` cancels it, undo the cancellation and raise the reason."""
@@ -358,20 +362,42 @@ class LocalRun:
     def wound(self) -> None:
         """End the attempt for an older transaction, unless its commit is proposed. Its function runs again."""
         if self._coordinator.wound():
-            self._cut.update(self._callers)
-            for task in self._cut:
+            self._cut_calls()
+            self._undo()
+
+    def _cut_calls(self) -> None:
+        for task in self._callers:
+            if task not in self._cut:
+                self._cut.add(task)
                 task.cancel()
-            self._transactions.undo(self._coordinator.homes, self.attempt)
+
+    def _undo(self) -> None:
+        """Release all locks that the attempt may hold, without waiting."""
+        self._transactions.undo({**self._coordinator.homes, **self.reached}, self.attempt)
 
     async def commit(self, result: str) -> Outcome:
         """See `Run.commit`."""
-        if self._enlisted is not None:
-            is_commit = self._is_named or bool(self._outside) or self._coordinator.has_changed
+        try:
+            return await self._commit(result)
+        except TransactionAborted:
+            await self.abandon()
+            await self._check_nested()
+            raise
+
+    async def _check_nested(self) -> None:
+        """Raise TransactionAborted, not retryable, if `outcome` has denied the id of a nested transaction meanwhile."""
+        for inner in self._coordinator.nested.values():
+            await self._transactions.records.begin(inner.id, inner.begun)
+
+    async def _commit(self, result: str) -> Outcome:
+        has_ids = self._is_named or bool(self._coordinator.nested)
+        if self._enlisted is not None and self._coordinator.is_running:
+            is_commit = has_ids or bool(self._outside) or self._coordinator.has_changed
             self._coordinator.hold(self._enlisted.written(is_commit=is_commit))
         changes = self._coordinator.propose(result)
         if self._outside:
             proposal = asyncio.ensure_future(self._commit_outside(changes))
-        elif not self._is_named and all(change.version == change.read for change in changes.changes):
+        elif not has_ids and all(change.version == change.read for change in changes.changes):
             return await self._end_reading(result)
         else:
             proposal = asyncio.ensure_future(self._transactions.records.commit(changes))
@@ -414,7 +440,7 @@ class LocalRun:
             self._coordinator.decide(is_committed=error is None)
         self._transactions.forget(self.attempt, is_aborted=self.state is State.ABORTED)
         if self.state is State.ABORTED:
-            self._transactions.undo(self._coordinator.homes, self.attempt)
+            self._undo()
         elif error is None and not self._transactions.records.reports_commits:
             for home in self._coordinator.homes:
                 self._transactions.report(home, self.attempt, self._coordinator.changes_at(home))
@@ -430,23 +456,31 @@ class LocalRun:
 
     async def roll_back(self) -> None:
         """See `Run.roll_back`."""
-        refusal = None if self._coordinator.is_running else self._coordinator.refusal()
-        if refusal is not None and not refusal.retryable:
-            refusal = None  # the function's own error says more
+        if self.state not in _OPEN:
+            return
+        refusal = self._coordinator.doubt()
         self._transactions.forget(self.attempt, is_aborted=True)
-        if self._coordinator.give_up() and not await self._transactions.roll_back(
-            self._coordinator.homes, self.attempt
-        ):
-            refusal = refusal or _lost_lock()
+        if self._coordinator.give_up():
+            homes = self._coordinator.homes
+            self._cut_calls()
+            if unsure := [node_id for node_id in self.reached if node_id not in homes]:
+                self._transactions.undo_elsewhere(unsure, self.attempt)
+            if not await self._transactions.roll_back(homes, self.attempt):
+                refusal = refusal or _lost_lock()
+        await self._check_nested()
         if refusal is not None:
             raise refusal
 
     async def abandon(self) -> None:
         """See `Run.abandon`."""
-        if self.state in (State.RUNNING, State.WOUNDED):
+        if self.state in _OPEN:
             self._transactions.forget(self.attempt, is_aborted=True)
             if self._coordinator.give_up():
-                self._transactions.undo(self._coordinator.homes, self.attempt)
+                self._cut_calls()
+                self._undo()
+        enlisted, self._enlisted = self._enlisted, None
+        if enlisted is not None:
+            enlisted.leave()
 
 
 def _lost_lock() -> TransactionAborted:
@@ -458,7 +492,6 @@ class RemoteRun:
 
     def __init__(self, owner: object, others: OtherCoordinators, attempt: TransactionContext) -> None:
         self.owner = owner
-        self.is_over = False
         #: Why the transaction must not commit; empty: it may.
         self.flaw = ""
         self._attempt = attempt
@@ -471,6 +504,10 @@ class RemoteRun:
         request = InvocationRequest(reference, method, render_arguments(args), transaction=self._attempt)
         return parse_result(await self._others.join(request, timeout=timeout), method=method)
 
+    async def nest(self, transaction: str, result: str | None) -> Outcome:
+        """See `Joined.nest`."""
+        return await self._others.nest(self._attempt, transaction, result)
+
     def spoil(self, flaw: str) -> None:
-        """See `Joined.spoil`. The coordinator learns it with the method's result."""
-        self.flaw = flaw
+        """See `Joined.spoil`. The coordinator learns it with the method's result or error."""
+        self.flaw = self.flaw or flaw

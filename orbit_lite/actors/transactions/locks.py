@@ -157,6 +157,12 @@ class Locks:
 
     # ------------------------------------------------------------ stuck locks
 
+    def ask_now(self, attempt: TransactionContext) -> None:
+        """Ask about an attempt without the usual pause, because the message of its end may have come too early."""
+        if (holding := self._held.get(attempt.id, {}).get(attempt)) is not None and not holding.is_asked:
+            holding.is_asked = True
+            self._spawn(self._follow_up(attempt, holding, False), f"ask for {attempt.id}")
+
     def _look_later(self) -> None:
         # Use an empty context, so that the timer does not keep the current call alive.
         self._timer = asyncio.get_running_loop().call_later(_LOOK, self._look, context=contextvars.Context())

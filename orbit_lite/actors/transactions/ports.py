@@ -14,6 +14,7 @@ from orbit_lite.model import (
     InvocationRequest,
     JsonText,
     NodeId,
+    Outcome,
     Trail,
     TransactionContext,
 )
@@ -43,11 +44,7 @@ class Lockable(Protocol):
 
 
 class Enlisted(Protocol):
-    """An actor whose method has begun a transaction, in which the actor's own state takes part: a DurableCell."""
-
-    def enlist(self, transaction: TransactionContext) -> Held:
-        """Lock the actor while its method continues. Return what the transaction holds."""
-        ...
+    """An actor whose method has begun an attempt, in which the actor's own state takes part: an Enlistment."""
 
     def written(self, *, is_commit: bool) -> Held:
         """Return what the method has done to the actor up to now.
@@ -55,6 +52,14 @@ class Enlisted(Protocol):
         is_commit: whether the transaction changes anything else. If it changes anything, the method's call takes
         effect.
         """
+        ...
+
+    def before_call(self, reference: AddressableReference) -> None:
+        """Note that the attempt calls an actor."""
+        ...
+
+    def leave(self) -> None:
+        """Note that the attempt's function has ended."""
         ...
 
 
@@ -84,6 +89,10 @@ class OtherCoordinators(OtherTrails, Protocol):
 
     async def join(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
         """Make a call within the request's attempt, through its coordinator. Return the result. Raises OrbitError."""
+        ...
+
+    async def nest(self, attempt: TransactionContext, transaction: str, result: str | None) -> Outcome:
+        """Begin or end a nested transaction at the attempt's coordinator; see `Joined.nest`. Raises OrbitError."""
         ...
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:

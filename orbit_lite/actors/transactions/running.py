@@ -1,30 +1,24 @@
-"""Runs a transaction's function until one of its attempts commits: for nodes and clients alike.
-
-A context variable holds the running attempt. Calls read it to join the transaction, including calls from tasks that the
-function starts.
-"""
+"""Runs a transaction's function until one of its attempts commits: for nodes and clients alike."""
 
 from __future__ import annotations
 
 import asyncio
 import builtins
-import contextvars
 import random
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from functools import lru_cache
-from math import inf
 from types import SimpleNamespace
 from typing import Any, Protocol, TypeVar, cast, get_type_hints
 
 from orbit_lite.actors.arguments import parse_result, render_json
 from orbit_lite.actors.forms import Form, form_of
-from orbit_lite.actors.methods import refusal
+from orbit_lite.actors.transactions._scope import Joined, Scope, current_scope
 from orbit_lite.backoff import Backoff
-from orbit_lite.errors import OrbitError, StateUnavailable, Status, TransactionAborted, TransactionInDoubt
-from orbit_lite.model import AddressableReference, Json, Outcome
+from orbit_lite.errors import OrbitError, StateUnavailable, TransactionAborted, TransactionInDoubt
+from orbit_lite.model import Outcome
 
-__all__ = ["Joined", "Run", "current_run", "join_run", "refuse_stream", "run_transaction"]
+__all__ = ["Run", "run_nested", "run_transaction"]
 
 _Result = TypeVar("_Result")
 _Value = TypeVar("_Value")
@@ -33,27 +27,6 @@ _RESULT = "the transaction's result"
 
 #: Pauses between two attempts: long enough for the older transaction to proceed.
 _PAUSE = Backoff(0.004, longest=0.25, growth=2.0, low=0.25, high=1.0)
-
-
-class Joined(Protocol):
-    """One attempt of a transaction, for its calls. owner: the caller of actors whose calls belong to it."""
-
-    owner: object
-
-    @property
-    def is_over(self) -> bool:
-        """Whether it has ended. Tasks that it left behind make ordinary calls."""
-        ...
-
-    async def invoke(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
-    ) -> Json:
-        """Call an actor within the transaction. Raises OrbitError."""
-        ...
-
-    def spoil(self, flaw: str) -> None:
-        """Note that the transaction must not commit, nor run again."""
-        ...
 
 
 class Run(Joined, Protocol):
@@ -81,30 +54,8 @@ class Run(Joined, Protocol):
         ...
 
     async def abandon(self) -> None:
-        """Undo the attempt if it is running. No effect after `commit` or `roll_back`."""
+        """End the attempt without waiting, and undo it unless its commit is proposed. This is always called last."""
         ...
-
-
-#: The attempt whose function, or whose actor's method, runs now.
-current_run: contextvars.ContextVar[Joined | None] = contextvars.ContextVar("orbit_lite.transaction", default=None)
-
-
-def refuse_stream(owner: object, reference: AddressableReference, method: str) -> None:
-    """Raise InvocationFailed if a streaming method is called within a transaction of this caller."""
-    run = current_run.get()
-    if run is not None and run.owner is owner and not run.is_over:
-        reason = "returns a stream, which transactions do not support"
-        raise refusal(method, reference.addressable_type, reason, Status.FAILED_PRECONDITION)
-
-
-async def join_run(run: Joined, function: Callable[..., Awaitable[_Result]], args: Sequence[object]) -> _Result:
-    """Run a function within the current transaction. If it raises, the transaction cannot commit."""
-    try:
-        return await function(*args)
-    except Exception as error:
-        if not isinstance(error, TransactionAborted):
-            run.spoil(f"a part of it raised {type(error).__name__}")
-        raise
 
 
 async def run_transaction(
@@ -112,15 +63,16 @@ async def run_transaction(
     function: Callable[..., Awaitable[_Result]],
     args: Sequence[object],
     *,
+    id: str | None = None,
     settle: Callable[[], Awaitable[Outcome]] | None = None,
     timeout: float,
-    most: float = inf,
+    may_retry: Callable[[int], bool] = lambda _: True,
 ) -> _Result:
     """Return what the function returned in the attempt that committed.
 
-    begin: starts an attempt; takes `since` of the first one. settle: see `ActorCaller.outcome`; None: the caller chose
-    no id. If there is one, the cluster keeps the result, and returns it when the same id comes again. timeout: seconds
-    for all attempts. most: attempts.
+    begin: starts an attempt; takes `since` of the first one. id, settle: the caller's id, if it chose one, and the
+    `Records.settle` for it. Then the cluster keeps the result, and returns it when the same id comes again. timeout:
+    seconds for all attempts. may_retry: takes the number of attempts that have failed.
     """
     is_named = settle is not None
     form = _result_form(function) if is_named else None
@@ -133,23 +85,69 @@ async def run_transaction(
         if isinstance(run, Outcome):
             return cast(_Result, _read(run.result, form))
         try:
-            result = await _call(run, function, args, deadline)
-            written = _write(result, form) if is_named else "null"
-            outcome = await _end(run.commit(written))
+            try:
+                result = await _call(run, id, function, args, deadline)
+                written = _write(result, form) if is_named else "null"
+                outcome = await _end(run.commit(written))
+            finally:
+                await run.abandon()
             return result if outcome.result == written else cast(_Result, _read(outcome.result, form))
         except _Again as again:
             attempts, since = attempts + 1, run.since
             pause = _PAUSE.after(attempts, random.random())
-            if attempts >= most or loop.time() + pause >= deadline:
+            if loop.time() + pause >= deadline or not may_retry(attempts):
                 problem = f"the transaction did not commit in {timeout:g} s and {attempts} attempts"
                 failure = TransactionAborted(f"{problem}: {again}", retryable=True)
                 failure.__cause__ = again.__cause__
                 return cast(_Result, await _last_word(failure, settle, form))
         except Exception as error:  # noqa: BLE001  # it is raised again
             return cast(_Result, await _last_word(error, settle, form))
-        finally:
-            await run.abandon()
         await asyncio.sleep(pause)
+
+
+async def run_nested(
+    outer: Scope,
+    function: Callable[..., Awaitable[_Result]],
+    args: Sequence[object],
+    *,
+    id: str | None,
+    timeout: float | None,
+) -> _Result:
+    """Run a function as a part of the transaction around it. Unless it returns, that one cannot commit."""
+    outer.check("a transaction")
+    run, limit = outer.run, asyncio.timeout(timeout)
+    outer.nested += 1
+    outer.has_nested = True
+    try:
+        async with limit:
+            if id is None or outer.is_within(id):
+                return await _run_in(Scope(run, None, outer), function, args)
+            form = _result_form(function)
+            if (known := await outer.in_loop(run.nest(id, None))).is_committed:
+                return cast(_Result, _read(known.result, form))
+            result = await _run_in(Scope(run, id, outer), function, args)
+            await outer.in_loop(run.nest(id, _write(result, form)))
+            return result
+    except BaseException as error:
+        if limit.expired() and isinstance(error, builtins.TimeoutError):
+            run.spoil(problem := f"a nested transaction did not end in {timeout:g} s")
+            raise TransactionAborted(problem, retryable=False) from error
+        if not (isinstance(error, TransactionAborted) and error.retryable):  # else the attempt has ended already
+            run.spoil(f"a part of it raised {type(error).__name__}")
+        raise
+    finally:
+        outer.nested -= 1
+
+
+async def _run_in(scope: Scope, function: Callable[..., Awaitable[_Result]], args: Sequence[object]) -> _Result:
+    token, has_returned = current_scope.set(scope), False
+    try:
+        result = await function(*args)
+        has_returned = True
+        return result
+    finally:
+        scope.end(has_returned=has_returned)
+        current_scope.reset(token)
 
 
 async def _begin(
@@ -188,23 +186,27 @@ class _Again(Exception):
 
 
 async def _call(
-    run: Run, function: Callable[..., Awaitable[_Result]], args: Sequence[object], deadline: float
+    run: Run, id: str | None, function: Callable[..., Awaitable[_Result]], args: Sequence[object], deadline: float
 ) -> _Result:
     """Run the function once. Raises what it raises, once the attempt is undone, or _Again."""
-    token = current_run.set(run)
     limit = asyncio.timeout_at(deadline)
     try:
         async with limit:
-            return await function(*args)
+            return await _run_in(Scope(run, id), function, args)
     except Exception as error:
         if limit.expired() and isinstance(error, builtins.TimeoutError):
             raise _Again("its function ran out of time") from error
         await _end(run.roll_back())
-        if isinstance(error, OrbitError) and error.retryable and not isinstance(error, builtins.TimeoutError):
+        if _is_passing(error):
             raise _Again(str(error)) from error  # for example, an actor's node died and it will get another
         raise
-    finally:
-        current_run.reset(token)
+
+
+def _is_passing(error: BaseException) -> bool:
+    """Return whether another attempt may avoid the error, or all errors of a TaskGroup."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_passing, error.exceptions))
+    return isinstance(error, OrbitError) and error.retryable and not isinstance(error, builtins.TimeoutError)
 
 
 async def _end(work: Awaitable[_Value]) -> _Value:

@@ -14,7 +14,7 @@ from threading import get_ident
 from weakref import WeakSet, WeakValueDictionary
 
 from orbit_lite.actors.calls import call_ids
-from orbit_lite.actors.transactions.running import current_run
+from orbit_lite.actors.transactions._scope import current_scope
 from orbit_lite.background import Tasks, in_forked_child, spawn
 from orbit_lite.errors import ConnectError
 from orbit_lite.node.client.nodes import Nodes
@@ -145,7 +145,7 @@ def _close_for(session: Session, closed: asyncio.Future[None]) -> None:
 
 def _leave_to_parent() -> None:
     """Let a forked child begin without sessions, and outside of its parent's transaction."""
-    current_run.set(None)
+    current_scope.set(None)
     for sessions in _all:
         _inherited.extend(sessions.disown())
 

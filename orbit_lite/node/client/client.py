@@ -11,11 +11,15 @@ from pathlib import Path
 from time import monotonic
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
+from uuid import UUID
 
 from orbit_lite._text import path_of, trim
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
 from orbit_lite.actors.arguments import parse_result
-from orbit_lite.actors.transactions.running import current_run, join_run, refuse_stream, run_transaction
+from orbit_lite.actors.reference import transaction_id
+from orbit_lite.actors.transactions._scope import current_scope, refuse_stream, scope_of
+from orbit_lite.actors.transactions.running import run_nested, run_transaction
+from orbit_lite.config import Duration, seconds_of
 from orbit_lite.converters.actors import read_result, with_attempt, write_call
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, Json, Outcome
@@ -115,8 +119,8 @@ class OrbitClient(ActorAccess):
         ssl: TlsLike | None = None,
         token: str | None = None,
         namespace: str = "default",
-        connection_timeout: float = 10.0,
-        request_timeout: float = 30.0,
+        connection_timeout: Duration = 10.0,
+        request_timeout: Duration = 30.0,
         wrap_arguments: bool = True,
         config: TransportConfig | None = None,
         retry: RetryConfig | None = None,
@@ -142,6 +146,8 @@ class OrbitClient(ActorAccess):
         if not server_urls:
             raise ConfigurationError("server_urls is empty: name at least one node")
         self.namespace = namespace
+        request_timeout = seconds_of(request_timeout, "request_timeout")
+        connection_timeout = seconds_of(connection_timeout, "connection_timeout")
         self._request_timeout = request_timeout
         transport = config or TransportConfig(
             connect_timeout=connection_timeout,
@@ -206,8 +212,8 @@ class OrbitClient(ActorAccess):
         args: Sequence[Json],
         timeout: float | None,
     ) -> Json:
-        path, run = f"/{reference.addressable_type}/{method}", current_run.get()
-        if not idempotent.has(path) or (run is not None and run.owner is self and not run.is_over):
+        path = f"/{reference.addressable_type}/{method}"
+        if not idempotent.has(path) or scope_of(self) is not None:
             return await self._invoke(reference, method, args, timeout)
         deadline = monotonic() + (self._call_timeout if timeout is None else min(timeout, self._longest))
         taken: set[Way[ShardedPeer]] = set()
@@ -227,9 +233,8 @@ class OrbitClient(ActorAccess):
         first: Way[ShardedPeer] | None = None,
     ) -> Json:
         """Make a call, and retry it. first: the node to ask first, given only for a call that may run twice."""
-        run = current_run.get()
-        if run is not None and run.owner is self and not run.is_over:
-            return await run.invoke(reference, method, args, timeout=timeout)
+        if current_scope.get() is not None and (scope := scope_of(self)) is not None:
+            return await scope.invoke(reference, method, args, timeout)
         session = self._sessions.current()
         nodes = session.nodes
         call = write_call(reference, method, render_arguments(args), next(session.ids))
@@ -307,34 +312,41 @@ class OrbitClient(ActorAccess):
         id: str | None,
         timeout: float | None,
     ) -> _Result:
-        if (run := current_run.get()) is not None and run.owner is self and not run.is_over:
-            return await join_run(run, function, args)
+        if (scope := scope_of(self)) is not None:
+            return await run_nested(scope, function, args, id=id, timeout=timeout)
         limit = self._request_timeout if timeout is None else timeout
         deadline = monotonic() + limit
+        first: int | None = None
 
         async def begin(since: int | None) -> ClientRun | Outcome:
-            run = ClientRun(self, id, since, deadline)
-            if id is not None and since is not None:  # the reason may be that the id has committed before
-                known, _ = await self._ask_any(partial(self._begin, run), deadline)
+            nonlocal first
+            run = ClientRun(self, self._settle, id, since, deadline)
+            if id is not None:  # now, so that the function does not run if it has committed, and `outcome` can stop it
+                known, _ = await self._ask_any(partial(self._begin, run, first), deadline)
+                first = run.begun if first is None else first
                 return known if known.is_committed else run
             if not self._attendance:
                 await self.coordinator(None, deadline)  # raises at once if no node can be reached
             return run
 
-        settle = None if id is None else partial(self.outcome, id)
-        return await run_transaction(begin, function, args, settle=settle, timeout=limit)
+        settle = None if id is None else partial(self._settle, id)
+        return await run_transaction(begin, function, args, id=id, settle=settle, timeout=limit)
 
-    async def _begin(self, run: ClientRun, url: str, timeout: float) -> Outcome:
-        return await run.begin(await self._attendance.find(url, timeout))
+    async def _begin(self, run: ClientRun, first: int | None, url: str, timeout: float) -> Outcome:
+        return await run.begin(await self._attendance.find(url, timeout), first)
 
     async def coordinator(self, key: Hashable, deadline: float) -> tuple[CoordinatingNode, Callable[[str, str], None]]:
         """Return a node that coordinates transactions; see `attendance.Client`."""
         found, way = await self._ask_any(self._attendance.find, deadline, key)
         return found, partial(self._nodes.passed_on, key, way)
 
-    async def outcome(self, id: str) -> Outcome:
+    async def outcome(self, id: str | UUID | int) -> Outcome:
         """Return how a transaction ended; see `ActorAccess.outcome`."""
-        found, _ = await self._ask_any(partial(self._attendance.settle, id), monotonic() + self._request_timeout)
+        return await self._settle(transaction_id(id), is_final=True)
+
+    async def _settle(self, id: str, *, is_final: bool = False) -> Outcome:
+        ask = partial(self._attendance.settle, id, is_final=is_final)
+        found, _ = await self._ask_any(ask, monotonic() + self._request_timeout)
         return found
 
     async def _ask_any(

@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from orbit_lite.actors import ActorSystem
 from orbit_lite.actors.calls import ActorCall, current_call
-from orbit_lite.actors.transactions.running import current_run
+from orbit_lite.actors.transactions._scope import scope_of
 from orbit_lite.actors.views import ActorsDrained
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import AddressableReference, Json, NodeId
@@ -45,7 +45,7 @@ class ShardActors(ActorSystem):
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> Coroutine[Any, Any, Json]:
         """See `ActorSystem`. A draining shard serves whatever its siblings send, so they refuse new work themselves."""
-        if self._is_draining and current_run.get() is None and ((call := current_call.get()) is None or call.is_over):
+        if self._is_draining and scope_of(self) is None and ((call := current_call.get()) is None or call.is_over):
             return self._invoke_elsewhere(reference, method, args, timeout)
         return super().invoke(reference, method, args, timeout=timeout)
 

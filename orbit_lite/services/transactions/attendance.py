@@ -10,7 +10,7 @@ import asyncio
 import itertools
 import logging
 import secrets
-from collections.abc import Callable, Coroutine, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from time import monotonic
 from typing import Any, Protocol, TypeVar
 
@@ -18,12 +18,13 @@ from orbit_lite.actors.arguments import parse_result, render_arguments
 from orbit_lite.background import Tasks
 from orbit_lite.converters.actors import write_call
 from orbit_lite.converters.participation import OutcomeConverter
-from orbit_lite.converters.presence import fields, is_present, uint64
+from orbit_lite.converters.presence import build, fields, flag, is_present, uint64
 from orbit_lite.errors import (
     ConnectError,
     Executed,
     NetworkError,
     OrbitError,
+    Status,
     TimeoutError,
     TransactionAborted,
     TransactionInDoubt,
@@ -33,7 +34,7 @@ from orbit_lite.model import AddressableReference, Json, Outcome
 from orbit_lite.rpc import Channel, Method, PooledChannel
 from orbit_proto.orbit import lite
 
-__all__ = ["Attendance", "ClientRun", "CoordinatingNode"]
+__all__ = ["Attendance", "ClientRun", "CoordinatingNode", "ask_to_nest"]
 
 _log = logging.getLogger("orbit_lite.services.attendance")
 
@@ -49,13 +50,17 @@ class ChannelSource(Protocol):
 
 
 class CoordinatingNode:
-    """A node that knows that this client is alive. client: the client's name there. now: the node's clock."""
+    """A node that knows that this client is alive. hello: its answer to Attend."""
 
-    def __init__(self, attendance: Attendance, url: str, stub: lite.TransactionsStub, client: int, now: int) -> None:
+    def __init__(
+        self, attendance: Attendance, url: str, stub: lite.TransactionsStub, hello: lite.AttendResponse
+    ) -> None:
+        state = fields(hello)
         self.stub = stub
-        self.client = client
+        self.client = uint64(state, "client")
+        self.may_roll_back_late = flag(state, "may_roll_back_late")
         self.numbers = itertools.count(1)
-        self._ahead = now / 1000 - monotonic()
+        self._ahead = uint64(state, "now") / 1000 - monotonic()
         self._attendance = attendance
         self._url = url
 
@@ -109,10 +114,7 @@ class Attendance:
                 await call.send_message(lite.AttendRequest(), end=True)
                 async for reply in call:
                     if not found.done():
-                        state, stub = fields(reply), lite.TransactionsStub(channel)
-                        found.set_result(
-                            CoordinatingNode(self, url, stub, uint64(state, "client"), uint64(state, "now"))
-                        )
+                        found.set_result(CoordinatingNode(self, url, lite.TransactionsStub(channel), reply))
         except OrbitError as error:
             problem = error
             problem.executed = Executed.NO
@@ -132,11 +134,11 @@ class Attendance:
         """Run a task until `close`, without the deadline of the current call."""
         return self._tasks.spawn(work, name)
 
-    async def settle(self, transaction: str, url: str, timeout: float) -> Outcome:
+    async def settle(self, transaction: str, url: str, timeout: float, *, is_final: bool = False) -> Outcome:
         """Ask a node how a transaction ended. Raises OrbitError: then ask another one."""
         stub = lite.TransactionsStub(self._pool.channel(url, retry=False))
         try:
-            reply = await stub.settle(lite.SettleRequest(transaction), timeout=timeout)
+            reply = await stub.settle(lite.SettleRequest(transaction, is_final), timeout=timeout)
         except OrbitError as error:
             error.executed = Executed.NO  # asking twice has the same effect as asking once
             raise
@@ -157,47 +159,56 @@ class Client(Protocol):
         """
         ...
 
-    async def outcome(self, id: str) -> Outcome:
-        """Ask any node how a transaction ended."""
-        ...
-
 
 class ClientRun:
     """An attempt that a node coordinates for a client. Implements Run.
 
-    transaction: its id; None: the caller needs none. deadline: the monotonic time at which the transaction must end.
+    settle: asks any node how a transaction ended. transaction: its id, and then `begin` must follow; None: the caller
+    needs none. deadline: the monotonic time at which the transaction must end.
     """
 
-    def __init__(self, client: Client, transaction: str | None, since: int | None, deadline: float) -> None:
+    def __init__(
+        self,
+        client: Client,
+        settle: Callable[[str], Awaitable[Outcome]],
+        transaction: str | None,
+        since: int | None,
+        deadline: float,
+    ) -> None:
         self.owner: object = client
         self.since = since
-        self.is_over = False
+        #: See `Records.begin`; None: the node has not told it.
+        self.begun: int | None = None
         self._client = client
+        self._settle = settle
         self._id = transaction or secrets.token_hex(12)
-        self._is_named = transaction is not None
         self._deadline = deadline
         self._flaw = ""
-        self._node: CoordinatingNode | None = None  # from the beginning until the end
+        self._node: CoordinatingNode | None = None  # from the beginning until it has confirmed the end
         self._number = 0
+        self._is_over = False
         self._beginning: asyncio.Lock | None = asyncio.Lock()  # None: the attempt has begun
 
-    async def begin(self, node: CoordinatingNode) -> Outcome:
+    async def begin(self, node: CoordinatingNode, first: int | None = None) -> Outcome:
         """Begin before the first call. Return the transaction's outcome: if it has committed, nothing has begun.
 
-        Raises OrbitError: then ask another node.
+        first: see `Records.begin`. Raises OrbitError: then ask another node.
         """
         self._use(node)
-        request = lite.BeginRequest(node.client, self._number, self._id, self.since or 0)
+        request = lite.BeginRequest(node.client, self._number, self._id, self.since or 0, first)
         try:
             reply = await node.stub.begin(request, timeout=self._deadline - monotonic())
-        except OrbitError as error:
+        except BaseException as error:
             node.undo(self._number)
-            error.executed = Executed.NO
+            if isinstance(error, OrbitError):
+                error.executed = Executed.NO
             raise
-        self._beginning = None
+        self._beginning, self.begun = None, reply.begun
         return OutcomeConverter.from_proto(reply)
 
     def _use(self, node: CoordinatingNode) -> None:
+        if self._is_over:
+            raise _ended()
         self._node, self._number = node, next(node.numbers)
         self.since = self.since or node.now()
 
@@ -211,7 +222,7 @@ class ClientRun:
                 if self._beginning is not None:
                     node, learn_home = await self._client.coordinator(reference, self._deadline)
                     self._use(node)
-                    call.id, call.since, call.is_named = self._id, self.since or 0, self._is_named
+                    call.id, call.since = self._id, self.since or 0
                     try:
                         return await self._call(call, method, timeout, learn_home)
                     finally:
@@ -225,40 +236,52 @@ class ClientRun:
         timeout: float | None,
         learn_home: Callable[[str, str], None] | None = None,
     ) -> Json:
-        if (node := self._node) is None:
-            raise TransactionAborted("the transaction has ended", retryable=True)
+        if (node := self._node) is None or self._is_over:
+            raise _ended()
         call.client, call.number = node.client, self._number
         reply = await node.stub.invoke(call, timeout=timeout)
         if learn_home is not None and is_present(reply, "home"):
             learn_home(reply.home.node_id, reply.home.url)
         return parse_result(reply.value, method=method)
 
+    async def nest(self, transaction: str, result: str | None) -> Outcome:
+        """See `Joined.nest`."""
+        if (beginning := self._beginning) is not None:
+            async with beginning:
+                if self._beginning is not None:
+                    await self.begin((await self._client.coordinator(None, self._deadline))[0])
+        if (node := self._node) is None or self._is_over:
+            raise _ended()
+        request = build(lite.NestRequest, client=node.client, number=self._number, id=transaction, result=result or "")
+        return await ask_to_nest(node.stub, request)
+
     def spoil(self, flaw: str) -> None:
         """See `Joined.spoil`."""
-        self._flaw = flaw
+        self._flaw = self._flaw or flaw
 
     async def commit(self, result: str) -> Outcome:
         """See `Run.commit`."""
+        self._is_over = True
         if self._flaw:
             raise TransactionAborted(self._flaw, retryable=False)
-        if self._node is None and self._is_named:  # its function has called nobody, but the cluster keeps its result
-            coordinator, _ = await self._client.coordinator(None, self._deadline)
-            known = await self.begin(coordinator)
-            if known.is_committed:
-                return known
-        node, self._node = self._node, None
-        if node is None:
+        if (node := self._node) is None:
             return Outcome(is_committed=True, result=result)
+        if not node.may_roll_back_late:
+            self._node = None
         try:
             reply = await node.stub.commit(lite.CommitRequest(node.client, self._number, result))
         except (NetworkError, TimeoutError, TransactionInDoubt) as error:
             return await self._learn(error)
+        except TransactionAborted:
+            self._node = None
+            raise
+        self._node = None
         return OutcomeConverter.from_proto(reply)
 
     async def _learn(self, error: OrbitError) -> Outcome:
         """Ask the other nodes for the outcome, because the coordinator was lost while the transaction committed."""
         try:
-            outcome = await self._client.outcome(self._id)
+            outcome = await self._settle(self._id)
         except OrbitError as doubt:
             problem = f"nobody knows whether transaction {quote(self._id)} has committed; ask for its outcome"
             raise TransactionInDoubt(f"{problem}: {doubt}") from error
@@ -268,17 +291,33 @@ class ClientRun:
 
     async def roll_back(self) -> None:
         """See `Run.roll_back`."""
-        node, self._node = self._node, None
-        if node is None:
+        self._is_over = True
+        if (node := self._node) is None:
             return
         try:
             await node.stub.roll_back(lite.RollBackRequest(node.client, self._number))
         except NetworkError as error:
             raise TransactionAborted(f"its coordinator was lost: {error}", retryable=True) from error
+        self._node = None
 
     async def abandon(self) -> None:
         """See `Run.abandon`."""
-        self.is_over = True
+        self._is_over = True
         node, self._node = self._node, None
         if node is not None:
             node.undo(self._number)
+
+
+def _ended() -> TransactionAborted:
+    return TransactionAborted("the transaction has ended", retryable=True)
+
+
+async def ask_to_nest(stub: lite.TransactionsStub, request: lite.NestRequest) -> Outcome:
+    """Send a coordinator the beginning or the end of a nested transaction. Raises OrbitError."""
+    try:
+        return OutcomeConverter.from_proto(await stub.nest(request))
+    except OrbitError as error:
+        if error.code is not Status.UNIMPLEMENTED:
+            raise
+        problem = "a nested transaction with an id needs a newer release on all members"
+        raise TransactionAborted(problem, retryable=False) from error

@@ -9,8 +9,13 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Protocol
 
 from orbit_lite.converters.actors import read_call
-from orbit_lite.converters.participation import MAX_ID, OutcomeConverter, TransactedCallConverter
-from orbit_lite.converters.presence import Fields, fields, flag, octets, text, uint64
+from orbit_lite.converters.participation import (
+    MAX_ID,
+    OutcomeConverter,
+    TransactedCallConverter,
+    TransactionContextConverter,
+)
+from orbit_lite.converters.presence import Fields, fields, flag, octets, required, text, uint64
 from orbit_lite.errors import (
     ClusterError,
     ConversionError,
@@ -39,6 +44,8 @@ class CoordinatedRun(Protocol):
 
     async def call(self, request: InvocationRequest, *, timeout: float | None) -> JsonText: ...
 
+    async def nest(self, transaction: str, result: str | None) -> Outcome: ...
+
     async def commit(self, result: str) -> Outcome: ...
 
     async def roll_back(self) -> None: ...
@@ -50,12 +57,14 @@ class Coordinators(Protocol):
     """The attempts that this node coordinates: its Transactions."""
 
     async def begin(
-        self, transaction: str | None, since: int | None = None, *, name: str = ""
+        self, transaction: str | None, since: int | None = None, *, name: str = "", first: int | None = None
     ) -> CoordinatedRun | Outcome: ...
 
     def find(self, attempt: TransactionContext) -> CoordinatedRun: ...
 
     async def outcome(self, transaction: str) -> Outcome: ...
+
+    async def settle(self, transaction: str) -> Outcome: ...
 
 
 #: Maximum number of concurrent attempts per client.
@@ -70,14 +79,23 @@ class _Client:
     def __init__(self) -> None:
         self.runs: dict[int, CoordinatedRun] = {}
         self._ends: dict[int, float] = {}  # when each attempt expires unless the client sends a request
+        self._undone: dict[int, None] = {}  # the last attempts whose RollBack overtook their beginning
         self.may_leave: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def check(self, number: int) -> None:
         """Raise OrbitError if no attempt of this number can begin."""
         if number in self.runs:
             raise ConversionError("number", f"attempt {number} goes on already")
+        if number in self._undone:
+            raise TransactionAborted("the transaction has ended", retryable=True)
         if len(self.runs) >= _MOST_RUNS:
             raise OverloadedError(f"{_MOST_RUNS} transactions of the client go on")
+
+    def forbid(self, number: int) -> None:
+        """Let no attempt of this number begin, because the client has undone it."""
+        self._undone[number] = None
+        if len(self._undone) > _MOST_RUNS:
+            del self._undone[next(iter(self._undone))]
 
     def keep(self, number: int, timeout: float | None) -> None:
         """Keep an attempt alive while a call of this length runs, and a while longer."""
@@ -137,7 +155,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         name, client = secrets.randbits(63), _Client()
         self._clients[name] = client
         try:
-            yield lite.AttendResponse(name, time.time_ns() // 1_000_000)
+            yield lite.AttendResponse(name, time.time_ns() // 1_000_000, may_roll_back_late=True)
             while not (await asyncio.wait([client.may_leave], timeout=_LOOK))[0]:
                 for number in client.silent():
                     await self._end(client, number)
@@ -157,13 +175,17 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         state = fields(begin_request)
         if (client := self._clients.get(uint64(state, "client"))) is None:
             raise ClusterError("the node has lost the client meanwhile", retryable=True)
-        run = await self._begin(client, text(state, "id", MAX_ID), state, is_named=True)
-        return OutcomeConverter.to_proto(run) if isinstance(run, Outcome) else lite.TransactionOutcome()
+        run = await self._begin(client, text(state, "id", MAX_ID), state, is_named=True, first=begin_request.first)
+        if isinstance(run, Outcome):
+            return OutcomeConverter.to_proto(run)
+        return lite.TransactionOutcome(begun=run.attempt.begun)
 
-    async def _begin(self, client: _Client, name: str, state: Fields, *, is_named: bool) -> CoordinatedRun | Outcome:
+    async def _begin(
+        self, client: _Client, name: str, state: Fields, *, is_named: bool, first: int | None = None
+    ) -> CoordinatedRun | Outcome:
         self._refuse_if_draining()
         number, since = uint64(state, "number"), uint64(state, "since")
-        run = await self._transactions.begin(name if is_named else None, since or None, name=name)
+        run = await self._transactions.begin(name if is_named else None, since or None, name=name, first=first)
         if isinstance(run, Outcome):
             return run
         try:
@@ -213,6 +235,16 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
             await self._end(client, number)
             raise
 
+    async def nest(self, nest_request: lite.NestRequest) -> lite.TransactionOutcome:
+        """Begin or end a nested transaction within an attempt of a client, or of an actor on another node."""
+        state = fields(nest_request)
+        if uint64(state, "client"):
+            run = self._client(state).find(uint64(state, "number"))
+        else:
+            check_node(current_call())
+            run = self._transactions.find(required(state, "transaction", TransactionContextConverter.from_proto))
+        return OutcomeConverter.to_proto(await run.nest(text(state, "id", MAX_ID), text(state, "result") or None))
+
     async def _end(self, client: _Client, number: int) -> None:
         """Forget an attempt, and roll it back if it is still open."""
         if (run := client.runs.pop(number, None)) is not None:
@@ -232,7 +264,9 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         """Undo what an attempt has done."""
         state = fields(roll_back_request)
         client, number = self._client(state), uint64(state, "number")
-        if (run := client.runs.get(number)) is not None:  # None: its first call did not reach this node
+        if (run := client.runs.get(number)) is None:  # its first request may still be on its way
+            client.forbid(number)
+        else:
             try:
                 await run.roll_back()
             finally:
@@ -241,4 +275,6 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
 
     async def settle(self, settle_request: lite.SettleRequest) -> lite.TransactionOutcome:
         """Return how a transaction ended."""
-        return OutcomeConverter.to_proto(await self._transactions.outcome(text(fields(settle_request), "id", MAX_ID)))
+        state = fields(settle_request)
+        settle = self._transactions.outcome if flag(state, "is_final") else self._transactions.settle
+        return OutcomeConverter.to_proto(await settle(text(state, "id", MAX_ID)))

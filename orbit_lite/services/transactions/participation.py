@@ -24,6 +24,7 @@ from orbit_lite.model import (
     InvocationRequest,
     JsonText,
     NodeId,
+    Outcome,
     Trail,
     TransactionContext,
 )
@@ -32,6 +33,7 @@ from orbit_lite.rpc.wire.details import StatusDetail
 from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import addressed_to, caller_metadata, check_node
+from orbit_lite.services.transactions.attendance import ask_to_nest
 from orbit_proto.orbit import lite
 
 __all__ = ["TransactionPeerService", "TransactionPeers", "TransactionsHere"]
@@ -153,6 +155,16 @@ class TransactionPeers:
         stub = lite.TransactionsStub(await self._channel(coordinator), metadata=addressed_to(coordinator))
         reply = await stub.invoke(TransactedCallConverter.to_proto(request), timeout=timeout)
         return TransactedResultConverter.from_proto(reply)
+
+    async def nest(self, attempt: TransactionContext, transaction: str, result: str | None) -> Outcome:
+        """See OtherCoordinators."""
+        stub = lite.TransactionsStub(
+            await self._channel(attempt.coordinator), metadata=addressed_to(attempt.coordinator)
+        )
+        context = TransactionContextConverter.to_proto(attempt)
+        return await ask_to_nest(
+            stub, build(lite.NestRequest, transaction=context, id=transaction, result=result or "")
+        )
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
         """See OtherCoordinators."""

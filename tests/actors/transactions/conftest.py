@@ -139,14 +139,14 @@ class NodeRecords:
     async def answer(self, actor: AddressableReference, call: str) -> str | None:
         return None
 
-    async def begin(self, transaction: str) -> Outcome | int:
+    async def begin(self, transaction: str, first: int | None = None) -> Outcome | int:
         return await self.recall(transaction) or self.index
 
     async def recall(self, transaction: str) -> Outcome | None:
         end = self._log.ends.get(transaction)
         return end if isinstance(end, Outcome) else None
 
-    async def settle(self, transaction: str) -> Outcome:
+    async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:
         return await self._append(lambda: self._log.settle(transaction))
 
 

@@ -19,7 +19,6 @@ class Attempt:
 
     owner: object = None
     since = 1
-    is_over = False
 
     async def invoke(
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None

@@ -324,6 +324,10 @@ class RefusedCommit(orbit_lite.codec.Message):
 class TransactionOutcome(orbit_lite.codec.Message):
     is_committed: bool = betterproto.bool_field(1)
     result: str = betterproto.string_field(2)
+    begun: Optional[int] = betterproto.uint64_field(3, optional=True)
+    """
+    Only in the reply of Transactions.Begin: the `begun` of the new attempt.
+    """
 
 
 @dataclass(eq=False, repr=False)
@@ -1248,23 +1252,39 @@ class AttendRequest(orbit_lite.codec.Message):
 class AttendResponse(orbit_lite.codec.Message):
     """
     client: the client's name in its requests to this node. now: milliseconds since 1970.
+     may_roll_back_late: RollBack is safe at any time, even while the attempt's Commit is on its way.
     """
 
     client: int = betterproto.uint64_field(1)
     now: int = betterproto.uint64_field(2)
+    may_roll_back_late: bool = betterproto.bool_field(3)
 
 
 @dataclass(eq=False, repr=False)
 class BeginRequest(orbit_lite.codec.Message):
     """
     number: tells the attempts of one client apart. id: the caller's name for the transaction. since: see
-     TransactionContext.
+     TransactionContext. first: for a retry, the `begun` of the first attempt.
     """
 
     client: int = betterproto.uint64_field(1)
     number: int = betterproto.uint64_field(2)
     id: str = betterproto.string_field(3)
     since: int = betterproto.uint64_field(4)
+    first: Optional[int] = betterproto.uint64_field(5, optional=True)
+
+
+@dataclass(eq=False, repr=False)
+class NestRequest(orbit_lite.codec.Message):
+    """
+    transaction, client, number: as in TransactedCall. result: what the nested function returned, as JSON; empty: it begins.
+    """
+
+    transaction: "TransactionContext" = betterproto.message_field(1)
+    client: int = betterproto.uint64_field(2)
+    number: int = betterproto.uint64_field(3)
+    id: str = betterproto.string_field(4)
+    result: str = betterproto.string_field(5)
 
 
 @dataclass(eq=False, repr=False)
@@ -1302,13 +1322,14 @@ class Held(orbit_lite.codec.Message):
     """
     home: the node that has locked the actor. lock: the number of the attempt's locks there.
      change: what the attempt has done to the actor; absent if the actor keeps no record.
-     turn: counts the calls of the actor; 0: a call that failed.
+     turn: counts the calls of the actor; 0: a call that failed. flaw: why the transaction must not commit.
     """
 
     home: str = betterproto.string_field(1)
     lock: int = betterproto.uint64_field(2)
     change: "RecordChange" = betterproto.message_field(3)
     turn: int = betterproto.uint64_field(4)
+    flaw: str = betterproto.string_field(5)
 
 
 @dataclass(eq=False, repr=False)
@@ -1333,7 +1354,12 @@ class RollBackResponse(orbit_lite.codec.Message):
 
 @dataclass(eq=False, repr=False)
 class SettleRequest(orbit_lite.codec.Message):
+    """
+    is_final: the answer goes to the user, so a retry of an attempt that runs now must not commit either.
+    """
+
     id: str = betterproto.string_field(1)
+    is_final: bool = betterproto.bool_field(2)
 
 
 @dataclass(eq=False, repr=False)
@@ -2302,6 +2328,23 @@ class TransactionsStub(orbit_lite.codec.ServiceStub):
             "/orbit.lite.Transactions/Invoke",
             transacted_call,
             TransactedResult,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+
+    async def nest(
+        self,
+        nest_request: "NestRequest",
+        *,
+        timeout: Optional[float] = None,
+        deadline: Optional["Deadline"] = None,
+        metadata: Optional["MetadataLike"] = None
+    ) -> "TransactionOutcome":
+        return await self._unary_unary(
+            "/orbit.lite.Transactions/Nest",
+            nest_request,
+            TransactionOutcome,
             timeout=timeout,
             deadline=deadline,
             metadata=metadata,
@@ -3374,6 +3417,9 @@ class TransactionsBase(ServiceBase):
     async def invoke(self, transacted_call: "TransactedCall") -> "TransactedResult":
         raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
 
+    async def nest(self, nest_request: "NestRequest") -> "TransactionOutcome":
+        raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
+
     async def commit(self, commit_request: "CommitRequest") -> "TransactionOutcome":
         raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
 
@@ -3407,6 +3453,13 @@ class TransactionsBase(ServiceBase):
     ) -> None:
         request = await stream.recv_message()
         response = await self.invoke(request)
+        await stream.send_message(response)
+
+    async def __rpc_nest(
+        self, stream: "grpclib.server.Stream[NestRequest, TransactionOutcome]"
+    ) -> None:
+        request = await stream.recv_message()
+        response = await self.nest(request)
         await stream.send_message(response)
 
     async def __rpc_commit(
@@ -3449,6 +3502,12 @@ class TransactionsBase(ServiceBase):
                 grpclib.const.Cardinality.UNARY_UNARY,
                 TransactedCall,
                 TransactedResult,
+            ),
+            "/orbit.lite.Transactions/Nest": grpclib.const.Handler(
+                self.__rpc_nest,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                NestRequest,
+                TransactionOutcome,
             ),
             "/orbit.lite.Transactions/Commit": grpclib.const.Handler(
                 self.__rpc_commit,

@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any
 
 from orbit_lite.actors import ActorSystem
+from orbit_lite.actors.transactions._scope import scope_of
 from orbit_lite.actors.transactions.driver import LocalRun
-from orbit_lite.actors.transactions.running import current_run
 from orbit_lite.errors import ConnectError, Executed, InvocationFailed, OrbitError, TransactionAborted
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId, TransactionOperation
 from orbit_lite.testing.simulation.actors.bank import BOOK, KINDS, Operation, draw_operation
@@ -142,7 +142,7 @@ async def _transact(operation: Operation, _: Attempt, member: Member) -> Any:
 
     async def move() -> list[Any]:
         if operation.kind == "export":
-            run = current_run.get()
+            run = getattr(scope_of(system), "run", None)
             assert isinstance(run, LocalRun)  # noqa: S101  # for type checkers
             run.include(VAULT, "store", operation.number)
         effects = operation.effects

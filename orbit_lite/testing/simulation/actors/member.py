@@ -29,6 +29,7 @@ from orbit_lite.model import (
     NodeId,
     NodeInfo,
     NodeStatus,
+    Outcome,
     Sink,
     Trail,
     TransactionContext,
@@ -125,6 +126,14 @@ class Calls:
             context.coordinator,
             lambda member: member.system.transactions.find(context).call(request, timeout=limit),
             limit,
+        )
+
+    async def nest(self, attempt: TransactionContext, transaction: str, result: str | None) -> Outcome:
+        """See OtherCoordinators."""
+        return await self._ask(
+            attempt.coordinator,
+            lambda member: member.system.transactions.find(attempt).nest(transaction, result),
+            _REQUEST_TIMEOUT,
         )
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:

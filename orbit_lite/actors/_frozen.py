@@ -1,0 +1,85 @@
+"""Makes a copy of a state refuse all changes, so that the line which tries one raises."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from functools import cache
+from typing import Any, NoReturn
+
+from orbit_lite.errors import CommitRefused
+
+__all__ = ["freeze", "refuse_change"]
+
+_CONTAINERS = (list, dict, set, deque, bytearray)
+#: The methods by which they change.
+_CHANGING = (
+    *("__delitem__", "__iadd__", "__iand__", "__imul__", "__ior__", "__isub__", "__ixor__", "__setitem__", "add"),
+    *("append", "appendleft", "clear", "difference_update", "discard", "extend", "extendleft", "insert"),
+    *("intersection_update", "move_to_end", "pop", "popitem", "popleft", "remove", "reverse", "rotate", "setdefault"),
+    *("sort", "subtract", "symmetric_difference_update", "update"),
+)
+
+
+def refuse_change(*_: object, **__: object) -> NoReturn:
+    """Raise the error for a change that cannot be saved."""
+    raise CommitRefused(
+        "this task cannot change the actor now: its method or transaction has failed or only reads, another call or a "
+        "transaction has the state, or the actor was deactivated. Await the task in its method, or let it call the "
+        "actor through `self.context.actor(…)`",
+        retryable=False,
+    )
+
+
+def freeze(value: Any) -> Any:
+    """Return an equal value that refuses changes at any depth. The given value must not be used any more."""
+    cls: Any = type(value)
+    if isinstance(value, tuple):
+        return tuple.__new__(cls, map(freeze, value))
+    if isinstance(value, _CONTAINERS):
+        return _freeze_container(value)
+    if not any(hasattr(cls, mark) for mark in ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_validator__")):
+        return value
+    slots = [name for base in cls.__mro__ for name in vars(base).get("__slots__", ()) if not name.startswith("__")]
+    for name in (*getattr(value, "__dict__", ()), *slots):
+        try:
+            object.__setattr__(value, name, freeze(object.__getattribute__(value, name)))
+        except AttributeError:
+            continue  # an empty slot
+    object.__setattr__(value, "__class__", _frozen_class(cls))
+    return value
+
+
+def _freeze_container(value: Any) -> Any:
+    cls: Any = type(value)
+    frozen = cls.__new__(_frozen_class(cls))
+    if isinstance(value, dict):
+        for key, item in value.items():
+            cls.__setitem__(frozen, key, freeze(item))
+        if isinstance(value, defaultdict):
+            frozen.default_factory = value.default_factory
+    elif isinstance(value, deque):
+        deque.__init__(frozen, map(freeze, value), value.maxlen)
+    else:
+        cls.__init__(frozen, map(freeze, value) if isinstance(value, list) else value)
+    return frozen
+
+
+@cache
+def _frozen_class(cls: Any) -> Any:
+    """Return a subclass whose instances refuse changes, and pass for those of `cls`. Their copies are ordinary."""
+    if issubclass(cls, _CONTAINERS):
+        members: dict[str, Any] = {name: refuse_change for name in _CHANGING if hasattr(cls, name)}
+        members["__new__"] = lambda _, *args, **named: cls(*args, **named)
+    else:
+        members = {"__setattr__": refuse_change, "__delattr__": refuse_change}
+        members["__new__"] = lambda _, *args, **named: cls(*args, **named) if args or named else cls.__new__(cls)
+    if issubclass(cls, defaultdict):
+        members["__missing__"] = _missing
+    members["__class__"] = property(lambda _: cls)  # dataclasses compare it, and `replace` calls it
+    return type(cls)(cls.__name__, (cls,), {"__slots__": (), "__module__": cls.__module__, **members})
+
+
+def _missing(values: defaultdict[Any, Any], key: object) -> Any:
+    if values.default_factory is None:
+        raise KeyError(key)
+    return freeze(values.default_factory())
