@@ -17,7 +17,7 @@ from orbit_lite.actors._conversion.base import ARGUMENT, Run
 from orbit_lite.actors._conversion.notes import attach, detach, note_of
 from orbit_lite.errors import Executed, SerializationError, quote
 from orbit_lite.model import Json, JsonText
-from orbit_lite.model._limits import DEEPEST_VALUE
+from orbit_lite.model._limits import DEEPEST_VALUE, MOST_INTEGER_BITS
 from orbit_lite.model.json import parse_strictly, write_json
 
 __all__ = [
@@ -35,8 +35,6 @@ _TYPE_NAME = "dynamic"
 _NOTES = "dynamic;notes="
 
 MAX_DEPTH = DEEPEST_VALUE
-#: Python writes no integer of more than 4300 digits (sys.set_int_max_str_digits).
-MAX_INTEGER_BITS = 14_000
 
 #: Integers between these are written without checking their size.
 _LOW, _HIGH = -(1 << 64), 1 << 64
@@ -165,8 +163,8 @@ def _copy(value: object, name: str, depth: int) -> Json:
         _check_text(value, name)
         return str.__str__(value)  # JSON keeps only the text of a subclass, such as an enum
     if isinstance(value, int):
-        if value.bit_length() > MAX_INTEGER_BITS:
-            raise SerializationError(f"{name}: integer of more than {MAX_INTEGER_BITS} bits")
+        if value.bit_length() > MOST_INTEGER_BITS:
+            raise SerializationError(f"{name}: integer of more than {MOST_INTEGER_BITS} bits")
         return int.__index__(value)
     if isinstance(value, float):
         if not math.isfinite(value):

@@ -6,7 +6,7 @@ this way on every node, so there is one message for a change, and answers are a 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from orbit_lite.errors import ParseError, quote
@@ -33,6 +33,12 @@ __all__ = [
 
 #: Fields that changes of transactions mostly lack.
 _RARE: Final = frozenset({"answers", "repeated", "later", "cancelled"})
+#: The fields of an entry that hold messages.
+_INNER: Final[Mapping[type, tuple[str, ...]]] = {
+    lite.RecordsEntry: ("commits", "updates", "move", "part"),
+    lite.RecordsCommit: ("changes", "nested"),
+    lite.RecordChange: ("later",),
+}
 _KINDS: Final[Mapping[type[Key], str]] = {StringKey: "s", Int32Key: "i", Int64Key: "l", NoKey: "n"}
 
 
@@ -89,33 +95,20 @@ def change_to_proto(change: Change, actor: str) -> lite.RecordChange:
     return proto
 
 
-def check_fields(entry: lite.RecordsEntry) -> None:
-    """Raise ParseError if an entry has fields of a newer version, at any depth."""
-    present = vars(entry)  # reading an absent list creates it
-    commits = present.get("commits", ())
-    _check_own([entry, entry.move, entry.part, *commits, *present.get("updates", ())])
-    for commit in commits:
-        _check_changes(commit.changes)
-        _check_own(vars(commit).get("nested", ()))
-
-
-def _check_changes(changes: Sequence[lite.RecordChange]) -> None:
-    _check_own(changes)
-    for change in changes:
-        if later := vars(change).get("later"):
-            _check_own(later)
-
-
-def _check_own(messages: Iterable[object]) -> None:
-    for message in messages:
-        if vars(message).get("_unknown_fields"):
-            name = type(message).__name__
-            raise ParseError(f"a {name} has fields that this version does not know: upgrade this node")
+def check_fields(message: object) -> None:
+    """Raise ParseError if an entry, or a message within one, has fields of a newer version at any depth."""
+    present = vars(message)  # reading an absent list or message creates it
+    if present.get("_unknown_fields"):
+        raise ParseError(f"a {type(message).__name__} has fields that this version does not know: upgrade this node")
+    for name in _INNER.get(type(message), ()):
+        if name in present:
+            for inner in value if type(value := present[name]) is list else (value,):
+                check_fields(inner)
 
 
 def change_from_proto(proto: lite.RecordChange) -> Change:
     """Raises ParseError for an actor that cannot be read, and for fields of a newer version."""
-    _check_changes([proto])
+    check_fields(proto)
     actor = actor_from_text(proto.actor)
     if _RARE.isdisjoint(vars(proto)):  # to read a list that is not there makes one
         return Change(actor, proto.epoch, proto.read, proto.version, proto.state)

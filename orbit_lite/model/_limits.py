@@ -12,6 +12,8 @@ LARGEST_STATE: Final = 1_000_000
 #: Levels of nesting in a value. Orbit-RS reads with serde_json, which stops at 128; the array of arguments and the
 #: wrapper take two of them.
 DEEPEST_VALUE: Final = 120
+#: Bits of an integer. Python writes none of more than 4300 digits (sys.set_int_max_str_digits).
+MOST_INTEGER_BITS: Final = 14_000
 #: Characters of an actor's key, of the name of a type or a method, and of a call's id. Nodes keep and log them.
 LONGEST_KEY: Final = 1_024
 LONGEST_NAME: Final = 255

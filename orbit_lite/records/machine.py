@@ -13,6 +13,7 @@ from typing import BinaryIO, Final, NoReturn, TypeVar
 from orbit_lite.converters.records import change_from_proto
 from orbit_lite.errors import InternalError
 from orbit_lite.model import Life, TransactionEnd
+from orbit_lite.model._limits import LARGEST_TRANSACTION
 from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.records.opening import distrust, draft_in, open_draft, open_tables
 from orbit_lite.records.ports import Counts
@@ -30,7 +31,7 @@ ACTORS: Final = "actors"
 
 #: Bytes of buffered changes that trigger a write, and that make entries wait for the write.
 _WRITE_BYTES: Final = 4 << 20
-_MOST_BYTES: Final = 32 << 20
+_MOST_BYTES: Final = 2 * LARGEST_TRANSACTION
 #: Bytes of a piece of a snapshot.
 _PIECE: Final = 1 << 20
 #: The clock stops this long after the last entry.

@@ -307,7 +307,7 @@ class RecordsState:
         outcomes = [self._abort(transaction) for transaction in entry.aborts]
         for update in entry.updates:
             self._update(update)
-        if entry.part.data:
+        if "part" in vars(entry):
             self._keep_part(entry.journal, entry.part)
         reply = bytes(lite.RecordsReply(index, refused, outcomes))
         head.authors[entry.journal] = entry.number, self._span, reply
