@@ -27,6 +27,7 @@ __all__ = [
     "SecretUrl",
     "choice",
     "flag",
+    "limit_of",
     "names",
     "number",
     "seconds",
@@ -313,15 +314,20 @@ _BYTES = {"GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
 Duration = float | timedelta | str
 
 
-def seconds_of(value: Duration, name: str) -> float:
+def seconds_of(value: object, name: str) -> float:
     """Return the seconds of a duration that a program passes as the argument `name`. Raises ConfigurationError."""
     try:
-        found = _read_duration(value)
+        found = float(value) if hasattr(value, "__float__") else _read_duration(value)
         if math.isnan(found):
             raise ValueError("a number")
     except ValueError as error:
         raise ConfigurationError(f"{name}={quote(repr(value))}: must be {error}") from None
     return found
+
+
+def limit_of(timeout: Duration | None) -> float | None:
+    """Return the seconds of an argument `timeout`, or None for None. Raises ConfigurationError."""
+    return None if timeout is None else seconds_of(timeout, "timeout")
 
 
 def _read_duration(value: object) -> float:

@@ -13,7 +13,7 @@ from orbit_lite.actors.proxy import Proxy, proxy_to
 from orbit_lite.actors.registry import ActorType
 from orbit_lite.actors.routing import check_names
 from orbit_lite.actors.schedule import arguments_for, check_name, first_time, rule_of
-from orbit_lite.config import Duration, seconds_of
+from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId, Outcome, RecordedCall
 from orbit_lite.model._limits import LONGEST_ID
@@ -41,10 +41,6 @@ def transaction_id(id: object) -> str:
     return str.__str__(id)
 
 
-def _limit(timeout: Duration | None) -> float | None:
-    return None if timeout is None else seconds_of(timeout, "timeout")
-
-
 class ActorRef:
     """A reference to an actor, wherever it lives. Creating one neither calls nor activates the actor."""
 
@@ -60,7 +56,7 @@ class ActorRef:
         Raises OrbitError: InvocationFailed when the method raised an error or refused the call; TimeoutError and
         NetworkError, whose `executed` says whether the method may have run.
         """
-        return self._caller.invoke(self.reference, method, args, timeout=_limit(timeout))
+        return self._caller.invoke(self.reference, method, args, timeout=limit_of(timeout))
 
     def stream(self, method: str, *args: Json, timeout: Duration | None = None) -> AsyncGenerator[Json, None]:
         """Call a method that is an async generator, and yield its values:
@@ -71,7 +67,7 @@ class ActorRef:
         loop ends it; wrap the generator in `contextlib.aclosing` to end it at once. timeout: seconds for all values.
         Raises the same errors as `invoke`.
         """
-        return self._caller.stream(self.reference, method, args, timeout=_limit(timeout))
+        return self._caller.stream(self.reference, method, args, timeout=limit_of(timeout))
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, ActorRef):
@@ -112,7 +108,7 @@ class ActorAccess:
             if timeout is not None:
                 raise TypeError(f"give the time limit to the call: actor({actor!r}).invoke(…, timeout={timeout})")
             return ActorRef(self._way(), AddressableReference.of(actor, key))
-        return proxy_to(actor, key, self._way(), _limit(timeout))
+        return proxy_to(actor, key, self._way(), limit_of(timeout))
 
     async def transact(
         self,
@@ -137,7 +133,7 @@ class ActorAccess:
         if not callable(function):  # such as a coroutine, which could run only once
             raise TypeError("transact takes a function and its arguments, as in transact(transfer, 'alice', 'bob')")
         name = None if id is None else transaction_id(id)
-        return await self._way().run_transaction(function, args, id=name, timeout=_limit(timeout))
+        return await self._way().run_transaction(function, args, id=name, timeout=limit_of(timeout))
 
     async def outcome(self, id: str | UUID | int) -> Outcome:
         """Return how a transaction ended. If it has not committed by now, it never will, but its id may run again."""

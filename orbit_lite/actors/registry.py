@@ -12,12 +12,13 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from types import FunctionType
-from typing import Any, TypedDict, TypeVar, Unpack
+from typing import Any, TypedDict, TypeVar, Unpack, cast
 
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.held import PREPARE, prepare_method
 from orbit_lite.actors.methods import Method, refusal
 from orbit_lite.actors.state import StateType, Upgrade, state_type
+from orbit_lite.config import Duration
 from orbit_lite.errors import ConfigurationError, ParseError, Status, quote
 from orbit_lite.model import AddressableReference, Int32Key, Int64Key, KeyKind
 
@@ -34,8 +35,8 @@ class ActorOptions(TypedDict, total=False):
     """Settings of one actor type, which override the node's; see ActorConfig."""
 
     mailbox_size: int
-    idle_timeout: float | None
-    invocation_timeout: float
+    idle_timeout: Duration | None
+    invocation_timeout: Duration
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,11 +124,11 @@ class ActorType:
 
     def idle_timeout(self, config: ActorConfig) -> float | None:
         """Return the seconds without calls after which an actor is deactivated; None = never."""
-        return self.options.get("idle_timeout", config.idle_timeout)
+        return cast("float | None", self.options.get("idle_timeout", config.idle_timeout))  # `actor` has read it
 
     def invocation_timeout(self, config: ActorConfig) -> float:
         """Return the seconds that a call may take."""
-        return self.options.get("invocation_timeout", config.invocation_timeout)
+        return cast(float, self.options.get("invocation_timeout", config.invocation_timeout))
 
 
 def actor(
@@ -156,7 +157,7 @@ def actor(
     Instances get the attribute `context` (ActorContext) before `on_activate` is awaited.
     Raises ConfigurationError for a class that cannot work.
     """
-    config = ActorConfig(**options)
+    config = ActorConfig(**cast(Any, options))
     read = ActorOptions(**{option: getattr(config, option) for option in options})  # type: ignore[typeddict-item]
     if not name or ":" in name:
         raise ConfigurationError(f"actor type {name!r}: must be a name without ':'")

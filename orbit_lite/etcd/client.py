@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from dataclasses import replace
 from typing import Self, SupportsInt
 
+from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, OrbitError, quote
 from orbit_lite.etcd import methods
 from orbit_lite.etcd.credentials import CertificateFiles
@@ -49,8 +50,9 @@ class Etcd:
         user: str | None = None,
         password: str | None = None,
         ssl: TlsLike | None = None,
-        timeout: float = 10.0,
+        timeout: Duration = 10.0,
     ) -> None:
+        timeout = seconds_of(timeout, "timeout")
         config = url if isinstance(url, EtcdConfig) else EtcdConfig.parse(url)
         config = replace(config, user=user or config.user)
         if password:
@@ -69,13 +71,14 @@ class Etcd:
     # ------------------------------------------------------------ reading
 
     async def get(
-        self, key: str | bytes, *, revision: int = 0, stale: bool = False, timeout: float | None = None
+        self, key: str | bytes, *, revision: int = 0, stale: bool = False, timeout: Duration | None = None
     ) -> KeyValue | None:
         """Return a key with its value, or None if it does not exist. The read is linearizable.
 
         revision: read the past; raises Compacted if etcd no longer has it.
         stale: let the member answer from its own copy, which works without a quorum and may be out of date.
         """
+        timeout = limit_of(timeout)
         request = pb.RangeRequest(to_bytes(key), revision=revision, serializable=stale)
         response = await self._failover.call(methods.RANGE, request, timeout, needs_leader=not stale)
         return key_value(response.kvs[0]) if response.kvs else None
@@ -90,7 +93,7 @@ class Etcd:
         keys_only: bool = False,
         revision: int = 0,
         stale: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Snapshot:
         """Return the keys that begin with `prefix`, sorted, and all as they were at one revision.
 
@@ -99,6 +102,7 @@ class Etcd:
         keys_only: leave the values empty. revision, stale: see `get`.
         timeout: for each of the requests that a large range takes.
         """
+        timeout = limit_of(timeout)
         if limit < 0:
             raise ValueError(f"limit={limit}: must not be negative")
         start, end = key_range(prefix, prefix=True)
@@ -109,37 +113,41 @@ class Etcd:
         )
         return await read_range(self._failover, request, timeout)
 
-    async def count(self, prefix: str | bytes, *, timeout: float | None = None) -> int:
+    async def count(self, prefix: str | bytes, *, timeout: Duration | None = None) -> int:
         """Return the number of keys that begin with `prefix`."""
+        timeout = limit_of(timeout)
         request = pb.RangeRequest(*key_range(prefix, prefix=True), count_only=True)
         return (await self._failover.call(methods.RANGE, request, timeout)).count
 
     # ------------------------------------------------------------ writing
 
     async def put(
-        self, key: str | bytes, value: str | bytes, *, lease: SupportsInt = 0, timeout: float | None = None
+        self, key: str | bytes, value: str | bytes, *, lease: SupportsInt = 0, timeout: Duration | None = None
     ) -> int:
         """Set a key, and return the new revision.
 
         lease: a `Lease` or its id, with which the key expires. Raises LeaseExpired if it has ended.
         """
+        timeout = limit_of(timeout)
         request = pb.PutRequest(to_bytes(key), to_bytes(value), int(lease))
         return await self._failover.call(methods.PUT, request, timeout)
 
     async def create(
-        self, key: str | bytes, value: str | bytes, *, lease: SupportsInt = 0, timeout: float | None = None
+        self, key: str | bytes, value: str | bytes, *, lease: SupportsInt = 0, timeout: Duration | None = None
     ) -> int | None:
         """Set a key unless it exists. Return the new revision, or None if it exists."""
+        timeout = limit_of(timeout)
         result = await self.txn(Key(key).version == 0, then=[Put(key, value, lease=lease)], timeout=timeout)
         return result.revision if result else None
 
     async def update(
-        self, key: str | bytes, change: Callable[[bytes | None], str | bytes], *, timeout: float | None = None
+        self, key: str | bytes, change: Callable[[bytes | None], str | bytes], *, timeout: Duration | None = None
     ) -> KeyValue:
         """Replace a value by `change(value)` atomically, and return the key as it is then. The key keeps its lease.
 
         change: gets None for a missing key. It runs again if another client writes the key meanwhile.
         """
+        timeout = limit_of(timeout)
         with deadline_scope(Deadline.after(self._failover.timeout if timeout is None else timeout)):
             kv = await self.get(key, timeout=timeout)
             while True:
@@ -155,8 +163,9 @@ class Etcd:
                     return latest
                 kv = latest
 
-    async def delete(self, key: str | bytes, *, prefix: bool = False, timeout: float | None = None) -> int:
+    async def delete(self, key: str | bytes, *, prefix: bool = False, timeout: Duration | None = None) -> int:
         """Delete a key, or all keys that begin with it. Return how many were deleted."""
+        timeout = limit_of(timeout)
         request = pb.DeleteRangeRequest(*key_range(key, prefix=prefix))
         return (await self._failover.call(methods.DELETE, request, timeout)).deleted
 
@@ -165,12 +174,13 @@ class Etcd:
         *conditions: Condition,
         then: Iterable[Operation] = (),
         otherwise: Iterable[Operation] = (),
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> TxnResult:
         """Run `then` if all conditions hold, else `otherwise`, in one atomic step.
 
         By default etcd allows 128 conditions, and as many operations in each branch.
         """
+        timeout = limit_of(timeout)
         then, otherwise = tuple(then), tuple(otherwise)
         only_reads = all(isinstance(operation, Get) for operation in (*then, *otherwise))
         method = methods.IDEMPOTENT_TXN if only_reads else methods.TXN
@@ -179,25 +189,29 @@ class Etcd:
 
     # ------------------------------------------------------------ leases and locks
 
-    async def grant(self, ttl: float, *, timeout: float | None = None) -> Lease:
+    async def grant(self, ttl: Duration, *, timeout: Duration | None = None) -> Lease:
         """Return a lease that expires after `ttl` seconds, rounded up, unless you renew it."""
+        ttl = seconds_of(ttl, "ttl")
+        timeout = limit_of(timeout)
         return await grant(self._failover, ttl, timeout)
 
-    def lease(self, ttl: float = 10.0) -> AbstractAsyncContextManager[Lease]:
+    def lease(self, ttl: Duration = 10.0) -> AbstractAsyncContextManager[Lease]:
         """Hold a lease for an `async with` block: grant it, keep it alive, and revoke it in the end.
 
         If the lease is lost, the block is cancelled and raises LeaseExpired.
         """
+        ttl = seconds_of(ttl, "ttl")
         return hold(self._failover, ttl)
 
     @asynccontextmanager
-    async def lock(self, name: str, *, ttl: float = 10.0) -> AsyncIterator[Lock]:
+    async def lock(self, name: str, *, ttl: Duration = 10.0) -> AsyncIterator[Lock]:
         """Wait for a lock, and hold it for an `async with` block. Contenders get it in the order in which they came.
 
         name: the lock uses the keys below `NAME/`. Keep other keys and locks out of there.
         ttl: seconds after which the lock of a dead holder passes on. A block whose lease is lost ends as in `lease`.
         A process that stalls notices that too late, so guard its writes by `Lock.is_held` or `Lock.revision`.
         """
+        ttl = seconds_of(ttl, "ttl")
         async with self.lease(ttl) as lease:
             yield await acquire(self._failover, name, lease)
 
@@ -229,16 +243,18 @@ class Etcd:
 
     # ------------------------------------------------------------ the cluster
 
-    async def compact(self, revision: int, *, timeout: float | None = None) -> None:
+    async def compact(self, revision: int, *, timeout: Duration | None = None) -> None:
         """Discard the history of all keys before `revision`. Does nothing if that has happened already."""
+        timeout = limit_of(timeout)
         with suppress(Compacted):
             await self._failover.call(methods.COMPACT, pb.CompactionRequest(revision, physical=True), timeout)
 
-    async def status(self, *, timeout: float = 2.0) -> list[MemberStatus]:
+    async def status(self, *, timeout: Duration = 2.0) -> list[MemberStatus]:
         """Ask each endpoint about itself. If an endpoint does not answer, its `problems` say why.
 
         Recent versions of etcd tell the other fields only to root.
         """
+        timeout = seconds_of(timeout, "timeout")
         members = await asyncio.gather(*(self._status(channel, timeout) for channel in self._failover.channels))
         first = next((member for member in members if member.cluster_id), members[0])
         apart = f"it belongs to another cluster than {first.endpoint}"

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from contextvars import Context
 
+from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import Executed, LeaseExpired, OrbitError
 from orbit_lite.etcd.failover import BACKOFF, Failover
 from orbit_lite.etcd.methods import GRANT, RENEW, REVOKE, Method
@@ -43,8 +44,9 @@ class Lease:
         """Seconds until `expires_at`, or 0."""
         return max(0.0, self.expires_at - asyncio.get_running_loop().time())
 
-    async def renew(self, *, timeout: float | None = None) -> None:
+    async def renew(self, *, timeout: Duration | None = None) -> None:
         """Renew the lease once. Raises LeaseExpired if etcd no longer has it."""
+        timeout = limit_of(timeout)
         renewed, sent = await _timed(self._failover, RENEW, pb.LeaseRequest(self.id), timeout)
         if renewed.ttl <= 0:
             self.expires_at = -math.inf
@@ -73,8 +75,9 @@ class Lease:
                     raise
                 failure = failure or error
 
-    async def revoke(self, *, timeout: float | None = None) -> None:
+    async def revoke(self, *, timeout: Duration | None = None) -> None:
         """End the lease now, which deletes its keys. Does nothing if it has ended."""
+        timeout = limit_of(timeout)
         self.expires_at = -math.inf
         with suppress(LeaseExpired):
             await self._failover.call(REVOKE, pb.LeaseRequest(self.id), timeout)

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
 from orbit_lite.actors.transactions._scope import scope_of
 from orbit_lite.actors.transactions.driver import LocalRun
-from orbit_lite.config import suggestion
+from orbit_lite.config import Duration, limit_of, seconds_of, suggestion
 from orbit_lite.errors import ConfigurationError, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.model.shards import shard_tags
@@ -286,22 +286,24 @@ class OrbitNode(ActorAccess):
         """Admit a node that announces itself. Raises OrbitError when it cannot be a member."""
         await self._cluster.membership.take_in(announcement, host=host)
 
-    async def invite(self, role: str = "voter", *, seconds: float = 86_400.0, once: bool = False) -> str:
+    async def invite(self, role: str = "voter", *, seconds: Duration = 86_400.0, once: bool = False) -> str:
         """Return a string that lets another machine join: `OrbitNode(join=[text])`, or `--join` of `serve`.
 
         role: voter, node, client or operator. seconds: how long it is valid. once: for one machine only. Raises
         ConfigurationError if the cluster has no certificates, and so needs no invitation.
         """
+        seconds = seconds_of(seconds, "seconds")
         if self._certification is None:
             raise ConfigurationError("this cluster has no certificates: join by the address of a node alone")
         token = await self._certification.invite(role, seconds, once=once)
         return f"{token.text}@{self._url.partition('://')[2]}"
 
-    async def wait_for_members(self, count: int, timeout: float = 30.0) -> None:
+    async def wait_for_members(self, count: int, timeout: Duration = 30.0) -> None:
         """Return when this node knows at least `count` ACTIVE members, itself included.
 
         Raises TimeoutError after `timeout` seconds; the message says how many were there.
         """
+        timeout = seconds_of(timeout, "timeout")
         there = 0
         try:
             async with asyncio.timeout(timeout):
@@ -387,12 +389,13 @@ class OrbitNode(ActorAccess):
 
     # ------------------------------------------------------------ drain and stop
 
-    async def drain(self, timeout: float | None = None, *, asked_by_call: bool = False) -> DrainReport:
+    async def drain(self, timeout: Duration | None = None, *, asked_by_call: bool = False) -> DrainReport:
         """Take no new work and finish running work; see `Parts`. A second call waits for the first to finish.
 
         timeout: seconds; None = the configured value. asked_by_call: an RPC of this node calls this, and must not wait
         for itself. The server then keeps running until `stop`.
         """
+        timeout = limit_of(timeout)
         if self.state not in (NodeState.ACTIVE, NodeState.DRAINING):
             return DrainReport()
         if self._draining is None:

@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
+from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
 from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand
 from orbit_lite.raft.core.errors import NotLeader
@@ -282,7 +283,7 @@ class RaftConsensus:
         seq: int = 0,
         since: int | None = None,
         version: int = 1,
-        timeout: float | None = 30.0,
+        timeout: Duration | None = 30.0,
     ) -> bytes:
         """Replicate a command for the named state machine, and return the result of its `apply`.
 
@@ -300,6 +301,7 @@ class RaftConsensus:
         Raises MachineMissing, ProposalLost (it may have been applied), NotLeader without a leader, ProposalDropped,
         SessionForgotten, StoreFailed, ParseError for a command that is too large.
         """
+        timeout = limit_of(timeout)
         if client and seq < 1:
             raise ConfigurationError(f"seq={seq}: the proposals of a session count from 1")
         check_size(data, client, self.config.max_entry_bytes)
@@ -321,42 +323,48 @@ class RaftConsensus:
             self.metrics.proposals_failed += 1
             raise
 
-    async def read(self, timeout: float | None = 30.0) -> None:
+    async def read(self, timeout: Duration | None = 30.0) -> None:
         """Return once this node has applied everything that was committed when `read` was called (thesis 6.4).
 
         Reads of the state machine are linearizable then. Raises NotLeader when no leader answers in time.
         """
+        timeout = limit_of(timeout)
         await Requests(self._running()).read(_deadline(timeout))
 
     # ------------------------------------------------------------ for operators
 
-    async def transfer_leadership(self, target: NodeId | None = None, *, timeout: float = 10.0) -> NodeId:
+    async def transfer_leadership(self, target: NodeId | None = None, *, timeout: Duration = 10.0) -> NodeId:
         """Hand the leadership to a voter, by default the most up-to-date one, and return the new leader (thesis 3.10).
 
         Raises NotLeader, TransferFailed.
         """
+        timeout = seconds_of(timeout, "timeout")
         return await Operations(self._running()).transfer(target, _deadline(timeout))
 
     async def add_node(
-        self, node_id: NodeId, address: str = "", *, learner: bool = False, timeout: float = 60.0
+        self, node_id: NodeId, address: str = "", *, learner: bool = False, timeout: Duration = 60.0
     ) -> None:
         """Add a node, on the leader: first as a learner, then as a voter once it has caught up (thesis 4.2.1).
 
         address: its endpoint, for all members. learner: keep it a learner. Call this again for a learner that did not
         catch up in time. Raises NotLeader, ChangeRefused.
         """
+        timeout = seconds_of(timeout, "timeout")
         await Operations(self._running()).add(Member(node_id, address, voter=not learner), _deadline(timeout))
 
-    async def promote(self, node_id: NodeId, *, timeout: float = 60.0) -> None:
+    async def promote(self, node_id: NodeId, *, timeout: Duration = 60.0) -> None:
         """Make a learner a voter once it has caught up. Raises NotLeader, ChangeRefused."""
+        timeout = seconds_of(timeout, "timeout")
         await Operations(self._running()).promote(node_id, _deadline(timeout))
 
-    async def move_node(self, node_id: NodeId, address: str, *, timeout: float = 60.0) -> None:
+    async def move_node(self, node_id: NodeId, address: str, *, timeout: Duration = 60.0) -> None:
         """Tell all members the new address of one of them, on the leader. Raises NotLeader, ChangeRefused."""
+        timeout = seconds_of(timeout, "timeout")
         await Operations(self._running()).move(node_id, address, _deadline(timeout))
 
-    async def remove_node(self, node_id: NodeId, *, timeout: float = 60.0) -> None:
+    async def remove_node(self, node_id: NodeId, *, timeout: Duration = 60.0) -> None:
         """Remove a member, on the leader; it may be the leader itself. Raises NotLeader, ChangeRefused."""
+        timeout = seconds_of(timeout, "timeout")
         await Operations(self._running()).remove(node_id, _deadline(timeout))
 
     async def take_snapshot(self) -> SnapshotMeta | None:

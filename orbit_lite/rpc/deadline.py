@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from dataclasses import dataclass
 
+from orbit_lite.config import Duration, seconds_of
+
 __all__ = ["Deadline"]
 
 
@@ -15,8 +17,9 @@ class Deadline:
     at: float
 
     @classmethod
-    def after(cls, timeout: float, *, now: float | None = None) -> Deadline:
+    def after(cls, timeout: Duration, *, now: float | None = None) -> Deadline:
         """Return the deadline `timeout` seconds from now."""
+        timeout = seconds_of(timeout, "timeout")
         return cls((time.monotonic() if now is None else now) + timeout)
 
     @classmethod

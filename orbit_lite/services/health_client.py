@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Any
 
+from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.rpc import Method, NotFound, Unimplemented
 from orbit_lite.services.health import ServingStatus
 from orbit_proto.grpc.health import v1
@@ -32,12 +33,13 @@ class HealthClient:
         self._orbit = shared.HealthServiceStub(channel)
         self._speaks_grpc: bool | None = None
 
-    async def check(self, service: str = "", *, timeout: float | None = None) -> ServingStatus:
+    async def check(self, service: str = "", *, timeout: Duration | None = None) -> ServingStatus:
         """Return the status of a service; SERVICE_UNKNOWN when the peer does not know it.
 
         An Orbit-RS server ignores the name. timeout: seconds; None = the channel's default. Raises OrbitError, which is
         Unimplemented when the peer speaks neither protocol.
         """
+        timeout = limit_of(timeout)
         if self._speaks_grpc is not False:
             try:
                 answer = await self._grpc.check(v1.HealthCheckRequest(service), timeout=timeout)
@@ -54,13 +56,14 @@ class HealthClient:
         orbit_answer = await self._orbit.check(shared.HealthCheckRequest(service), timeout=timeout)
         return _status(orbit_answer.status)
 
-    async def watch(self, service: str = "", *, poll_interval: float = 5.0) -> AsyncGenerator[ServingStatus, None]:
+    async def watch(self, service: str = "", *, poll_interval: Duration = 5.0) -> AsyncGenerator[ServingStatus, None]:
         """Yield the status now and whenever it changes, as long as the peer can be reached.
 
         Some peers have no Watch, and Orbit-RS ends it without an error after one message. We then call Check every
         `poll_interval` seconds instead. Raises OrbitError. Close the generator (`contextlib.aclosing`) when you stop
         early.
         """
+        poll_interval = seconds_of(poll_interval, "poll_interval")
         told = await self.check(service)
         yield told
         try:

@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from orbit_lite.background import report_failure
+from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
 from orbit_lite.model import (
     Abort,
@@ -99,7 +100,7 @@ class TwoPhaseCommit:
     # ------------------------------------------------------------ coordinating
 
     async def commit(
-        self, operations: Sequence[TransactionOperation], *, timeout: float = 30.0, own: CommitOwn | None = None
+        self, operations: Sequence[TransactionOperation], *, timeout: Duration = 30.0, own: CommitOwn | None = None
     ) -> None:
         """Carry out all operations or none, and return when that is decided. Participants may still be working.
 
@@ -111,6 +112,7 @@ class TwoPhaseCommit:
         Raises TransactionAborted: nothing has changed. TransactionInDoubt: the cluster became unreachable during the
         decision; `machine.state` will show the outcome.
         """
+        timeout = seconds_of(timeout, "timeout")
         shares: dict[AddressableReference, tuple[TransactionOperation, ...]] = {}
         for operation in operations:
             shares[operation.target_actor] = (*shares.get(operation.target_actor, ()), operation)

@@ -32,6 +32,7 @@ from collections.abc import (
 from types import MethodType, TracebackType
 from typing import Any, Concatenate, Generic, TypeVar, cast, overload
 
+from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConfigurationError, ConnectError, Executed
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.channel import Channel
@@ -110,7 +111,7 @@ class BlockingChannel:
         self,
         kind: Callable[..., object],
         *,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> BlockingStub:
         """Return a generated stub whose methods block.
@@ -118,6 +119,7 @@ class BlockingChannel:
         Example: `channel.stub(HealthStub).check(HealthCheckRequest(), timeout=2.0)`. timeout (seconds) and metadata
         apply to calls that pass none.
         """
+        timeout = limit_of(timeout)
         return BlockingStub(self, kind(self, timeout=timeout, metadata=metadata))
 
     @overload
@@ -145,7 +147,7 @@ class BlockingChannel:
         method: Callable[..., Any],
         request: object,
         *,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         deadline: object | None = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> object:
@@ -155,6 +157,7 @@ class BlockingChannel:
         a reply stream returns an iterator. A request stream is any iterable. The calling thread iterates it if there is
         one reply, otherwise a new thread does.
         """
+        timeout = limit_of(timeout)
         stub: Any = method.__self__ if isinstance(method, MethodType) else None
         if getattr(stub, "channel", None) is not self:
             raise ConfigurationError(f"{method!r} is no method of a stub that was made on this channel")

@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from orbit_lite.backoff import Backoff, Redial
+from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConnectError, OrbitError, Status
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.credentials import Credentials
@@ -139,7 +140,7 @@ class Channel:
         request_type: type[Q],
         reply_type: type[R],
         *,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         deadline: object | None = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> ClientCall[Q, R]:
@@ -152,6 +153,7 @@ class Channel:
 
         Raises MetadataError (a ValueError) for metadata that cannot be sent.
         """
+        timeout = limit_of(timeout)
         method = method_of(name, cardinality, request_type, reply_type)
         if timeout is None and deadline is None and method.is_unary:
             timeout = self.config.request_timeout
@@ -163,11 +165,12 @@ class Channel:
         request: object,
         reply_type: type[R],
         *,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         deadline: object | None = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> Coroutine[Any, Any, R]:
         """Return the reply of a unary call. Stubs use this. Arguments and errors: see `request`."""
+        timeout = limit_of(timeout)
         if deadline is not None:
             left = Deadline.of(deadline).remaining()
             timeout = left if timeout is None else min(timeout, left)

@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Protocol, Self, TypeVar, cast
 from weakref import WeakSet
 
+from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.credentials import Credentials
@@ -143,7 +144,7 @@ class ConnectionPool:
         attempt: Callable[[PooledChannel], Awaitable[T]],
         *,
         method: str = "",
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         idempotent: bool = False,
     ) -> T:
         """Run `attempt` on the endpoint's channel, and retry it if that is safe and useful, see `retry`.
@@ -153,6 +154,7 @@ class ConnectionPool:
 
         Raises the last attempt's OrbitError with `attempt` set.
         """
+        timeout = limit_of(timeout)
         known, avoid, failures = self._endpoint(endpoint), None, 0
         with deadline_scope(Deadline.after(self.config.request_timeout if timeout is None else timeout)):
             while True:

@@ -10,6 +10,7 @@ from functools import partial
 from math import inf
 from typing import Any, TypeVar
 
+from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import Executed, OrbitError, Status
 from orbit_lite.rpc.client.assignment import Slot
 from orbit_lite.rpc.client.call import ClientCall
@@ -88,11 +89,12 @@ class PooledChannel:
         request_type: type[Q],
         reply_type: type[R],
         *,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         deadline: object | None = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> ClientCall[Q, R]:
         """Return a call, see `Channel.request`. It has a connection from when it is sent until the caller leaves it."""
+        timeout = limit_of(timeout)
         method = method_of(name, cardinality, request_type, reply_type)
         if timeout is None and deadline is None and method.is_unary:
             timeout = self._endpoint.config.request_timeout
@@ -108,11 +110,12 @@ class PooledChannel:
         request: object,
         reply_type: type[R],
         *,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         deadline: object | None = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> Coroutine[Any, Any, R]:
         """Return the reply of a unary call, see `Channel.unary_unary`."""
+        timeout = limit_of(timeout)
         if deadline is not None:
             left = Deadline.of(deadline).remaining()
             timeout = left if timeout is None else min(timeout, left)

@@ -20,6 +20,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any
 
+from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConfigurationError, DrainingError, Status
 from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ErrorCode
@@ -255,8 +256,9 @@ class Server:
         if self._connections and not self._closing:
             self._look = loop.call_later(self._upkeep.interval, self._look_again)
 
-    def drop(self, is_refused: Callable[[Peer], bool], grace: float = CLOSE_GRACE) -> None:
+    def drop(self, is_refused: Callable[[Peer], bool], grace: Duration = CLOSE_GRACE) -> None:
         """Take no more calls on the connections of some peers. Their running calls end within `grace` seconds."""
+        grace = seconds_of(grace, "grace")
         loop = asyncio.get_running_loop()
         for connection in list(self._connections):
             if is_refused(connection.peer):
@@ -436,12 +438,13 @@ class Server:
 
     # ---------------------------------------------------------------- stopping
 
-    async def drain(self, grace: float) -> DrainResult:
+    async def drain(self, grace: Duration) -> DrainResult:
         """Accept no new calls, let the running ones finish for `grace` seconds, then cancel the rest.
 
         GOAWAY tells clients to go elsewhere. Calls that still arrive get UNAVAILABLE "draining", marked as not
         executed. Connections stay open until `close`.
         """
+        grace = seconds_of(grace, "grace")
         self._draining = True
         self._listeners.stop()
         for connection in list(self._connections):

@@ -12,6 +12,7 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from orbit_lite.config import Duration, seconds_of
 from orbit_lite.converters import (
     AppendEntriesRequestConverter,
     AppendEntriesResponseConverter,
@@ -68,12 +69,14 @@ class GrpcRaftTransport:
         self,
         node_id: NodeId,
         node_addresses: Mapping[NodeId, str],
-        connect_timeout: float = 5.0,
-        request_timeout: float = 10.0,
+        connect_timeout: Duration = 5.0,
+        request_timeout: Duration = 10.0,
         *,
         require_identity: bool = True,
         pool: ConnectionPool | None = None,
     ) -> None:
+        connect_timeout = seconds_of(connect_timeout, "connect_timeout")
+        request_timeout = seconds_of(request_timeout, "request_timeout")
         self.node_id = node_id
         self.pool = pool or ConnectionPool()
         self._owns_pool = pool is None

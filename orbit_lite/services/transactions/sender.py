@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Self, TypeVar
 
+from orbit_lite.config import Duration, limit_of
 from orbit_lite.converters import NodeIdConverter, TransactionMessageConverter, TransactionTargetConverter
 from orbit_lite.converters.keys import ReferenceTextConverter
 from orbit_lite.errors import Executed, OrbitError, TimeoutError, from_description
@@ -118,7 +119,7 @@ class GrpcTransactionMessageSender:
         message: TransactionMessage,
         *,
         node: NodeId | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Deliver to one actor. node: where to send it; None: to the node where the actor lives.
 
@@ -128,6 +129,7 @@ class GrpcTransactionMessageSender:
         ("Transaction message failed: …"), or NetworkError and TimeoutError, whose `executed` says if the message may
         have been handled.
         """
+        timeout = limit_of(timeout)
         limit = self.config.request_timeout if timeout is None else timeout
         with deadline_scope(Deadline.after(limit)):
             if node is None:
@@ -149,9 +151,10 @@ class GrpcTransactionMessageSender:
             await self._pool.call(endpoint, attempt, method=SEND, timeout=limit, idempotent=True)
 
     async def broadcast_message(
-        self, targets: Sequence[AddressableReference], message: TransactionMessage, *, timeout: float | None = None
+        self, targets: Sequence[AddressableReference], message: TransactionMessage, *, timeout: Duration | None = None
     ) -> BroadcastResult:
         """Deliver to many actors, one request per node. Failures are in the result, and are not raised."""
+        timeout = limit_of(timeout)
         limit = self.config.request_timeout if timeout is None else timeout
         deliveries: dict[AddressableReference, Delivery] = {}
         with deadline_scope(Deadline.after(limit)):

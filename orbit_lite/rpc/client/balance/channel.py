@@ -8,6 +8,7 @@ from time import monotonic
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.client.balance.call import BalancedCall
 from orbit_lite.rpc.client.balance.course import Course, Plan
@@ -74,11 +75,12 @@ class BalancedChannel:
         request_type: type[Q],
         reply_type: type[R],
         *,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         deadline: object | None = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> BalancedCall[Q, R]:
         """Return a call, see `Channel.request`. The service config's timeout applies as well."""
+        timeout = limit_of(timeout)
         method = method_of(name, cardinality, request_type, reply_type)
         return BalancedCall(self._course(name, timeout, deadline, metadata, is_unary=method.is_unary), method)
 
@@ -88,11 +90,12 @@ class BalancedChannel:
         request: object,
         reply_type: type[R],
         *,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         deadline: object | None = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> Coroutine[Any, Any, R]:
         """Return the reply of a unary call, see `Channel.unary_unary`."""
+        timeout = limit_of(timeout)
         course = self._course(name, timeout, deadline, metadata, is_unary=True)
         return course.unary(
             lambda one: one.unary_unary(name, request, reply_type, timeout=course.timeout, metadata=course.metadata)
