@@ -282,6 +282,17 @@ NUMBERS = itertools.count()
 LIMITS = {"day": 5}
 
 
+class Lazy:
+    name = "a"
+
+    @property
+    def __class__(self):
+        raise RuntimeError("outside of a request")
+
+
+REQUEST = Lazy()
+
+
 @dataclass
 class Token:
     value: UUID = field(default_factory=uuid4)
@@ -311,6 +322,7 @@ class Stamped:
         holder(int, lambda: int(clock.time()) // 10**9),
         holder(str, lambda: random.choice(["a"])),
         holder(int, lambda: next(NUMBERS)),
+        holder(str, lambda: REQUEST.name),
         make_dataclass("Imported", [("value", UUID, uuid4())]),
     ],
 )

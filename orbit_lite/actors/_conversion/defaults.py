@@ -32,12 +32,19 @@ _COMPUTING = ("copy", "dataclasses", "math", "re")
 
 def is_constant(thing: object) -> bool:
     """Return whether a value, or what a function or class makes, is certainly the same in every run."""
-    return _Search().is_constant(thing)
+    return _search([thing], None)
 
 
 def has_constant_hooks(cls: type) -> bool:
     """Return whether the class's constructor and validators certainly do the same in every run."""
-    return _Search().all(hooks_of(cls), cls)
+    return _search(hooks_of(cls), cls)
+
+
+def _search(things: Iterable[object], owner: type | None) -> bool:
+    try:
+        return _Search().all(things, owner)
+    except Exception:  # noqa: BLE001  # a lazy proxy, as web frameworks have them, may raise when anyone looks at it
+        return False
 
 
 class _Search:

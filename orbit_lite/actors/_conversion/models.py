@@ -238,8 +238,10 @@ def _by_pydantic(annotation: Any, config: dict[str, Any] | None) -> Converter:
 
 
 def of_special(cls: Any, builder: Builder) -> Converter | None:
-    """Return the converter of a type that pydantic itself would write with a loss: a secret as stars, a time without
-    its zone. None for its other types."""
+    """Return the converter of one of pydantic's own types; None: pydantic can write it without a loss.
+
+    It would write a secret as stars, and a time without its zone.
+    """
     if cls.__name__.endswith(("Datetime", "Date")):  # such as AwareDatetime; the model checks the condition
         return builder.build(date if cls.__name__.endswith("Date") else datetime)
     if cls.__name__ not in ("SecretStr", "SecretBytes"):
