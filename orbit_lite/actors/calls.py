@@ -15,6 +15,7 @@ import math
 import secrets
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
+from hashlib import sha256
 from typing import Any, Final
 from zlib import crc32
 
@@ -22,6 +23,7 @@ from orbit_lite.actors.mailbox import Call
 from orbit_lite.actors.registry import refusal
 from orbit_lite.errors import DrainingError, Executed, OrbitError, Status, TimeoutError, quote
 from orbit_lite.model import AddressableReference, Attempt, Json, JsonText, NodeId
+from orbit_lite.model._limits import LONGEST_CALL_ID
 
 __all__ = ["RUNNING", "SEEKING", "ActorCall", "Stage", "call_ids", "current_call"]
 
@@ -124,6 +126,8 @@ class ActorCall(Call):
             counts = self.caller._nested = self.caller._nested or Counter()
             counts[target] += 1
             self.id = f"{origin}.{target:x}-{counts[target]}"
+            if len(self.id) > LONGEST_CALL_ID:  # other nodes would refuse it. Its first character tells its kind.
+                self.id = f"{origin[0]}#{sha256(self.id.encode()).hexdigest()}"
             if self.caller.attempt is not Attempt.FIRST:
                 self.attempt = Attempt.AGAIN
         return self.id

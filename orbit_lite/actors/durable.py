@@ -17,7 +17,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, AddressableReference, Change, LaterCall, Life
+from orbit_lite.model._limits import schedule_problem
 
 __all__ = ["DurableLife"]
 
@@ -27,7 +29,7 @@ _NOTHING: Mapping[str, str] = {}
 class DurableLife:
     """claimed: what the claim returned. state: the same state as the actor's class writes it today."""
 
-    __slots__ = ("_kept", "_later", "_repeated", "actor", "epoch", "saved", "state", "version")
+    __slots__ = ("_kept", "_later", "_repeated", "_totals", "actor", "epoch", "saved", "state", "version")
 
     def __init__(self, actor: AddressableReference, claimed: Life, state: bytes, *, now: float) -> None:
         self.actor = actor
@@ -40,6 +42,7 @@ class DurableLife:
         self.saved: bytes | None = state
         #: What the calls since the last accepted change have recorded, and the names of calls that they have cancelled.
         self._later: list[LaterCall | str] = []
+        self._totals = [(0, 0)]  # for each length of that list: its calls, and the bytes of their arguments
         self._kept = 0  # this many are from successful calls
         self._repeated = {call: (now, answer) for call, answer in claimed.repeated.items()}
 
@@ -49,7 +52,17 @@ class DurableLife:
         return self.state != self.saved or bool(self._later)
 
     def record(self, call: LaterCall | str) -> None:
-        """Record a call, or cancel the recorded call of this name, if the running method succeeds."""
+        """Record a call, or cancel the recorded call of this name, if the running method succeeds.
+
+        Raises InvocationFailed past the limits for one change.
+        """
+        del self._totals[len(self._later) + 1 :]
+        calls, size = self._totals[-1]
+        if not isinstance(call, str):
+            calls, size = calls + 1, size + len(call.arguments.encode())
+            if problem := schedule_problem(calls, size):
+                raise InvocationFailed.because(problem)
+        self._totals.append((calls, size))
         self._later.append(call)
 
     def new_name(self) -> str:

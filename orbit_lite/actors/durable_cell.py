@@ -356,6 +356,8 @@ class DurableCell(Cell):
         if turn.is_read_only:
             return
         if turn.call.transaction is not None:
+            if result is not _NO_VALUE and (state != life.state or life.has_recorded()):
+                self._result(turn.call, result, render_json)  # a result that cannot be sent undoes the call
             life.keep(state)  # the transaction commits it
         elif state != life.state or life.has_recorded() or (call and call.id and (call.attempt or call.has_counted)):
             answer = "" if result is _NO_VALUE else self._result(turn.call, result, render_json)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
-from orbit_lite.model.records import ChangeSet, LaterCall
+from orbit_lite.model.records import ChangeSet
 
 #: Bytes of an actor's state. Each change writes all of it, and it must fit into an entry of every release's log.
 LARGEST_STATE: Final = 1_000_000
@@ -27,7 +27,7 @@ MOST_ACTORS: Final = 100_000
 LARGEST_TRANSACTION: Final = 32 << 20
 #: Calls that one method or transaction schedules. PostgreSQL's sequence `call_numbers` has 131,072 numbers for them.
 MOST_SCHEDULED: Final = 100_000
-#: Bytes of the arguments of the calls that one method schedules. Each must fit into a message when it is due.
+#: Bytes of the arguments of the calls that an actor schedules at once. Each must fit into a message when it is due.
 LARGEST_SCHEDULED: Final = 8 << 20
 #: Bytes of an entry, for stores without `max_entry_bytes`. A call's result is kept for retries if it fits into one.
 LARGEST_ENTRY: Final = 3 << 19
@@ -38,10 +38,10 @@ def outcome_problem(result: str) -> str:
     return _past(_bytes([result]), LARGEST_OUTCOME, "bytes in the result of a transaction with an id")
 
 
-def schedule_problem(calls: Sequence[LaterCall]) -> str:
-    """Return why one method cannot schedule these calls, or an empty text."""
-    return _past(len(calls), MOST_SCHEDULED, "calls scheduled at once") or _past(
-        _bytes(call.arguments for call in calls), LARGEST_SCHEDULED, "bytes of arguments in calls scheduled at once"
+def schedule_problem(calls: int, size: int) -> str:
+    """Return why an actor cannot schedule so many calls with so many bytes of arguments at once, or an empty text."""
+    return _past(calls, MOST_SCHEDULED, "calls scheduled at once") or _past(
+        size, LARGEST_SCHEDULED, "bytes of arguments in calls scheduled at once"
     )
 
 

@@ -77,6 +77,7 @@ nav:
       - Command line: reference/cli.md
       - Configuration: reference/configuration.md
       - Errors: reference/errors.md
+      - Limits: reference/limits.md
       - Metrics: reference/metrics.md
       - gRPC services: reference/services.md
       - Keys in etcd: reference/etcd-keys.md

@@ -14,6 +14,7 @@ from dataclasses import replace
 
 from orbit_lite.errors import InternalError, TransactionAborted, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Held, NodeId, Outcome, TransactionContext
+from orbit_lite.model._limits import transaction_problem
 from orbit_lite.model.records import NestedTransaction
 
 __all__ = ["CANCELLED", "Coordinator", "Signal", "State"]
@@ -178,10 +179,14 @@ class Coordinator:
         if self._open_calls:
             self.spoil(f"its function returned before {self._open_calls} of its calls had: await all of them")
             raise self.refusal()
-        self._advance(Signal.PROPOSE)
         changes = tuple(held.change for held in self._held.values() if held.change is not None)
         nested = tuple(inner for inner in self.nested.values() if inner.id != self.attempt.id)
-        return ChangeSet(changes, self.attempt.id, result, self.attempt.begun, nested)
+        proposal = ChangeSet(changes, self.attempt.id, result, self.attempt.begun, nested)
+        if problem := transaction_problem(proposal):
+            self.spoil(f"{problem}: split it")
+            raise self.refusal()
+        self._advance(Signal.PROPOSE)
+        return proposal
 
     def give_up(self) -> bool:
         """End the attempt without a commit. Return whether its homes must be told to roll back."""

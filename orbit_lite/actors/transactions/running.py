@@ -17,6 +17,7 @@ from orbit_lite.actors.transactions._scope import Joined, Scope, current_scope
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError, StateUnavailable, TransactionAborted, TransactionInDoubt
 from orbit_lite.model import Outcome
+from orbit_lite.model._limits import outcome_problem
 
 __all__ = ["Run", "run_nested", "run_transaction"]
 
@@ -235,7 +236,10 @@ def _form_in(module: str, annotation: Any) -> Form | None:
 
 
 def _write(result: object, form: Form | None) -> str:
-    return render_json(result if form is None else form.dump(result, _RESULT), _RESULT)
+    written = render_json(result if form is None else form.dump(result, _RESULT), _RESULT)
+    if problem := outcome_problem(written):
+        raise TransactionAborted(problem)
+    return written
 
 
 def _read(text: str, form: Form | None) -> Any:

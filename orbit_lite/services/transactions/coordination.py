@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import Protocol
 
 from orbit_lite.converters.actors import read_call
@@ -114,6 +115,16 @@ class _Client:
         return run
 
 
+@contextmanager
+def _telling_aborts() -> Iterator[None]:
+    """Let the caller know that an abort has changed nothing: by its status alone, the request may have taken effect."""
+    try:
+        yield
+    except TransactionAborted as error:
+        for_caller(error)
+        raise
+
+
 class TransactionsService(ClosingService, lite.TransactionsBase):
     """Dispatches client requests to the node's transactions."""
 
@@ -175,7 +186,8 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         state = fields(begin_request)
         if (client := self._clients.get(uint64(state, "client"))) is None:
             raise ClusterError("the node has lost the client meanwhile", retryable=True)
-        run = await self._begin(client, text(state, "id", MAX_ID), state, is_named=True, first=begin_request.first)
+        with _telling_aborts():
+            run = await self._begin(client, text(state, "id", MAX_ID), state, is_named=True, first=begin_request.first)
         if isinstance(run, Outcome):
             return OutcomeConverter.to_proto(run)
         return lite.TransactionOutcome(begun=run.attempt.begun)
@@ -238,12 +250,13 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
     async def nest(self, nest_request: lite.NestRequest) -> lite.TransactionOutcome:
         """Begin or end a nested transaction within an attempt of a client, or of an actor on another node."""
         state = fields(nest_request)
-        if uint64(state, "client"):
-            run = self._client(state).find(uint64(state, "number"))
-        else:
-            check_node(current_call())
-            run = self._transactions.find(required(state, "transaction", TransactionContextConverter.from_proto))
-        return OutcomeConverter.to_proto(await run.nest(text(state, "id", MAX_ID), text(state, "result") or None))
+        with _telling_aborts():
+            if uint64(state, "client"):
+                run = self._client(state).find(uint64(state, "number"))
+            else:
+                check_node(current_call())
+                run = self._transactions.find(required(state, "transaction", TransactionContextConverter.from_proto))
+            return OutcomeConverter.to_proto(await run.nest(text(state, "id", MAX_ID), text(state, "result") or None))
 
     async def _end(self, client: _Client, number: int) -> None:
         """Forget an attempt, and roll it back if it is still open."""
@@ -254,23 +267,25 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
     async def commit(self, commit_request: lite.CommitRequest) -> lite.TransactionOutcome:
         """Commit what an attempt has done."""
         state = fields(commit_request)
-        client, number = self._client(state), uint64(state, "number")
-        try:
-            return OutcomeConverter.to_proto(await client.find(number).commit(text(state, "result")))
-        finally:
-            await self._end(client, number)
+        with _telling_aborts():
+            client, number = self._client(state), uint64(state, "number")
+            try:
+                return OutcomeConverter.to_proto(await client.find(number).commit(text(state, "result")))
+            finally:
+                await self._end(client, number)
 
     async def roll_back(self, roll_back_request: lite.RollBackRequest) -> lite.RollBackResponse:
         """Undo what an attempt has done."""
         state = fields(roll_back_request)
-        client, number = self._client(state), uint64(state, "number")
-        if (run := client.runs.get(number)) is None:  # its first request may still be on its way
-            client.forbid(number)
-        else:
-            try:
-                await run.roll_back()
-            finally:
-                await self._end(client, number)
+        with _telling_aborts():
+            client, number = self._client(state), uint64(state, "number")
+            if (run := client.runs.get(number)) is None:  # its first request may still be on its way
+                client.forbid(number)
+            else:
+                try:
+                    await run.roll_back()
+                finally:
+                    await self._end(client, number)
         return lite.RollBackResponse()
 
     async def settle(self, settle_request: lite.SettleRequest) -> lite.TransactionOutcome:
