@@ -25,6 +25,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from orbit_lite.errors import ConfigurationError
+from orbit_lite.model._formats import check_format
 from orbit_lite.records.state import Answer, Head, Recent, Record, Result, StoredCall
 from orbit_lite.storage.files import sync
 from orbit_proto.orbit import lite
@@ -338,8 +339,7 @@ def _read_head(connection: sqlite3.Connection, schema: str) -> tuple[Head, str]:
     [(version,)] = connection.execute(f"PRAGMA {schema}.user_version").fetchall()
     if application != _APPLICATION:
         raise Damaged(f"it holds no records of actors (application id {application:#x})")
-    if version > _VERSION:
-        raise ConfigurationError(f"its format is {version}, and this program knows up to {_VERSION}: use a newer one")
+    check_format("the file with the records of actors", max(version, 1), _VERSION)
     statements = connection.execute(f"SELECT sql FROM {schema}.sqlite_master WHERE sql IS NOT NULL").fetchall()  # noqa: S608
     rows = connection.execute(f"SELECT body, checksum FROM {schema}.head").fetchall()  # noqa: S608
     if {sql for (sql,) in statements} != set(_SCHEMA) or len(rows) != 1 or crc32(rows[0][0].encode()) != rows[0][1]:

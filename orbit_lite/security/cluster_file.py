@@ -28,10 +28,13 @@ from typing import Final
 from orbit_lite._text import decode, trim, wide_encoding
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError
 from orbit_lite.model import Identity
+from orbit_lite.model._formats import check_format
 from orbit_lite.storage.files import make_directory, replacing
 
 __all__ = ["ClusterFile", "blocks", "check_pem", "header", "read_private", "write_private"]
 
+#: The version of the file. Later ones say theirs in a line `format`, below `identity`.
+_FORMAT: Final = 1
 #: Larger than any key, certificates of two CAs and the endpoints of many nodes.
 _MOST_BYTES: Final = 256 * 1024
 
@@ -78,6 +81,8 @@ class ClusterFile:
     def parse(cls, text: str) -> ClusterFile:
         """Read the text of a file. Raises ConfigurationError, which never quotes the text."""
         head = header(text)
+        if re.fullmatch(r"[1-9][0-9]{0,8}", version := head.get("format", "")):
+            check_format("this cluster file", int(version), _FORMAT)
         keys, chain, roots = (blocks(text, kind) for kind in ("PRIVATE KEY", "CERTIFICATE", "TRUSTED CERTIFICATE"))
         try:
             if len(keys) != 1 or not chain or not roots:

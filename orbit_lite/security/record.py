@@ -14,6 +14,7 @@ from typing import Final
 
 from orbit_lite.errors import OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
+from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_json
 from orbit_lite.security.entries import Enrol, Entry, Invite, Issue, Revoke, Trust, Withdraw, decode
 from orbit_lite.security.tokens import fingerprint
@@ -224,10 +225,9 @@ class SecurityRecord:
         return json.dumps(document).encode()
 
     def restore(self, data: bytes) -> None:
-        """Replace the whole state. Raises ParseError for a snapshot of another format."""
+        """Replace the whole state. Raises ParseError for a snapshot of a newer format."""
         document = parse_json(data)
-        if document["format"] != _FORMAT:
-            raise ParseError(f"a snapshot of certificates has format {document['format']}, expected {_FORMAT}")
+        check_format("the snapshot of the certificates", document["format"], _FORMAT, ParseError)
         self._clear()
         for root, expires in document["authorities"]:
             self._authorities[fingerprint(root)] = Trust(root, expires)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -25,6 +26,7 @@ from typing import IO, BinaryIO, Final, TypeAlias
 
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import LogEntry, NodeId
+from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_json
 from orbit_lite.raft import (
     Configuration,
@@ -59,7 +61,9 @@ __all__ = [
     "states_for_backup",
 ]
 
-_MAGIC: Final = b"orbit-lite raft backup 1\n"
+_VERSION: Final = 1
+_MAGIC: Final = b"orbit-lite raft backup %d\n" % _VERSION
+_ANY_MAGIC: Final = re.compile(rb"orbit-lite raft backup ([1-9][0-9]{0,8})\n")
 _LENGTH: Final = struct.Struct(">Q")
 _ENTRY: Final = struct.Struct(">QQqI")  # index, term, timestamp_ms, bytes of the command
 _DIGEST_BYTES: Final = 32
@@ -238,7 +242,10 @@ def _needed(store: LogStore, snapshot: SnapshotMeta | None) -> Mapping[str, int]
 
 
 def read_backup(file: str | os.PathLike[str]) -> BackupReport:
-    """Check every byte of a backup, and describe it. Raises StoreCorrupt, StoreFailed."""
+    """Check every byte of a backup, and describe it.
+
+    Raises StoreCorrupt, StoreFailed; ConfigurationError for a newer format.
+    """
     path = Path(file)
     with _opened(path) as source:
         report, _, _ = _read(path, source)
@@ -256,8 +263,8 @@ def import_snapshot(
 
     If the backup has states of large machines, call `restore_machines` before the store's first use.
 
-    Raises StoreCorrupt for a damaged backup; ConfigurationError when there is a store already or `configuration` has no
-    voter; StoreLocked, StoreFailed. Nothing is created then.
+    Raises StoreCorrupt for a damaged backup; ConfigurationError for a newer format, when there is a store already or
+    `configuration` has no voter; StoreLocked, StoreFailed. Nothing is created then.
     """
     path = Path(file)
     with _opened(path) as source:
@@ -337,14 +344,15 @@ def _read(path: Path, source: BinaryIO) -> tuple[BackupReport, list[LogEntry], i
     try:
         content_bytes = source.seek(0, os.SEEK_END) - _DIGEST_BYTES
         source.seek(0)
-        if source.read(len(_MAGIC)) != _MAGIC:
-            raise StoreCorrupt(f"{path}: it is no backup, or has a newer format")
+        if (magic := _ANY_MAGIC.fullmatch(source.readline(2 * len(_MAGIC)))) is None:
+            raise StoreCorrupt(f"{path}: it is no backup")
         source.seek(0)
         digest = blake2b(digest_size=_DIGEST_BYTES)
         for piece in _pieces(source, content_bytes):
             digest.update(piece)
         if content_bytes < 0 or source.read() != digest.digest():
             raise StoreCorrupt(f"{path}: it is not what was written; take another backup")
+        check_format(str(path), int(magic[1]), _VERSION)  # all formats begin with such a line, and end with the hash
         source.seek(len(_MAGIC))
         (header_bytes,) = _LENGTH.unpack(source.read(_LENGTH.size))
         header = parse_json(source.read(header_bytes))
@@ -356,7 +364,7 @@ def _read(path: Path, source: BinaryIO) -> tuple[BackupReport, list[LogEntry], i
         return _report(header["term"], meta, entries, machines), entries, begin
     except OSError as error:
         raise StoreFailed(f"{path}: {error}") from error
-    except StoreCorrupt:
+    except (StoreCorrupt, ConfigurationError):
         raise
     except (OrbitError, struct.error, ValueError, TypeError, LookupError) as error:
         raise StoreCorrupt(f"{path}: {error}") from error

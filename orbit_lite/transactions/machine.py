@@ -22,6 +22,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, NodeId, Resolution, StateType, TransactionId
+from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_strictly
 from orbit_lite.transactions.entries import (
     Begin,
@@ -274,8 +275,7 @@ class DecisionMachine:
         vars(self).update(vars(fresh))
 
     def _load(self, document: Any) -> None:
-        if document["format"] != _FORMAT:
-            raise ParseError(f"snapshot of the decisions: format {document['format']!r}, {_FORMAT} is known")
+        check_format("the snapshot of the decisions", document["format"], _FORMAT, ParseError)
 
         def rows(name: str, kind: type[_Row]) -> Iterator[_Row]:
             return (from_json(kind, item) for item in document[name])

@@ -9,8 +9,9 @@ from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from orbit_lite.directory.documents import LONGEST_LEASE_MS, dump, info_from_json, info_to_json, integer, text
-from orbit_lite.errors import ParseError, quote
+from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.model import NodeId, NodeInfo
+from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_json
 
 __all__ = ["NOBODY", "OWNERS", "PARTITIONS", "Entry", "Member", "Owner", "encode_owners", "member_key", "partition_of"]
@@ -23,6 +24,8 @@ MEMBERS: Final = "members/"
 #: An epoch is a term followed by this many bits of a counter. It fits a signed 64-bit integer until the year 2106.
 COUNTER_BITS: Final = 31
 
+#: The version of the values. Later ones say theirs in the field `format`.
+_FORMAT = 1
 _LARGEST_VALUE_BYTES = 65_536
 
 
@@ -95,13 +98,16 @@ class Entry:
     lease: int = 0
 
     @cached_property
-    def content(self) -> Member | tuple[Owner, ...] | ParseError | None:
-        """The parsed value, or why it is invalid; None for a key that is deleted or unknown."""
+    def content(self) -> Member | tuple[Owner, ...] | ParseError | ConfigurationError | None:
+        """The parsed value, or why it is invalid or too new; None for a key that is deleted or unknown."""
         if self.value is None or not (self.key == OWNERS or self.key.startswith(MEMBERS)):
             return None
         try:
             document = parse_json(_limited(self.value))
+            check_format(f"the value of {quote(self.key)!r} in etcd", document.get("format", 1), _FORMAT)
             return _owners(document) if self.key == OWNERS else self._member(document)
+        except ConfigurationError as error:
+            return error
         except (ParseError, ValueError, TypeError, LookupError, AttributeError, RecursionError) as error:
             return ParseError(f"the value of {quote(self.key)!r} in etcd is invalid: {quote(repr(error))}")
 

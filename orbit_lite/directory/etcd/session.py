@@ -25,7 +25,7 @@ from orbit_lite.directory.etcd.tables import Holdings
 from orbit_lite.directory.etcd.view import View
 from orbit_lite.directory.lease import LocalLease
 from orbit_lite.directory.replicated.registration import NodeSuperseded
-from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, ParseError, quote
+from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, quote
 from orbit_lite.model import NodeId, NodeInfo, NodeStatus
 
 __all__ = ["PATIENCE", "Session"]
@@ -86,6 +86,7 @@ class Session:
         self._conflict_since = math.inf
         self._watching: asyncio.Timeout | None = None
         self._watch_problem = ""
+        self._newer: dict[str, str] = {}  # the keys whose format is too new, and the message for each
         self._news: asyncio.Event | None = None
         self._must_renew = asyncio.Event()
         self._must_assign = asyncio.Event()
@@ -128,6 +129,7 @@ class Session:
             try:
                 async with contextlib.aclosing(self.store.follow()) as changes:
                     entries, revision = await anext(changes)
+                    self._newer.clear()
                     async with asyncio.timeout(None) as self._watching:
                         self._took(entries, self.view.replace(entries, revision, loop.time()))
                         async for entries, _ in changes:
@@ -142,7 +144,10 @@ class Session:
 
     def _took(self, entries: Sequence[Entry], gone: Sequence[NodeId]) -> None:
         for entry in entries:
-            if isinstance(entry.content, ParseError):
+            self._newer.pop(entry.key, None)
+            if isinstance(entry.content, ConfigurationError):
+                self._newer[entry.key] = entry.content.message
+            if isinstance(entry.content, OrbitError):
                 _log.warning("%s", entry.content, extra={"code": entry.content.orb_code})
         if self.holdings.life in self.view.suspects:
             self._end_life("its key in etcd was deleted or replaced")
@@ -233,16 +238,21 @@ class Session:
         self.holdings = Holdings(await self.store.grant(math.ceil(self.lease_duration * _TTL)), self.view)
 
     def _check_storage(self) -> None:
-        """Raise OrbitError if a member keeps durable state elsewhere: an actor that moves would lose its state."""
+        """Raise OrbitError if a member keeps durable state elsewhere, or a key has a format that is too new.
+
+        An actor that moves would lose its state, or run both here and on a member that this node cannot see.
+        """
         storage = self._host.storage
-        for member in self.view.live.values() if storage else ():
-            if member.storage not in ("", storage) and member.info.id != self._host.info.id:
-                if self.renewed_at is None:
-                    self._conflict_since = min(self._conflict_since, asyncio.get_running_loop().time())
-                raise ConfigurationError(
-                    f"{member.info.id} keeps the state of actors in {quote(member.storage)}, this node in {storage}: "
-                    f"--join that node with an empty --data-dir, name the same --state, or choose another cluster id"
-                )
+        conflicts = [*self._newer.values()] + [
+            f"{member.info.id} keeps the state of actors in {quote(member.storage)}, this node in {storage}: "
+            f"--join that node with an empty --data-dir, name the same --state, or choose another cluster id"
+            for member in (self.view.live.values() if storage else ())
+            if member.storage not in ("", storage) and member.info.id != self._host.info.id
+        ]
+        if conflicts:
+            if self.renewed_at is None:
+                self._conflict_since = min(self._conflict_since, asyncio.get_running_loop().time())
+            raise ConfigurationError(conflicts[0])
         self._conflict_since = math.inf
 
     async def _write(self, life: int, entry: Entry | None) -> None:

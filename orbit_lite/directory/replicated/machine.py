@@ -44,6 +44,7 @@ from orbit_lite.directory.replicated.commands import (
 )
 from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeStatus
+from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_json
 from orbit_lite.model.references import reference_from_json, reference_to_json
 
@@ -306,8 +307,7 @@ class DirectoryMachine:
         self._tell(Resync(self.index))
 
     def _load(self, document: Any) -> None:
-        if document["format"] != _FORMAT:
-            raise ParseError(f"snapshot of the directory: format {document['format']!r}, {_FORMAT} is known")
+        check_format("the snapshot of the directory", document["format"], _FORMAT, ParseError)
         self.index, self.now_ms = int(document["index"]), int(document["now_ms"])
         self._tick_term = int(document["tick_term"])
         for item in document["nodes"]:

@@ -15,14 +15,17 @@ from typing import Final
 from urllib.parse import quote as percent_encoded
 
 from orbit_lite._text import decode, trim
-from orbit_lite.errors import ConfigurationError, IoError, OrbitError
+from orbit_lite.errors import ConfigurationError, IoError, ParseError
 from orbit_lite.model import NodeId
+from orbit_lite.model._formats import check_format
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.storage.files import replacing
 
 __all__ = ["KeptName", "check_name", "identified", "keep_name", "kept_name", "with_raft"]
 
 FILE: Final = "identity.json"
+#: The version of the file. Later ones say theirs in the field `format`.
+_FORMAT: Final = 1
 
 _ALPHABET = string.ascii_lowercase + string.digits
 _DRAWN_LENGTH = 8
@@ -84,12 +87,13 @@ def kept_name(folder: Path) -> KeptName | None:
     file = folder / FILE
     try:
         document = json.loads(decode(file.read_bytes()))
+        check_format(str(file), document.get("format", 1), _FORMAT)
         return KeptName(NodeId.parse(document["node_id"]), document["is_member"] is True)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
         raise IoError(f"{file}: {error.strerror or error}") from error
-    except (ValueError, LookupError, TypeError, OrbitError) as error:
+    except (ValueError, LookupError, TypeError, AttributeError, ParseError) as error:
         raise ConfigurationError(f"{file} is damaged: remove it, and name the node with --node-id") from error
 
 
