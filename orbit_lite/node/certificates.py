@@ -73,8 +73,8 @@ def standing_of(config: NodeConfig, *, has_log: bool, has_file: bool) -> Standin
         return Standing.NONE
     if has_log:
         raise ConfigurationError(
-            f"secure={config.secure!r}: the cluster of this node has no certificates. Found a new one, or go on with "
-            "--insecure, on a network that you trust"
+            f"secure={config.secure!r}: the cluster of this node has no certificates. To go on in it, start the node "
+            "with --insecure (secure=False), on a network that you trust"
         )
     if config.new_cluster:
         return Standing.FOUNDER

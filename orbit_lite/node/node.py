@@ -49,6 +49,7 @@ from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.signals import Signals
 from orbit_lite.node.state import STATUS, NodeState
 from orbit_lite.raft import RaftConsensus, StateMachines
+from orbit_lite.raft._first_release import is_shared_with_first_release
 from orbit_lite.rpc import DrainResult, Endpoint, Server
 from orbit_lite.security.bearer import Authenticate
 from orbit_lite.services import (
@@ -129,6 +130,8 @@ class OrbitNode(ActorAccess):
             self.node_id, key_kinds=self.registry.key_kind, admit=self.protection.admit
         )
         self._cluster = Cluster(self, machines or {})
+        if self._cluster.raft is not None and is_shared_with_first_release(self._cluster.raft.store):
+            self.incarnation >>= 10  # as that release counts: else the cluster would refuse it after a rollback
         #: Knows the members, the types that they host, and where actors live.
         self.directory: Directory = self._cluster.directory
         self._certification: Certification | None = None

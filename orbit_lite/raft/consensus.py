@@ -15,6 +15,7 @@ from typing import TypeVar
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
 from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand
+from orbit_lite.raft._first_release import is_shared_with_first_release
 from orbit_lite.raft.core.errors import NotLeader
 from orbit_lite.raft.core.messages import Member, Request, Response, Role, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore
@@ -306,8 +307,10 @@ class RaftConsensus:
             raise ConfigurationError(f"seq={seq}: the proposals of a session count from 1")
         check_size(data, client, self.config.max_entry_bytes)
         driver = self._running()
-        if client and since is None:
-            since = self._first_seen.of(client, driver.core.commit)
+        if client:
+            since = self._first_seen.of(client, driver.core.commit) if since is None else since
+            # No client has entry 1. 0 is for release f0ac31c, which knows no `since`.
+            since = 0 if is_shared_with_first_release(self.store) else max(since, 1)
         command = LiteCommand(machine, client, seq, data, since or 0)
         if problem := self._machines.problem_with(command):
             # Once in the log, it would stop every node that lacks the machine, now and at each start.

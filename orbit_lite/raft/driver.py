@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 
 from orbit_lite.errors import ClusterError, InternalError, OrbitError, Status
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
+from orbit_lite.raft._first_release import await_upgrade, is_shared_with_first_release
 from orbit_lite.raft.core.errors import FoundedApart, NotLeader, ProposalLost, StoreFailed, WipedNode
 from orbit_lite.raft.core.messages import Outgoing, Ready, Response, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore
@@ -97,6 +98,7 @@ class Driver:
         )
         self.states = StateSource(core.node_id, machines.large, self.check)
         self._observers = observers
+        self._transport = transport
         self._store = store
         self._thread = thread
         self._metrics = metrics
@@ -122,6 +124,8 @@ class Driver:
             await self.peers.locate(node_id, address)
         if not self.core.configuration.members:
             self.peers.ask_around()  # learn whom to trust before the leader calls
+        if is_shared_with_first_release(self._store):
+            self.spawn(await_upgrade(self.core, self._store, self._transport, self.in_thread))
         self.wake()
 
     # ------------------------------------------------------------ the end

@@ -22,6 +22,7 @@ from operator import itemgetter
 
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError, quote
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry, RaftCommand, is_kind
+from orbit_lite.model._formats import NEWER, check_format
 from orbit_lite.raft.core.errors import ClusterMismatch, ProposalLost
 from orbit_lite.raft.core.messages import Configuration, SnapshotMeta
 from orbit_lite.raft.ports import LargeStateMachine, StateMachines
@@ -29,7 +30,8 @@ from orbit_lite.raft.sessions import Sessions
 
 __all__ = ["Frozen", "Loaded", "Machines", "large_machines_in", "version_name"]
 
-_MAGIC = b"ORBS\x01"
+_FORMAT = 1
+_MAGIC = b"ORBS%c" % _FORMAT
 _HEAD = struct.Struct(">BQ")  # a piece's header: its owner's number, its size in bytes
 _SESSIONS = ""
 #: The owners that earlier versions know; they read one piece of each. All others have number 3, and their pieces begin
@@ -227,7 +229,7 @@ class Machines:
         name = command.kind
         machine = self._machines.get(name)
         if machine is None:
-            raise InternalError(f"entry {index} is for state machine {name!r}, which this node does not have")
+            raise InternalError(f"entry {index} is for {self._missing(name)}")
         self.used.add(name)
 
         def run() -> bytes:
@@ -253,18 +255,30 @@ class Machines:
         except OrbitError as error:
             return error
 
+    def _missing(self, name: str) -> str:
+        """Describe a machine that the cluster uses and this node lacks."""
+        text = f"state machine {name!r}, which this node does not have"
+        machine, _, version = name.rpartition(".v")
+        if machine in self._machines and version.isdigit():
+            return f"{text}: the cluster uses version {version} of the commands of {machine!r}; {NEWER}"
+        return text
+
     # ------------------------------------------------------------ snapshots
 
-    def freeze(self, configuration: Configuration) -> Frozen:
+    def freeze(self, configuration: Configuration, *, for_first_release: bool = False) -> Frozen:
         """Return the current state, to be written later. configuration: the one in force at `index`.
 
-        Raises InternalError when a machine fails.
+        for_first_release: write exactly one piece of each machine that release f0ac31c knows, as it expects. Raises
+        InternalError when a machine fails.
         """
-        states: dict[str, bytes | Iterable[bytes]] = {_SESSIONS: self._sessions.dump()}
+        sessions = self._sessions.dump(for_first_release=for_first_release)
+        states: dict[str, bytes | Iterable[bytes]] = {_SESSIONS: sessions}
         for name, machine in self._machines.items():
-            if name in self.used and not isinstance(machine, LargeStateMachine):
+            is_whole = for_first_release and name in _NUMBERS
+            if (is_whole or name in self.used) and not isinstance(machine, LargeStateMachine):
                 try:
-                    states[name] = machine.snapshot()
+                    state = machine.snapshot()
+                    states[name] = _joined(state) if is_whole else state
                 except Exception as error:  # any failure: this replica cannot continue
                     raise InternalError(f"state machine {name!r} failed to snapshot: {error!r}") from error
         return Frozen(self.index, self.term, configuration, states, dict(self._last))
@@ -285,7 +299,7 @@ class Machines:
             if name in states or name in last:
                 raise ParseError(f"snapshot {meta.index}: other pieces come between those of {name!r}")
             if name and name not in self._machines:
-                raise ParseError(f"snapshot {meta.index} holds state machine {name!r}, which this node does not have")
+                raise ParseError(f"snapshot {meta.index} holds {self._missing(name)}")
             if (number == _LARGE) != (name in self.large):
                 raise ParseError(f"snapshot {meta.index}: state machine {name!r} was of the other kind, large or not")
             if number == _LARGE:
@@ -319,6 +333,11 @@ class Machines:
         self.index, self.term = index, loaded.meta.term
 
 
+def _joined(state: bytes | Iterable[bytes]) -> Iterator[bytes]:
+    """Yield a state as one piece, in the thread that writes the snapshot."""
+    yield state if isinstance(state, bytes) else b"".join(state)
+
+
 def _head(name: str, size: int) -> bytes:
     if (number := _NUMBERS.get(name)) is not None:
         return _HEAD.pack(number, size)
@@ -345,6 +364,8 @@ def _index_in(name: str, piece: bytes) -> int:
 def _pieces(data: _Bytes) -> Iterator[tuple[int, str, bytes]]:
     """Yield each piece with its owner's number and name. Raises ParseError."""
     if (magic := data.take(len(_MAGIC))) != _MAGIC:
+        if magic[:-1] == _MAGIC[:-1] and magic[-1]:
+            check_format("the snapshot", magic[-1], _FORMAT, ParseError)
         raise ParseError(f"snapshot: begins with {magic!r}, of another version or kind")
     while data.left:
         number, size = _HEAD.unpack(data.take(_HEAD.size))

@@ -14,6 +14,7 @@ from typing import Any
 
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import LogEntry
+from orbit_lite.raft._first_release import is_shared_with_first_release
 from orbit_lite.raft.core.errors import ProposalDropped, StoreCorrupt
 from orbit_lite.raft.core.messages import Ready, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore
@@ -176,7 +177,8 @@ class Replica:
         index = self.machines.index
         is_new = index != self._snapshot_index and not self.is_behind and not self.holders
         if self.writing is None and self._replacing is None and is_new:
-            frozen = self.machines.freeze(self._core.configuration_at(index))
+            is_shared = is_shared_with_first_release(self._store)
+            frozen = self.machines.freeze(self._core.configuration_at(index), for_first_release=is_shared)
             self._snapshot_index = index
             self.writing = self._spawn(self._write(frozen))
 

@@ -8,6 +8,9 @@ A client that is not in the table is either new or forgotten. Its commands name 
 no entry. If all forgotten sessions had their last entry before that index, the client is new. Otherwise nobody knows
 whether the proposal was applied before, so it is refused with an error.
 
+Commands of release f0ac31c name no index, and it takes every unknown client for a new one. Its logs must give the same
+state here. So the table notes no indices, and refuses no client, until the first command that names one.
+
 A session keeps the results of its WINDOW largest numbers. A smaller number is refused, because nobody knows whether it
 was applied before. So a client should have at most WINDOW proposals under way.
 """
@@ -51,6 +54,8 @@ class Sessions:
         self._limit = limit
         self._sessions: dict[str, _Session] = {}  # least recently used first
         self._forgotten = 0  # index of the last entry of any forgotten session
+        #: Whether a command has named an index.
+        self.has_indices = False
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -58,16 +63,17 @@ class Sessions:
     def apply(self, client: str, seq: int, run: Callable[[], bytes], *, index: int, since: int) -> bytes:
         """Return the result of the client's proposal `seq`: run it, or return the earlier result.
 
-        seq: at least 1. index: the entry's log index. since: an index before which the client had no entry. Raises
-        SessionForgotten without running it when nobody knows whether it was applied before.
+        seq: at least 1. index: the entry's log index. since: an index before which the client had no entry; 0: none.
+        Raises SessionForgotten without running it when nobody knows whether it was applied before.
         """
+        self.has_indices = self.has_indices or since > 0
         session = self._sessions.get(client)
         if session is None:
             session = self._new(client, seq, since)
         else:
             del self._sessions[client]
         self._sessions[client] = session
-        session.last = index
+        session.last = index if self.has_indices else 0
         known = session.results.get(seq)
         if known is not None:
             return known
@@ -93,12 +99,15 @@ class Sessions:
             self._forgotten = self._sessions.pop(oldest).last
         return _Session()
 
-    def dump(self) -> bytes:
-        """Return the table as bytes; equal tables give equal bytes."""
-        parts = [_HEAD.pack(_MARK, self._forgotten, len(self._sessions))]
+    def dump(self, *, for_first_release: bool = False) -> bytes:
+        """Return the table as bytes; equal tables give equal bytes. for_first_release: if it has no indices."""
+        is_old = for_first_release and not self.has_indices
+        count = len(self._sessions)
+        parts = [_OLD_HEAD.pack(count) if is_old else _HEAD.pack(_MARK, self._forgotten, count)]
         for client, session in self._sessions.items():
             name = client.encode()
-            parts += [_SESSION.pack(len(name), session.floor, len(session.results), session.last), name]
+            sizes = len(name), session.floor, len(session.results)
+            parts += [_OLD_SESSION.pack(*sizes) if is_old else _SESSION.pack(*sizes, session.last), name]
             for seq in sorted(session.results):
                 result = session.results[seq]
                 parts += [_RESULT.pack(seq, len(result)), result]
@@ -130,6 +139,7 @@ class Sessions:
         if at != len(data) or len(sessions) != count:
             raise ParseError(f"table of sessions: {len(data)} bytes, {at} expected")
         self._sessions, self._forgotten = sessions, forgotten
+        self.has_indices = any(session.last for session in sessions.values())
 
 
 class FirstSeen:

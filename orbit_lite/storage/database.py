@@ -54,6 +54,7 @@ from threading import RLock
 from typing import Final, NoReturn
 
 from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.model._formats import check_format
 from orbit_lite.raft import StoreCorrupt, StoreFailed, StoreLocked
 from orbit_lite.storage.files import Lock, make_directory, sync_directory
 from orbit_lite.storage.mark import Mark, problem_with
@@ -78,7 +79,10 @@ STATES: Final = "restored"
 
 #: "ORBT" in SQLite's header, for `file` and for people who open the wrong file.
 _APPLICATION: Final = 0x4F524254
-_VERSION: Final = 1
+#: The newest format. 2 has the tables of 1, and only keeps release f0ac31c from a store that it wrote and can no longer
+#: read. New stores have format 1, so that release c440b405 opens them.
+VERSION: Final = 2
+_NEW_VERSION: Final = 1
 _SCHEMA: Final = (
     "CREATE TABLE state (id INTEGER PRIMARY KEY CHECK (id = 1), body BLOB NOT NULL, checksum BLOB NOT NULL)",
     "CREATE TABLE entries (idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, timestamp_ms INTEGER NOT NULL,"
@@ -150,7 +154,7 @@ def create_files(folder: Path, store_id: bytes, fill: Callable[[Transaction], No
         Mark.create(folder / MARK, store_id)
         connection = _connect(draft)
         try:
-            for statement in (f"PRAGMA application_id={_APPLICATION}", f"PRAGMA user_version={_VERSION}", "BEGIN"):
+            for statement in (f"PRAGMA application_id={_APPLICATION}", f"PRAGMA user_version={_NEW_VERSION}", "BEGIN"):
                 connection.execute(statement)
             for statement in _SCHEMA:
                 connection.execute(statement)
@@ -204,11 +208,12 @@ def _checked_state(folder: Path, connection: sqlite3.Connection) -> State:
     [(version,)] = connection.execute("PRAGMA user_version").fetchall()
     if application != _APPLICATION:
         raise Damaged(f"it is no store of Raft's (application id {application:#x})")
-    if version > _VERSION:
-        raise ConfigurationError(f"{path}: format {version}, and this program knows up to {_VERSION}: use a newer one")
+    if version < 1:
+        raise Damaged("its header is not what was written")
+    check_format(str(path), version, VERSION)
     rows = connection.execute("SELECT body, checksum FROM state").fetchall()
-    if version != _VERSION or len(rows) != 1:
-        raise Damaged("its header or its state row is not what was written")
+    if len(rows) != 1:
+        raise Damaged("its state row is not what was written")
     [(body, stored)] = rows
     if type(body) is not bytes or checksum(body) != stored:
         raise Damaged("its state row is not what was written")

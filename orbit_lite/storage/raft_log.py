@@ -23,6 +23,7 @@ from orbit_lite.model import LogEntry, NodeId
 from orbit_lite.raft import HardState, SnapshotChunk, SnapshotMeta, Stored
 from orbit_lite.storage import changes, contents, snapshots
 from orbit_lite.storage.database import (
+    VERSION,
     Database,
     Transaction,
     create_files,
@@ -101,11 +102,24 @@ class SqliteLogStore:
 
     def _begin_life(self) -> None:
         """Count this opening, durably: a copy that was made earlier will have this number or a smaller one."""
+        if (before := self._database.state.lives) is None:
+            return
         with self._database.transaction() as transaction:
-            lives = transaction.state.lives + 1
-            transaction.state = replace(transaction.state, lives=lives)
+            transaction.state = replace(transaction.state, lives=before + 1)
         self._database.settle()
-        self._life = f"{lives}-{uuid4().hex[:8]}"
+        self._life = f"{before + 1}-{uuid4().hex[:8]}"
+
+    @property
+    def _is_of_first_release(self) -> bool:
+        """Whether release f0ac31c wrote the store, and may still run on other members: see raft/_first_release.py."""
+        return self._database.state.lives is None
+
+    def _leave_first_release(self) -> None:
+        """Make release f0ac31c refuse the store. Lives begin at the next opening: peers know this one without."""
+        with self._database.transaction() as transaction:
+            transaction.connection.execute(f"PRAGMA user_version={VERSION}").fetchall()
+            transaction.state = replace(transaction.state, lives=0)
+        self._database.settle()
 
     def close(self) -> None:
         self._database.close()

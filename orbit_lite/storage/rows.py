@@ -17,8 +17,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from orbit_lite.converters import RaftCommandConverter
-from orbit_lite.errors import OrbitError, ParseError
+from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId, RaftCommand
+from orbit_lite.model._formats import NEWER
 from orbit_lite.model.json import parse_json
 from orbit_lite.raft import HardState, SnapshotMeta, decode_configuration, encode_configuration
 
@@ -70,7 +71,7 @@ class State:
 
     number: the number of the write that stored it. base: index before the first entry. base_checksum: where the chain
     begins. last: index of the last entry, or base if there is none. next_number: the next free number of a snapshot.
-    lives: how often the store was opened for writing.
+    lives: how often the store was opened for writing; None while release f0ac31c, which does not count, may use it.
     """
 
     number: int
@@ -83,7 +84,7 @@ class State:
     snapshot: Held | None = None
     incoming: Held | None = None
     next_number: int = 1
-    lives: int = 0
+    lives: int | None = 0
     peers: Mapping[NodeId, str] = field(default_factory=dict)
 
 
@@ -110,13 +111,18 @@ def dump_entry(entry: LogEntry, before: bytes) -> EntryRow:
 
 
 def load_entry(row: EntryRow, before: bytes) -> LogEntry:
-    """Parse a row. Raises Damaged when it is not what `dump_entry` wrote after `before`."""
+    """Parse a row. Raises Damaged when it is not what `dump_entry` wrote after `before`.
+
+    Raises ConfigurationError for an intact row with a command of a later form.
+    """
     index, term, timestamp_ms, command, stored = row
     try:
         term &= (1 << 64) - 1
         if checksum(before, _ENTRY.pack(index, term, timestamp_ms), command) != stored:
             raise Damaged(f"entry {index} is not what was written, or does not follow the entry before it")
         return LogEntry(term, index, load_command(command), timestamp_ms)
+    except ConfigurationError:
+        raise
     except (OrbitError, struct.error, TypeError, ValueError) as error:  # a damaged row may hold any type
         raise Damaged(f"entry {index!r} cannot be read: {error}") from error
 
@@ -143,9 +149,14 @@ def dump_command(command: RaftCommand) -> bytes:
 
 
 def load_command(data: bytes) -> RaftCommand:
-    """Parse what `dump_command` returned. Raises OrbitError, struct.error or ValueError for anything else."""
+    """Parse what `dump_command` returned. Raises OrbitError, struct.error or ValueError for anything else.
+
+    The first letter is the version of the form. Check the checksum first: an unknown letter raises ConfigurationError.
+    """
     if data[:1] == b"J":
         return RaftCommandConverter.from_proto(data[1:].decode())
+    if data[:1].isupper() and data[:1] not in b"LSM":
+        raise ConfigurationError(f"a command of the log has the form {data[:1].decode()}; {NEWER}")
     begin, since = _LITE.size, 0
     letter, number, seq, length = _LITE.unpack_from(data)
     if letter != b"L":
@@ -185,6 +196,8 @@ def dump_state(state: State) -> bytes:
         "lives": state.lives,
         "peers": [[node_id.key, node_id.namespace, store_id] for node_id, store_id in state.peers.items()],
     }
+    if state.lives is None:
+        del document["lives"]  # the mark has a checksum of the row as that release wrote it
     return json.dumps(document, ensure_ascii=True, separators=(",", ":")).encode()
 
 
@@ -204,7 +217,7 @@ def load_state(body: bytes) -> State:
             snapshot=_load_held(document["snapshot"]),
             incoming=_load_held(document["incoming"]),
             next_number=document["next_number"],
-            lives=document.get("lives", 0),  # missing in stores of earlier versions
+            lives=document.get("lives"),
             peers={NodeId(key, namespace): store_id for key, namespace, store_id in document["peers"]},
         )
     except (OrbitError, ValueError, TypeError, LookupError) as error:

@@ -56,6 +56,7 @@ SHELLS = {
     "orbit_lite.directory.replicated.registration",
     "orbit_lite.directory.resolver",
     "orbit_lite.directory.watch",
+    "orbit_lite.raft._first_release",
     "orbit_lite.raft.replica",
     "orbit_lite.raft.consensus",
     "orbit_lite.raft.driver",

@@ -120,7 +120,7 @@ class Client:
 def test_no_proposal_is_applied_twice_and_no_new_client_is_refused(limit: int, steps: list[tuple[int, bool]]) -> None:
     """Each step is an entry of the log: a client's next proposal, its last one again, or the first of a new client."""
     sessions, clients, applied = Sessions(limit), list[Client](), set[tuple[str, int]]()
-    for index, (which, is_repeated) in enumerate(steps, 1):
+    for index, (which, is_repeated) in enumerate(steps, 2):  # entry 1 is the first configuration
         is_new = which >= len(clients)
         if is_new:
             clients.append(Client(f"c{len(clients)}", index - 1))
@@ -152,6 +152,20 @@ def test_a_table_of_an_earlier_version_is_read() -> None:
     assert apply(sessions, "c", 4, never) == b"ok"
     with pytest.raises(SessionForgotten):
         apply(sessions, "c", 3, never)
+
+
+def test_commands_that_name_no_index_are_applied_as_the_first_release_did() -> None:
+    sessions = Sessions(1)
+    for index, client in enumerate("abc", 2):
+        assert apply(sessions, client, 1, giving(b"ok"), index=index, since=0) == b"ok"
+    old = struct.pack(">I", 1) + struct.pack(">IQH", 1, 0, 1) + b"c" + struct.pack(">QI", 1, 2) + b"ok"
+    assert sessions.dump(for_first_release=True) == old
+    for index, client in enumerate("de", 5):
+        apply(sessions, client, 1, giving(b"ok"), index=index, since=index - 1)
+    restored = Sessions(1)
+    restored.load(sessions.dump(for_first_release=True))
+    with pytest.raises(SessionForgotten):
+        apply(restored, "d", 1, never, index=7, since=4)
 
 
 def test_a_node_remembers_since_when_it_knows_a_client() -> None:

@@ -91,7 +91,9 @@ class NodeConsensus:
             cluster_id=config.cluster_id,
             join=bool(config.join),
         )
-        self.transport = GrpcRaftTransport(node_id, founders, config.transport.connect_timeout, pool=self._node.pool)
+        # A log of release f0ac31c lacks the addresses of its founders, so a member that joined needs its seeds, too.
+        addresses = founders if self.store.is_empty else config.seed_nodes
+        self.transport = GrpcRaftTransport(node_id, addresses, config.transport.connect_timeout, pool=self._node.pool)
         contacts = (*config.join, *config.seed_nodes.values())
         self._joining = Joining(self.consensus, self.transport, contacts, settled=self._joined)
         self._joins = JoinHandler(self.consensus, self.transport)

@@ -16,6 +16,7 @@ from orbit_lite.background import spawn
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ClusterError, OrbitError, Status
 from orbit_lite.raft import JoinRefused, RaftConsensus
+from orbit_lite.raft._first_release import is_shared_with_first_release
 from orbit_lite.raft.trust import store_name
 from orbit_lite.services import GrpcRaftTransport
 from orbit_lite.services.raft.admission import Claim, Verdict, ask_to_join
@@ -67,6 +68,9 @@ class Joining:
 
     async def _run(self, address: str) -> None:
         consensus, tries = self._consensus, 0
+        while consensus.is_running and is_shared_with_first_release(consensus.store) and not self._is_newcomer:
+            consensus.waits = ""  # that release neither asks to join nor answers: its members have their addresses
+            await asyncio.sleep(_PAUSE.longest / 10)
         while consensus.is_running:
             try:
                 reason = await self._try(address)
@@ -131,7 +135,7 @@ class Joining:
                 refusal = refusal or error
                 continue
             except OrbitError as error:
-                reasons[contact] = _reason(error)
+                reasons[contact] = _reason(error, is_newcomer=self._is_newcomer)
                 continue
             if verdict is None:
                 continue
@@ -160,6 +164,8 @@ class Joining:
                 if said.store == claim.store:
                     return None
                 self._consensus.peers.believe(said)
+                if said.position is None:
+                    return Verdict(waits="it runs release f0ac31c, which has no --join: upgrade its cluster first")
             return await ask_to_join(self._transport.pool, contact, claim)
         except OrbitError as error:
             if error.code is not Status.FAILED_PRECONDITION:
@@ -188,7 +194,10 @@ class Joining:
         return verdict.leader_address
 
 
-def _reason(error: OrbitError) -> str:
-    if error.code is Status.UNIMPLEMENTED:
+def _reason(error: OrbitError, *, is_newcomer: bool) -> str:
+    """Return why a contact did not answer. A member gets no advice to found a cluster: that would split its own."""
+    if error.code is not Status.UNIMPLEMENTED:
+        return error.message
+    if is_newcomer:
         return "this node takes no part in consensus; start it with --new-cluster, or ask another one"
-    return error.message
+    return "it admits no nodes: it runs an earlier release, or takes no part in consensus"
