@@ -22,8 +22,8 @@ PROJECT = nox.project.load_toml("pyproject.toml")
 PYTHONS = nox.project.python_versions(PROJECT)
 PYPY_UNAVAILABLE = 3  # exit status of scripts/pypy.py when it finds no PyPy
 NO_TESTS = 5  # exit status of pytest when it collects none
-#: The markers of the sessions `tests` and `slow`. Each test without `crash` belongs to one of them.
-QUICK, SLOW = "(smoke or not slow) and not crash", "slow and not smoke and not crash"
+#: The markers of the sessions `tests` and `slow`. Each test without `crash` or `upgrade` belongs to one of them.
+QUICK, SLOW = (f"({kind}) and not crash and not upgrade" for kind in ("smoke or not slow", "slow and not smoke"))
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 #: What can differ on PyPy: generated code, buffers, asyncio, weak references, SQLite; and a node, to see the whole run.
 PYPY = ("actors", "records", "codec", "http2", "rpc", "storage", "services/actors/test_service.py", "node/test_node.py")
@@ -202,6 +202,13 @@ def released(session: nox.Session) -> None:
     """Check that the programs of every release still work, and that every new public name has a page."""
     session.install(".[testing]", *groups("test"))
     session.run("pytest", "tests/release/test_surface.py", *session.posargs)
+
+
+@nox.session
+def upgrade(session: nox.Session) -> None:
+    """Upgrade real clusters of every release node by node under load, and roll nodes back. Needs git's history."""
+    session.install(".[testing]", *groups("test"))
+    session.run("pytest", "-m", "upgrade", "tests/release/test_upgrade.py", *session.posargs)
 
 
 @nox.session

@@ -1,156 +1,74 @@
 #!/usr/bin/env python3
-"""Write what this version leaves on disks and on the wire into tests/release/earlier/VERSION, for later versions.
+"""Record what a released commit writes, in tests/release/earlier/COMMIT: `python scripts/record_version.py [COMMIT]`.
 
-`data.tar.xz` is the data directory of a node with two accounts, a transaction between them, and a recorded call that
-became due when the node had stopped. `messages.json` has an example of every message: what it says, and its bytes.
+The default is the last of `RELEASES`. Its own code runs, from git's history. This needs openssl, PostgreSQL and etcd.
+
+files.tar.xz   data directories, backups, certificates and a cluster file: see releases/writing.py
+postgres.sql   a dump of the schema with the state of actors
+etcd.json      the keys of the directory in etcd
+messages.json  an example of every message
 """
 
 from __future__ import annotations
 
 import asyncio
-import base64
-import importlib
-import json
+import subprocess
+import sys
 import tarfile
 import tempfile
-from collections import Counter
-from collections.abc import Iterator
-from dataclasses import dataclass
-from dataclasses import field as dataclass_field
-from datetime import date
-from decimal import Decimal
 from pathlib import Path
-from typing import Any
 
-import betterproto
+from orbit_lite.testing.etcd import LocalEtcd
+from orbit_lite.testing.postgres import LocalPostgres, find_postgres
+from releases import EARLIER, RELEASES, environment, python, unpack
 
-from orbit_lite import ActorContext, OrbitNode, __version__, actor
-from orbit_lite.codec import encode
-from orbit_lite.codec.json import Json, from_json, to_json
-from orbit_lite.codec.plan import FieldPlan, Label, plan_of
-
-PACKAGES = ("orbit.shared", "orbit.consensus", "orbit.transactions", "orbit.lite", "grpc.health.v1")
+SCHEMA = "orbit_recorded"
 
 
-@dataclass
-class Entry:
-    day: date
-    amount: Decimal
+def run(code: Path | None, folder: Path, module: str, *arguments: str) -> str:
+    """Run a program of `releases` in a folder, and return its output. code: the release; None: the installed."""
+    with tempfile.TemporaryDirectory() as state:
+        variables = environment(code) | {"XDG_STATE_HOME": state}
+        command = python(f"releases.{module}", *arguments)
+        return subprocess.run(command, cwd=folder, env=variables, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
-@dataclass
-class Book:
-    balance: Decimal = Decimal(0)
-    entries: list[Entry] = dataclass_field(default_factory=list)
+def record_postgres(code: Path | None, folder: Path, server: LocalPostgres, schema: str = SCHEMA) -> None:
+    run(code, folder, "writing", "postgres", f"{server.url}?schema={schema}")
+    options = ("--inserts", "--no-owner", f"--schema={schema}", server.url)
+    dump = subprocess.run([f"{find_postgres()}/pg_dump", *options], capture_output=True, text=True, check=True).stdout
+    noise = ("--", "SET ", "SELECT pg_catalog.set_config", "\\")  # it differs between versions of PostgreSQL
+    lines = [line for line in dump.replace(schema, SCHEMA).splitlines() if line and not line.startswith(noise)]
+    (folder / "postgres.sql").write_text("\n".join(lines) + "\n", encoding="utf-8")
 
 
-@actor("Account")
-class Account:
-    state: Book
-    context: ActorContext
-
-    def __init__(self, interest_paid: asyncio.Event) -> None:
-        self._interest_paid = interest_paid
-
-    async def book(self, amount: Decimal) -> Book:
-        self.state.balance += amount
-        self.state.entries.append(Entry(date(2026, 12, 18), amount))
-        return self.state
-
-    async def promise_interest(self, seconds: float) -> None:
-        self.context.later("pay_interest", after=seconds)
-
-    async def pay_interest(self) -> None:
-        self.state.balance *= 2
-        self._interest_paid.set()
-
-    async def show(self) -> Book:
-        return self.state
+async def record_etcd(code: Path | None, folder: Path) -> None:
+    with tempfile.TemporaryDirectory() as data:
+        async with LocalEtcd(Path(data)) as server:
+            await asyncio.to_thread(run, code, folder, "writing", "etcd", server.url)
 
 
-async def write_data(folder: Path) -> None:
-    async with OrbitNode(port=0, data_dir=folder) as node:
-        node.register(Account, interest_paid=asyncio.Event())
-
-        async def transfer(amount: Decimal) -> None:
-            await node.actor(Account, "alice").book(-amount)
-            await node.actor(Account, "bob").book(amount)
-
-        await node.actor(Account, "alice").book(Decimal("100.50"))
-        await node.transact(transfer, Decimal("40.25"), id="rent")
-        await node.actor(Account, "bob").promise_interest(5.0)
+def anonymous(file: tarfile.TarInfo) -> tarfile.TarInfo:
+    return file.replace(uid=0, gid=0, uname="", gname="", mtime=0, deep=False)
 
 
-def examples() -> Iterator[dict[str, Json]]:
-    """Yield a message of every class, and one more for each further member of a oneof."""
-    for package in PACKAGES:
-        module = importlib.import_module(f"orbit_proto.{package}")
-        for name, cls in sorted(vars(module).items()):
-            if isinstance(cls, type) and issubclass(cls, betterproto.Message) and cls.__module__ == module.__name__:
-                for variant in range(variants(cls)):
-                    message = from_json(cls, fill(cls, variant, ()))
-                    yield {"message": f"{package}.{name}", "says": to_json(message), "bytes": encode(message).hex()}
-
-
-def variants(cls: type[betterproto.Message]) -> int:
-    members = Counter(field.oneof for field in plan_of(cls).fields if field.oneof)
-    return max(members.values(), default=1)
-
-
-def fill(cls: type[betterproto.Message], variant: int, around: tuple[type[Any], ...]) -> dict[str, Json]:
-    """Return JSON that sets all fields but those that contain one of the messages `around`."""
-    seen: Counter[str] = Counter()
-    values: dict[str, Json] = {}
-    for field in plan_of(cls).fields:
-        if field.oneof:
-            seen[field.oneof] += 1
-            if seen[field.oneof] != variant + 1:
-                continue
-        if field.cls not in (*around, cls):
-            value = example(field, field.kind, (*around, cls))
-            keys = {"string": "key", "bool": "true"}
-            match field.label:
-                case Label.MAP:
-                    value = {keys.get(field.key or "", "1"): value}
-                case Label.REPEATED:
-                    value = [value, value]
-            values[field.name] = value
-    return values
-
-
-def example(field: FieldPlan, kind: str, around: tuple[type[Any], ...]) -> Json:
-    match kind:
-        case "string":
-            return f"{field.name} é"
-        case "bytes":
-            return base64.b64encode(field.name.encode()).decode()
-        case "bool":
-            return True
-        case "float" | "double":
-            return field.number + 0.5
-        case "enum":
-            return 1
-        case "timestamp":
-            return "2026-12-18T17:05:00.123456Z"
-        case "duration":
-            return "1.500s"
-        case "wrapper":
-            return example(field, field.wrapped or "", around)
-        case "message":
-            return fill(field.cls, 0, around)  # type: ignore[arg-type]
-        case _:
-            return field.number * 1000
-
-
-def main() -> None:
-    folder = Path(__file__).parents[1] / "tests" / "release" / "earlier" / __version__
-    folder.mkdir(parents=True, exist_ok=True)
-    lines = ",\n".join(json.dumps(each, ensure_ascii=False) for each in examples())
-    (folder / "messages.json").write_text(f"[\n{lines}\n]\n", encoding="utf-8")
-    with tempfile.TemporaryDirectory() as scratch, tarfile.open(folder / "data.tar.xz", "w:xz") as archive:
-        asyncio.run(write_data(Path(scratch, "data")))
-        archive.add(Path(scratch, "data"), "data")
+def main(commit: str = RELEASES[-1]) -> None:
+    folder = EARLIER / commit
+    folder.mkdir(parents=True)  # a recording is never replaced
+    has_durable_actors = commit != RELEASES[0]
+    with tempfile.TemporaryDirectory() as unpacked, tempfile.TemporaryDirectory() as files:
+        code = unpack(commit, Path(unpacked))
+        (folder / "messages.json").write_text(run(code, folder, "messages"), encoding="utf-8")
+        for what in ("ledger", "bank") if has_durable_actors else ("ledger",):
+            run(code, Path(files), "writing", what)
+        with tarfile.open(folder / "files.tar.xz", "w:xz") as archive:
+            for path in sorted(Path(files).iterdir()):
+                archive.add(path, path.name, filter=anonymous)
+        if has_durable_actors:
+            with LocalPostgres() as server:
+                record_postgres(code, folder, server)
+            asyncio.run(record_etcd(code, folder))
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])

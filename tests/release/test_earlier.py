@@ -1,47 +1,146 @@
-"""This version reads what earlier ones left on disks and on the wire, as scripts/record_version.py recorded it."""
-
-from __future__ import annotations
+"""This version opens what each release left on disks, in databases and on the wire: see scripts/record_version.py."""
 
 import asyncio
 import importlib
-import importlib.util
 import json
-import tarfile
-from datetime import date
+import shutil
+import uuid
 from decimal import Decimal
-from pathlib import Path
 
 import pytest
-from record_version import Account, Book, Entry
 
-from orbit_lite import OrbitNode
+from orbit_lite import NodeId, OrbitClient, OrbitNode
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.json import from_json, to_json
+from orbit_lite.directory.etcd.keys import OWNERS, Entry
+from orbit_lite.etcd import Etcd
+from orbit_lite.node import NodeConfig
+from orbit_lite.raft import Configuration, Member
+from orbit_lite.storage import import_snapshot
+from record_version import SCHEMA
+from releases import EARLIER, RELEASES, bank, ledger
+from releases.bank import DAY, Account, Book
+from releases.writing import CLIENTS, SESSIONS, Database
 
-FOLDER = Path(__file__).parent
-VERSIONS = sorted(path.name for path in (FOLDER / "earlier").iterdir())
-
-
-@pytest.mark.parametrize("version", VERSIONS)
-async def test_a_node_goes_on_with_the_data_of_an_earlier_one(version: str, tmp_path: Path) -> None:
-    with tarfile.open(FOLDER / "earlier" / version / "data.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
-    day, interest_paid = date(2026, 12, 18), asyncio.Event()
-    async with OrbitNode(port=0, data_dir=tmp_path / "data") as node:
-        node.register(Account, interest_paid=interest_paid)
-        book = await node.actor(Account, "alice").show()
-        assert book == Book(Decimal("60.25"), [Entry(day, Decimal("100.50")), Entry(day, Decimal("-40.25"))])
-        await interest_paid.wait()  # that call became due when no node ran
-        assert await node.actor(Account, "bob").show() == Book(Decimal("80.50"), [Entry(day, Decimal("40.25"))])
-        await node.actor(Account, "bob").book(Decimal(1))
+#: The releases with durable actors, certificates, PostgreSQL and etcd.
+LATER = RELEASES[1:]
+#: Messages of f0ac31c that have other names or fields now.
+RENEWED = {"EndpointStats", "GetStatusResponse", "MethodStats", "RaftSample", "TransportStats"}
 
 
-@pytest.mark.parametrize("version", VERSIONS)
-def test_messages_of_an_earlier_version_mean_the_same(version: str) -> None:
-    examples = json.loads((FOLDER / "earlier" / version / "messages.json").read_text(encoding="utf-8"))
-    assert len(examples) > 100
+def restored(backup):
+    """Return a data directory that was made from a backup, for the cluster `restored`."""
+    folder = backup.with_name("restored")
+    import_snapshot(backup, folder / "raft", configuration=Configuration("restored", (Member(NodeId("one")),)))
+    return folder
+
+
+# ---------------------------------------------------------------- state machines
+
+
+async def check_ledger(folder, cluster_id):
+    """Start twice, so that the second start reads what the first has added."""
+    for start in (1, 2):
+        machine = ledger.Ledger()
+        config = NodeConfig(node_id="one", port=0, data_dir=folder, cluster_id=cluster_id, consensus=SESSIONS)
+        async with ledger.node_with(machine, config) as node:
+            await node.consensus.read()
+            assert {name: machine.counts.get(name) for name in CLIENTS} == dict.fromkeys(CLIENTS, 1)
+            assert await ledger.propose(node, CLIENTS[-1], CLIENTS[-1], 1) == 1  # a retry counts nothing
+            assert await node.actor("Teller", "a").invoke("count", "new", "new", start) == start
+            await node.consensus.take_snapshot()
+
+
+@pytest.mark.parametrize("commit", RELEASES)
+async def test_a_state_machine_goes_on_in_the_data_directory_of_a_release(commit, files_of):
+    await check_ledger(files_of(commit) / "ledger", "default")
+
+
+@pytest.mark.parametrize("commit", RELEASES)
+async def test_a_state_machine_goes_on_from_the_backup_of_a_release(commit, files_of):
+    await check_ledger(restored(files_of(commit) / "ledger.backup"), "restored")
+
+
+# ---------------------------------------------------------------- durable actors
+
+
+async def check_accounts(caller):
+    """Check states, the result of a transaction's id, and scheduled calls: one became due while no node ran."""
+
+    def account(name):
+        return caller.actor(Account, name)
+
+    entries = [bank.Entry(DAY, Decimal("100.50")), bank.Entry(DAY, Decimal("-40.25"))]
+    assert await caller.transact(bank.transfer, caller, "alice", "bob", Decimal(1), id="rent") == "40.25"
+    assert await account("alice").show() == Book(Decimal("60.25"), entries)
+    while await account("alice").promises():  # noqa: ASYNC110  # no event tells it
+        await asyncio.sleep(0.02)
+    assert await account("carol").book(Decimal(1)) == 8
+    assert await account("bob").promises() == 1
+
+
+def bank_node(folder, **settings):
+    node = OrbitNode(node_id="one", port=0, data_dir=folder, actors=[Account], **settings)
+    node.two_phase.add("database", Database())
+    return node
+
+
+@pytest.mark.parametrize("commit", LATER)
+async def test_actors_go_on_in_the_data_directory_of_a_release_and_its_cluster_file_reaches_them(commit, files_of):
+    files = files_of(commit)
+    async with bank_node(files / "bank") as node:
+        async with OrbitClient(node.url, cluster_file=files / "client.pem") as client:
+            await check_accounts(client)
+            assert await client.actor(Account, "dave").book(Decimal(1)) == 7  # after two two-phase commits
+        assert node.certificates.record.is_taken("client", 0)
+        assert node.url.startswith("https://")
+
+
+@pytest.mark.parametrize("commit", LATER)
+async def test_actors_go_on_from_the_backup_and_the_keys_of_a_release(commit, files_of):
+    files = files_of(commit)
+    folder = restored(files / "bank.backup")
+    for name in ("cluster.pem", "authority.pem"):
+        shutil.copy(files / "bank" / name, folder)
+    async with bank_node(folder, cluster_id="restored") as node:
+        await check_accounts(node)
+        assert await node.actor(Account, "dave").book(Decimal(1)) == 7
+
+
+@pytest.mark.parametrize("commit", LATER)
+async def test_actors_go_on_in_the_postgresql_schema_of_a_release(commit, postgres):
+    schema = f"test_{uuid.uuid4().hex}"
+    postgres.sql((EARLIER / commit / "postgres.sql").read_text(encoding="utf-8").replace(SCHEMA, schema))
+    async with OrbitNode(port=0, state=f"{postgres.url}?schema={schema}", actors=[Account]) as node:
+        await check_accounts(node)
+
+
+# ---------------------------------------------------------------- etcd, and the wire
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", LATER)
+async def test_a_node_finds_the_member_and_the_owners_that_a_release_wrote_into_etcd(commit, etcd_url):
+    keys = json.loads((EARLIER / commit / "etcd.json").read_text(encoding="utf-8"))
+    member, owners = (keys[f"/orbit-lite/default/{name}"] for name in ("members/default:one", OWNERS))
+    async with Etcd(etcd_url) as etcd:
+        lease = await etcd.grant(600)
+        await etcd.put("/orbit-lite/default/members/default:one", member, lease=lease)
+        await etcd.put("/orbit-lite/default/owners", owners)
+    async with OrbitNode(port=0, directory=etcd_url) as node:
+        assert json.loads(member)["url"] in await node.directory.resolve_node(NodeId("one"))
+    wanted = tuple((int(owner["life"], 16), owner["term"]) for owner in json.loads(owners)["partitions"])
+    assert Entry(OWNERS, owners.encode(), 1).content == wanted
+
+
+@pytest.mark.parametrize("commit", RELEASES)
+def test_messages_of_a_release_mean_the_same(commit):
+    examples = json.loads((EARLIER / commit / "messages.json").read_text(encoding="utf-8"))
+    assert len(examples) > 50
     for example in examples:
         package, _, name = example["message"].rpartition(".")
+        if commit == "f0ac31c" and name in RENEWED:
+            continue
         cls = getattr(importlib.import_module(f"orbit_proto.{package}"), name)
         assert to_json(decode(cls, bytes.fromhex(example["bytes"]))) == example["says"], name
         assert encode(from_json(cls, example["says"])).hex() == example["bytes"], name

@@ -1,0 +1,47 @@
+"""The released commits, and programs that run on them as well as on this checkout.
+
+The programs use only what each release that runs them has. So do not update them when the library gains a new way.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+#: What each release wrote, in a folder named after its commit.
+EARLIER = ROOT / "tests" / "release" / "earlier"
+#: Oldest first. Add the commit of each new release.
+RELEASES = ("f0ac31c", "c440b405")
+
+
+class NoHistory(Exception):
+    """The checkout lacks a released commit."""
+
+
+def unpack(commit: str, folder: Path) -> Path:
+    """Take a commit's packages from git's history into a folder, and return the folder. Raises NoHistory."""
+    command = ("git", "archive", commit, "orbit_lite", "gen")
+    try:
+        archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise NoHistory(f"commit {commit} is missing: use a git clone, and run `git fetch --unshallow`") from error
+    with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+        files.extractall(folder, filter="data")
+    return folder
+
+
+def python(*arguments: str) -> list[str]:
+    """Return the command that runs a module. It does not look for packages in the current folder."""
+    return [sys.executable, "-P", "-m", *arguments]
+
+
+def environment(code: Path | None) -> dict[str, str]:
+    """Return the variables with which Python finds these programs, and the release in `code`, or else the installed."""
+    paths = [ROOT / "scripts", *(() if code is None else (code, code / "gen"))]
+    others = {name: value for name, value in os.environ.items() if not name.startswith("ORBIT_")}
+    return others | {"PYTHONPATH": os.pathsep.join(map(str, paths)), "PYTHONDONTWRITEBYTECODE": ""}

@@ -1,0 +1,127 @@
+"""`python -m releases.writing WHAT [URL]` runs a node that leaves files in the current folder, or data at the URL.
+
+Nothing that it leaves expires: its clock shows 2020, and certificates last for centuries. It ends as if it were killed,
+so the files have a snapshot, entries after it, and SQLite's write-ahead logs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import socket
+import sys
+import time
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+from orbit_lite import AddressableReference, NodeId, OrbitNode
+from orbit_lite.node import NodeConfig
+from orbit_lite.raft import RaftConfig
+from releases import ledger, python
+
+CENTURIES = 500 * 365 * 86_400
+#: So few that the log outlives some of its clients.
+SESSIONS = RaftConfig(max_sessions=2)
+CLIENTS = "abcdefgh"
+
+
+async def command(*arguments: str) -> None:
+    process = await asyncio.create_subprocess_exec(*python("orbit_lite", *arguments), stdout=sys.stderr)
+    if await process.wait():
+        raise SystemExit(f"orbit-lite {' '.join(arguments)} failed")
+
+
+async def write_ledger() -> None:
+    """Leave `ledger` and `ledger.backup`, in which each client has counted its own name once."""
+    settings: dict[str, Any] = {"consensus": SESSIONS, "new_cluster": True}
+    if not ledger.HAS_NAMES:
+        settings = {"raft": True}
+        NodeConfig.raft_config = lambda _: SESSIONS  # that release has no such setting
+    config = NodeConfig(node_id=NodeId("one"), port=0, data_dir=Path("ledger"), **settings)
+    node = ledger.node_with(ledger.Ledger(), config)
+    await node.start()
+    while not ledger.HAS_NAMES and not node.directory.has_lease:  # noqa: ASYNC110  # that release does not wait for it
+        await asyncio.sleep(0.05)
+    for name in CLIENTS:
+        await node.actor("Teller", name).invoke("count", name, name, 1)
+        if name == "b":
+            await node.consensus.take_snapshot()
+    await command("raft", "snapshot", "--out", "ledger.backup", "--endpoint", node.url)
+
+
+class Database:
+    """Takes part in two-phase commit, and agrees to everything."""
+
+    async def prepare(self, transaction: str, operations: object) -> None: ...
+    async def commit(self, transaction: str) -> None: ...
+    async def abort(self, transaction: str) -> None: ...
+
+
+async def keep_books(node: Any) -> None:
+    from releases.bank import Account, transfer  # noqa: PLC0415  # release f0ac31c cannot import it
+
+    node.register(Account)
+    await node.start()
+    await node.actor(Account, "alice").book(Decimal("100.50"))
+    await node.transact(transfer, node, "alice", "bob", Decimal("40.25"), id="rent")
+    await node.actor(Account, "alice").promise("carol", "7", 3600.0)
+    await node.actor(Account, "bob").promise("carol", "1000", CENTURIES)
+
+
+async def write_bank() -> None:
+    """Leave `bank` with its certificates, `bank.backup`, and the cluster file `client.pem`."""
+    from orbit_lite.security.authority import Authority  # noqa: PLC0415  # as above
+
+    def check_and_prolong(config: NodeConfig, check: Any = NodeConfig.__post_init__) -> None:
+        object.__setattr__(config, "certificate_life", 86_400.0)  # the setting allows a year
+        check(config)
+        object.__setattr__(config, "certificate_life", CENTURIES)
+
+    NodeConfig.__post_init__ = check_and_prolong
+    Authority.found(int(time.time()), life=3 * CENTURIES).write(Path("bank/authority.pem"))
+    node = OrbitNode(node_id="one", port=0, data_dir="bank", new_cluster=True, secure=True)
+    node.two_phase.add("database", Database())
+    await keep_books(node)
+
+    async def book_elsewhere() -> None:
+        await node.actor("Account", "dave").invoke("book", "3")
+        node.enlist(AddressableReference.of("database"), "insert", "3")
+
+    await node.transact(book_elsewhere)
+    await command("cert", "export", "client.pem", "--endpoint", node.url, "--cluster-file", "bank/cluster.pem")
+    await node.consensus.take_snapshot()
+    await node.transact(book_elsewhere)
+    await command("raft", "snapshot", "--out", "bank.backup", "-e", node.url, "--cluster-file", "bank/cluster.pem")
+
+
+async def write_postgres(url: str) -> None:
+    """Leave the same accounts in a database."""
+    await keep_books(OrbitNode(node_id="one", port=0, state=url))
+
+
+async def write_etcd(url: str) -> None:
+    """Leave `etcd.json`: the keys of a cluster with one node."""
+    from orbit_lite.etcd import Etcd  # noqa: PLC0415  # as above
+
+    node = OrbitNode(node_id="one", port=0, directory=url, lease_duration=2.0, announce_interval=1.0)
+    await node.start()
+    async with Etcd(url) as etcd:
+        while await etcd.count("/orbit-lite/") < 2:  # noqa: ASYNC110  # the member, then the owners
+            await asyncio.sleep(0.05)
+        keys = {key: pair.text for key, pair in (await etcd.get_prefix("/orbit-lite/")).items()}
+    await asyncio.to_thread(Path("etcd.json").write_text, json.dumps(keys, indent=1) + "\n")
+
+
+async def main(what: str, *arguments: str) -> None:
+    behind = time.time_ns() - 1_583_020_800 * 10**9
+    time.time_ns = lambda real=time.time_ns: real() - behind
+    time.time = lambda: time.time_ns() / 1e9
+    socket.gethostname = lambda: "localhost"
+    await globals()[f"write_{what}"](*arguments)
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[1:]))

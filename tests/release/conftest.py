@@ -1,0 +1,41 @@
+import tarfile
+
+import pytest
+
+from orbit_lite.testing.etcd import LocalEtcd, find_etcd
+from releases import EARLIER, NoHistory, unpack
+
+
+@pytest.fixture(scope="session")
+def code_of(tmp_path_factory):
+    """Return a function that gives the folder with a released commit's packages, from git's history."""
+    parent = tmp_path_factory.mktemp("released")
+
+    def code_of(commit):
+        try:
+            return parent / commit if (parent / commit).exists() else unpack(commit, parent / commit)
+        except NoHistory as error:
+            pytest.skip(str(error))
+
+    return code_of
+
+
+@pytest.fixture
+def files_of(tmp_path):
+    """Return a function that gives a folder with a copy of the files that a released commit wrote."""
+
+    def files_of(commit):
+        with tarfile.open(EARLIER / commit / "files.tar.xz") as archive:
+            archive.extractall(tmp_path / commit, filter="data")
+        return tmp_path / commit
+
+    return files_of
+
+
+@pytest.fixture
+async def etcd_url(tmp_path):
+    if find_etcd() is None:
+        pytest.skip("etcd is not installed")
+    (tmp_path / "etcd").mkdir()
+    async with LocalEtcd(tmp_path / "etcd") as server:
+        yield server.url

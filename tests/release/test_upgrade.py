@@ -1,0 +1,273 @@
+"""Clusters of released commits are upgraded node by node under load, and rolled back: `nox -s upgrade`.
+
+Nodes and clients are processes. The released ones run the code from git's history.
+"""
+
+import asyncio
+import json
+import re
+import subprocess
+import time
+from collections import Counter
+from contextlib import ExitStack
+from itertools import cycle
+
+import pytest
+
+from orbit_lite import OrbitClient, OrbitError
+from orbit_lite.rpc import Channel
+from orbit_lite.services import HealthClient, ServingStatus
+from releases import RELEASES, environment, python
+
+pytestmark = [pytest.mark.upgrade, pytest.mark.timeout(1200)]
+
+#: In place of a release's folder: the installed version.
+NEW = None
+#: Seconds for one step on a busy machine.
+PATIENCE = 240.0
+#: Advice that destroys a healthy cluster or node, and signs of defects.
+ALARMING = re.compile(
+    r".*(--new-cluster|lost its data|older copy|empty (data )?directory|ORB-3008|was started again as|Traceback).*"
+)
+#: A node that was down for a moment needs a snapshot, so snapshots pass between the versions.
+SHORT_LOG = {"ORBIT_RAFT_SNAPSHOT_ENTRIES": "50", "ORBIT_RAFT_SNAPSHOT_TRAILING_ENTRIES": "5"}
+
+
+class Cluster:
+    """Three nodes and their clients. Each process writes to a file named after it."""
+
+    def __init__(self, folder, reserve_port, ends):
+        self.folder = folder
+        self.ports = {name: reserve_port() for name in ("n1", "n2", "n3")}
+        self.scheme, self.credentials = "http", ()
+        self.nodes, self.clients = {}, {}
+        self._ends = ends
+
+    def url(self, name):
+        return f"{self.scheme}://127.0.0.1:{self.ports[name]}"
+
+    def spawn(self, name, code, *arguments, **variables):
+        variables |= environment(code)
+        with (self.folder / f"{name}.out").open("a") as out, (self.folder / f"{name}.log").open("a") as log:
+            print(f"--- {code or 'new'}", file=log, flush=True)
+            process = subprocess.Popen(
+                python(*arguments), cwd=self.folder, env=variables, stdin=subprocess.PIPE, stdout=out, stderr=log
+            )
+        self._ends.enter_context(process)
+        self._ends.callback(process.kill)
+        return process
+
+    async def until(self, what, condition):
+        """Wait for a condition, while no node or client may end."""
+        deadline = time.monotonic() + PATIENCE
+        while not await condition():
+            for name, process in (self.nodes | self.clients).items():
+                assert process.poll() is None, f"{name} has ended"
+                assert "end" not in self.successes(name), f"{name} has failed"
+            assert time.monotonic() < deadline, f"waited in vain until {what}"
+            await asyncio.sleep(0.1)
+
+    async def command(self, code, *arguments):
+        """Run a command against one node after the other until it succeeds. Return its JSON."""
+        outputs, nodes = [], cycle(self.nodes)
+
+        async def succeeds():
+            command = python("orbit_lite", *arguments, *self.credentials, "--json", "--endpoint", self.url(next(nodes)))
+            options = {"cwd": self.folder, "env": environment(code), "stdout": subprocess.PIPE}
+            done = await asyncio.to_thread(subprocess.run, command, **options)
+            outputs.append(done.stdout)
+            if done.returncode:
+                print(*arguments, done.stdout)
+            return done.returncode == 0
+
+        await self.until(f"{arguments} succeeds", succeeds)
+        return json.loads(outputs[-1])
+
+    async def ready(self, name):
+        async def serves():
+            async with Channel("127.0.0.1", self.ports[name]) as channel:
+                try:
+                    status = await HealthClient(channel).check("readiness")
+                    return status in (ServingStatus.SERVING, ServingStatus.SERVICE_UNKNOWN)  # unknown to f0ac31c
+                except OrbitError:
+                    return False
+
+        await self.until(f"{name} is ready", serves)
+
+    async def stop(self, name):
+        process = self.nodes.pop(name)
+        process.terminate()
+        assert await asyncio.to_thread(process.wait, PATIENCE) == 0
+
+    def successes(self, name):
+        return Counter((self.folder / f"{name}.out").read_text().splitlines())
+
+    async def progress(self, kinds, calls=8):
+        """Wait until each client has made more calls of each kind."""
+        before = {name: self.successes(name) for name in self.clients}
+
+        async def has_advanced():
+            gains = [self.successes(name) - before[name] for name in self.clients]
+            return all(len(gain) == kinds and min(gain.values()) >= calls for gain in gains)
+
+        await self.until("all clients make progress", has_advanced)
+
+    def start_clients(self, old, module, *arguments):
+        urls = ",".join(map(self.url, self.ports))
+        for name, code in (("old", old), ("new", NEW)):
+            self.clients[name] = self.spawn(name, code, module, name, urls, *arguments)
+
+    async def finish(self):
+        """Let the clients check all that was acknowledged to them, and check the logs."""
+        for process in self.clients.values():
+            process.stdin.close()
+        for name, process in self.clients.items():
+            assert await asyncio.to_thread(process.wait, PATIENCE) == 0, f"client {name} has failed"
+        assert [found[0] for name in self.ports for found in ALARMING.finditer(self.log(name))] == []
+
+    def log(self, name):
+        return (self.folder / f"{name}.log").read_text()
+
+
+@pytest.fixture
+def cluster(tmp_path, reserve_port):
+    with ExitStack() as ends:
+        cluster = Cluster(tmp_path, reserve_port, ends)
+        yield cluster
+    for log in sorted(tmp_path.glob("*.log")):
+        print(f"===== {log.name}", *log.read_text().splitlines()[-60:], sep="\n")  # shown if the test has failed
+
+
+def serve(cluster, name, code, *options):
+    options += ("--node-id", name, "--grpc-port", str(cluster.ports[name]), "--http-port", "off")
+    common = ("--no-config", "--die-with-parent", "--actors", "releases.bank", "--log-format", "text")
+    cluster.nodes[name] = cluster.spawn(name, code, "orbit_lite", "serve", *common, *options, **SHORT_LOG)
+
+
+async def roll(cluster, old, options, has_raft):
+    """Upgrade all nodes. Roll one back in between, and another one at the end."""
+    steps = [("n3", NEW), ("n2", NEW), ("n3", old), ("n1", NEW), ("n3", NEW), ("n1", old), ("n1", NEW)]
+    for number, (name, code) in enumerate(steps):
+        await cluster.stop(name)
+        await cluster.progress(kinds=5, calls=3)
+        serve(cluster, name, code, *options[name])
+        await cluster.ready(name)
+        if has_raft and number in (0, 2):  # first a new node leads old ones, then an old node leads a new one
+            await cluster.command(NEW if code else old, "raft", "transfer", name)
+        await cluster.command(NEW if code else old, "rebalance")
+        await cluster.progress(kinds=5)
+    await cluster.finish()
+
+
+@pytest.mark.parametrize("commit", RELEASES[1:])
+async def test_a_cluster_with_raft_and_certificates(commit, code_of, cluster):
+    old, cluster.scheme = code_of(commit), "https"
+    cluster.credentials = ("--cluster-file", "n1.orbit/cluster.pem")
+    options = {"n1": ("--new-cluster",)}
+    serve(cluster, "n1", old, *options["n1"])
+    await cluster.ready("n1")
+    token = (await cluster.command(old, "invite"))["token"]
+    for name in ("n2", "n3"):
+        options[name] = ("--join", f"{token}@127.0.0.1:{cluster.ports['n1']}")
+        serve(cluster, name, old, *options[name])
+        await cluster.ready(name)
+
+    async def all_vote():
+        return all(member["voter"] for member in (await cluster.command(old, "raft", "status"))["members"])
+
+    await cluster.until("all nodes vote", all_vote)
+    await cluster.command(old, "cert", "export", "client.pem")
+    cluster.start_clients(old, "releases.bank", "client.pem")
+    await cluster.progress(kinds=5)
+    await roll(cluster, old, options, has_raft=True)
+
+
+@pytest.mark.parametrize("commit", RELEASES[1:])
+async def test_a_cluster_on_etcd_and_postgresql(commit, code_of, etcd_url, database_url, cluster):
+    old = code_of(commit)
+    options = dict.fromkeys(cluster.ports, ("--directory", etcd_url, "--state", database_url))
+    for name in cluster.ports:
+        serve(cluster, name, old, *options[name])
+    for name in cluster.ports:
+        await cluster.ready(name)
+    cluster.start_clients(old, "releases.bank")
+    await cluster.progress(kinds=5)
+    await roll(cluster, old, options, has_raft=False)
+
+
+async def start_ledger(cluster, name, code, **settings):
+    seeds = ",".join(f"{seed}@{cluster.url(seed)}" for seed in ("n1", "n2") if seed != name)
+    settings |= {"ORBIT_NODE_ID": name, "ORBIT_GRPC_PORT": str(cluster.ports[name]), "ORBIT_SEED_NODES": seeds}
+    cluster.nodes[name] = cluster.spawn(name, code, "releases.ledger", **settings)
+    await cluster.ready(name)
+
+
+@pytest.mark.parametrize("commit", RELEASES)
+async def test_old_and_new_nodes_without_raft_agree_where_actors_live(commit, code_of, cluster):
+    async def homes(name):
+        async with OrbitClient(cluster.url(name)) as client:
+            return tuple([await client.actor("Teller", key).invoke("home") for key in (*range(15), *"abcdefghijklmno")])
+
+    async def agree():
+        try:
+            answers = {await homes(name) for name in cluster.ports}
+        except OrbitError as error:
+            print(error)
+            return False
+        return len(answers) == 1 and set(answers.pop()) == set(cluster.ports)
+
+    old = code_of(commit)
+    await asyncio.gather(*(start_ledger(cluster, name, old) for name in cluster.ports))
+    rollback = {"n1": old}
+    if commit == RELEASES[0]:  # the others take its start for an earlier one, until they restart, too
+        rollback |= {"n2": old, "n3": NEW}
+    for restarts in ({"n1": NEW}, {"n3": NEW}, rollback):
+        for name, code in restarts.items():
+            await cluster.stop(name)
+            await start_ledger(cluster, name, code)
+        await cluster.until("all nodes name the same homes", agree)
+    await cluster.finish()
+
+
+async def test_a_cluster_with_raft_of_the_first_release(code_of, cluster):
+    """n1 and n2 found the cluster, and n3 is added, as that release did it."""
+    old = code_of(RELEASES[0])
+
+    async def start(name, code):
+        joins = {"ORBIT_RAFT_JOIN": "true"} if name == "n3" and code == old else {}
+        await start_ledger(cluster, name, code, ORBIT_RAFT="true", ORBIT_DATA_DIR=name, **joins, **SHORT_LOG)
+
+    async def restart(name, code):
+        await cluster.stop(name)
+        await cluster.progress(kinds=1, calls=30)
+        await start(name, code)
+        await cluster.progress(kinds=1)
+
+    async def logged(text):
+        async def is_there():
+            return all(text in cluster.log(name) for name in cluster.ports)
+
+        await cluster.until(f"all nodes log {text!r}", is_there)
+
+    await asyncio.gather(*(start(name, old) for name in cluster.ports))
+    await cluster.command(old, "raft", "add", "n3", cluster.url("n3"))
+    cluster.start_clients(old, "releases.ledger")
+    await cluster.progress(kinds=1)
+
+    await restart("n3", NEW)
+    await cluster.command(old, "raft", "transfer", "n3")  # so n2 gets the snapshot of a new node
+    await restart("n2", old)
+    await restart("n2", NEW)
+    await restart("n3", old)  # with the log and the snapshot that the new version has written
+    await restart("n1", NEW)
+    await restart("n3", NEW)
+    await logged("cannot go back")
+    await logged("is a member of cluster")
+    for name in cluster.ports:  # now they name their stores with lives
+        await restart(name, NEW)
+    await cluster.finish()
+
+    await cluster.stop("n1")
+    too_late = cluster.spawn("late", old, "releases.ledger", ORBIT_NODE_ID="n1", ORBIT_RAFT="true", ORBIT_DATA_DIR="n1")
+    assert await asyncio.to_thread(too_late.wait, PATIENCE) == 1
+    assert "use a newer one" in cluster.log("late")
