@@ -42,6 +42,7 @@ async def transact_in(
     is_task = asyncio.current_task() is not call.task
     first = call.begun.pop(id, None) if id is not None and call.begun else None
     last: Enlistment | None = None
+    must_yield = False
 
     async def begin(since: int | None) -> Run | Outcome:
         nonlocal first, last
@@ -60,11 +61,14 @@ async def transact_in(
         return run
 
     def may_retry(attempts: int) -> bool:
+        nonlocal must_yield
         if last is None or last.calls_own_actor or turn.has_returned:
             return True
         if call.has_counted:
-            return not mailbox.depth or attempts < _LAST_ATTEMPTS
-        return is_task and not mailbox.depth
+            must_yield = mailbox.depth > 0 and attempts >= _LAST_ATTEMPTS
+        else:
+            must_yield = mailbox.depth > 0 or not is_task
+        return not must_yield
 
     settle = None if id is None else partial(transactions.settle, id)
     try:
@@ -72,7 +76,8 @@ async def transact_in(
     except TransactionAborted as error:
         if turn.instance is not None and last is not None:
             turn.aborted += (error,)
-            if error.retryable and id is not None and first is not None:
+            error.retryable = must_yield  # one that ran out of time must not make the method run again
+            if must_yield and id is not None and first is not None:
                 call.begun = {**(call.begun or {}), id: first}
         raise
 

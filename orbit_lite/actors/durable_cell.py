@@ -108,8 +108,9 @@ class DurableCell(Cell):
                 result: _Result = await super().run(call, give, sink and partial(self._pour_saved, sink))
                 break
             except OrbitError as error:
-                gave_way = error is call.refused and isinstance(error, TransactionAborted) and error.retryable
-                if gave_way and call.has_counted:
+                is_aborted = error is call.refused and isinstance(error, TransactionAborted)
+                gave_way = is_aborted and error.retryable
+                if is_aborted and call.has_counted:
                     reason = f"one of its transactions has committed, and another one has not: {error.message}"
                     raise InvocationFailed.of(call.method, self.actor_type.name, reason) from error
                 if not gave_way or sink is not None:

@@ -7,6 +7,7 @@ crash. Then one of the two states becomes the record.
 
 from __future__ import annotations
 
+import copy
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
@@ -14,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from orbit_lite.actors.methods import Method, refusal
-from orbit_lite.errors import Status, StorageError
+from orbit_lite.errors import InvocationFailed, Status, StorageError
 from orbit_lite.model import Json
 
 __all__ = ["PREPARE", "HeldState", "Prepared", "held_state", "prepare_method"]
@@ -66,7 +67,10 @@ def prepare_method(owner: str, methods: Mapping[str, Method]) -> Method:
         for name, data in operations:
             if (method := methods.get(name)) is None or method.gives_many:
                 raise refusal(name, owner, "no such method takes part in transactions", Status.UNIMPLEMENTED)
+            before = copy.deepcopy(instance.state) if method.is_read_only else None
             await method.function(instance, *method.take(_arguments(method, data)))
+            if method.is_read_only and instance.state != before:
+                raise InvocationFailed.because("a read-only method has changed the state")
         instance.state = Prepared(transaction, instance.state)
 
     return Method(owner, PREPARE, prepare, "transaction, operations", 2, 2)

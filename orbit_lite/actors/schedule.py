@@ -33,7 +33,9 @@ def arguments_for(method: Method, args: Sequence[object]) -> str:
     values: list[Json] = []
     for arg, (name, form) in zip(args, method.forms(len(args)), strict=True):
         try:
-            values.append(json_copy(arg, name) if form is None or form.plain else form.dump(arg, name, is_argument=True))
+            values.append(
+                json_copy(arg, name) if form is None or form.plain else form.dump(arg, name, is_argument=True)
+            )
         except SerializationError as error:
             try:
                 values.append(json_copy(arg, name))

@@ -13,6 +13,7 @@ import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, TransactionAborted, actor, read_only
 from orbit_lite.actors._frozen import freeze
+from orbit_lite.actors.held import PREPARE
 from orbit_lite.errors import CommitRefused
 from orbit_lite.testing import MemoryNode, virtual_time
 
@@ -222,6 +223,19 @@ async def test_a_task_of_a_transaction_that_was_rolled_back_cannot_change_the_st
 
 
 @virtual_time
+async def test_a_transaction_that_runs_out_of_time_does_not_make_its_method_run_again(bank):
+    runs = []
+
+    async def method(me):
+        runs.append(1)
+        await me.context.transact(asyncio.sleep, 5, timeout=1)
+
+    with pytest.raises(TransactionAborted, match="did not commit in 1 s"):
+        await bank.run(method)
+    assert runs == [1]
+
+
+@virtual_time
 async def test_a_scheduled_call_that_raises_after_its_transaction_is_not_made_again(bank, caplog):
     async def bill(me):
         await me._pay("shop", 10)
@@ -278,7 +292,8 @@ async def test_no_kind_of_read_only_method_saves_anything(bank):
         return [value async for value in bank.alice.read_each()]
 
     reads = [bank.name(script) for script in (add_ten, schedule, lambda me: me._pay("bob", 10))]
-    for work in (stream(), *map(bank.alice.read, reads), bank.transact(bank.alice.read, reads[0])):
+    prepare = bank.actor("Account", "alice").invoke(PREPARE, "outside", [["read", [reads[0]]]])
+    for work in (stream(), *map(bank.alice.read, reads), bank.transact(bank.alice.read, reads[0]), prepare):
         with pytest.raises(InvocationFailed, match="read-only"):
             await work
     await asyncio.sleep(60)
