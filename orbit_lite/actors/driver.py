@@ -77,6 +77,7 @@ from orbit_lite.model import (
     Sink,
     TransactionContext,
 )
+from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry import OTHER_METHOD, CallStats, Sample
 
 __all__ = ["ActorSystem"]
@@ -319,6 +320,9 @@ class ActorSystem:
                         request, pass_on = dataclasses.replace(request, attempt=call.attempt), None
         except BaseException as error:
             failure = failure_kind(error, is_away=isinstance(found, Forward))
+            if call is not None and call.has_counted and isinstance(error, OrbitError) and delivery_of(call.id):
+                _log.warning("the recorded call %s has committed a transaction, so it is not retried: %s", call, error)
+                return "null"
             raise
         finally:
             if call is not None:

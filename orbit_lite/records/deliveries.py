@@ -143,11 +143,6 @@ class Deliveries:
         try:
             if not await self._store.read(lambda state: state.is_delivered(call.number, call.due_ms)):
                 await self._journal.update(update)
-            elif update.problem:
-                told = (
-                    "the call %r that %s recorded has failed, and is not retried: it took effect or was cancelled. %s"
-                )
-                _log.warning(told, call.name, actor, update.problem)
         except OrbitError as error:
             _log.warning("the call %r that %s recorded is made again: %s", call.name, actor, error)
             await asyncio.sleep(_TURN)

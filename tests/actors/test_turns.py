@@ -250,6 +250,26 @@ async def test_a_scheduled_call_that_raises_after_its_transaction_is_not_made_ag
     assert "no receipt" in caplog.text
 
 
+@actor("Billing")
+class Billing:
+    context: ActorContext
+
+    async def bill(self) -> None:
+        await self.context.transact(self.context.actor(Account, "shop").add, 10)
+        raise InvocationFailed.because("no receipt")
+
+
+@virtual_time
+async def test_nor_is_it_made_again_if_its_receiver_has_no_state(bank):
+    async def subscribe(me):
+        me.context.later("bill", to=me.context.actor(Billing))
+
+    bank.register(Billing)
+    await bank.run(subscribe)
+    await asyncio.sleep(86_400)
+    assert await bank.cents("shop") == [10]
+
+
 # ---------------------------------------------------------------- streams and read-only methods
 
 

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from orbit_lite.actors.arguments import parse_result, render_arguments
+from orbit_lite.actors.calls import current_call
 from orbit_lite.actors.transactions._scope import Joined
 from orbit_lite.actors.transactions.coordinator import CANCELLED, Coordinator, State
 from orbit_lite.actors.transactions.locks import Locks
@@ -432,6 +433,8 @@ class LocalRun:
         except StateUnknown as error:
             problem = f"nobody knows whether transaction {quote(name)} has committed; ask for its outcome"
             raise TransactionInDoubt(f"{problem}: {error.message}") from error
+        if (call := current_call.get()) is not None:
+            call.has_counted = True
         return Outcome(is_committed=True, result=changes.result)
 
     def _decided(self, proposal: asyncio.Future[None]) -> None:
