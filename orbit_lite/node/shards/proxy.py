@@ -93,7 +93,7 @@ class Proxy:
     def tick(self) -> None:
         """Extend the shard's lease, and check some of its grants. Call it many times in each lease."""
         self._ticked = monotonic()
-        self._clock_offset = self._ticked - asyncio.get_running_loop().time()
+        self._clock_offset = self._ticked - asyncio.get_running_loop().time() - 0.001  # uvloop rounds down to that
         if not self._unchecked:
             self._note_permit()
         self._check([self._unchecked.pop() for _ in range(min(len(self._unchecked), _CHECKED_AT_ONCE))])

@@ -5,6 +5,7 @@ import gc
 import importlib
 import logging
 import os
+import socket
 import sys
 import warnings
 
@@ -81,7 +82,12 @@ class Counter:
 
 
 def with_a_node(folder):
-    node = OrbitNode(port=0, data_dir=folder, actors=[Counter])
+    """folder: the node's data_dir; empty for a node without one, whose seed never answers."""
+    unused = socket.socket()
+    unused.bind(("127.0.0.1", 0))
+    port = unused.getsockname()[1]
+    settings = {"data_dir": folder} if folder else {"seed_nodes": [f"127.0.0.1:{port}"]}
+    node = OrbitNode(port=0, actors=[Counter], **settings)
     counter = node.actor(Counter, "a")
 
     def call():
@@ -91,15 +97,18 @@ def with_a_node(folder):
             say("refused", error.executed.name)
 
     async def serve():
-        async with node:
-            in_child(call)
-            say(await counter.add())
+        try:
+            async with node:
+                in_child(call)
+                say(await counter.add())
+        except ConfigurationError as error:
+            say("stopped" if "made before a fork" in str(error) else error)
+            if not folder:
+                await node.stop()
 
     in_child(lambda: asyncio.run(serve()))
-    try:
-        asyncio.run(serve())
-    except ConfigurationError as error:
-        say("not started" if "made before a fork" in str(error) else error)
+    asyncio.run(serve())
+    unused.close()
 
 
 if __name__ == "__main__":

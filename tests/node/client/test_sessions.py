@@ -211,8 +211,13 @@ async def test_a_child_leaves_its_parents_connections_and_transaction_alone(node
 
 
 @needs_fork
-async def test_a_node_that_was_made_before_a_fork_starts_once_and_serves_only_its_process(tmp_path):
-    assert await printed_by("with_a_node", tmp_path) == ["refused", "NO", "1", "not", "started"]
+async def test_a_node_that_was_made_before_a_fork_starts_once_and_serves_only_its_process():
+    assert await printed_by("with_a_node", "") == ["refused", "NO", "1", "stopped"]
+
+
+@needs_fork
+async def test_a_node_with_files_starts_only_in_the_process_that_made_it(tmp_path):
+    assert await printed_by("with_a_node", tmp_path) == ["stopped", "refused", "NO", "1"]
 
 
 # ---------------------------------------------------------------- an embedded node
