@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import codecs
 import logging
 import os
 import re
 import ssl
-from pathlib import Path
 from typing import Final
 
+from orbit_lite._text import decode, path_of
 from orbit_lite.records.postgres._login import raw
 from orbit_lite.records.postgres.address import Address
 
@@ -23,14 +22,14 @@ _USUAL_ROOTS: Final = "~/.postgresql/root.crt"
 
 
 def read_password(address: Address, host: str, port: int) -> bytes:
-    """Return the password for one of the hosts; empty: there is none. Raises OSError."""
+    """Return the password for one of the hosts; empty: there is none. Raises OSError, ValueError."""
     if address.password_file:
-        return _read(address.password_file).strip(b"\r\n")
+        return _read(address.password_file).strip(b"\n")
     if address.password:
         return raw(address.password)
     try:
-        lines, mode = _read(address.passfile).splitlines(), _path(address.passfile).stat().st_mode
-    except OSError:
+        lines, mode = _read(address.passfile).splitlines(), path_of(address.passfile).stat().st_mode
+    except (OSError, ValueError):
         return b""  # most users have none
     if os.name == "posix" and mode & 0o077:
         _log.warning("%s is ignored, because others may use it: chmod 600 it", address.passfile)
@@ -45,25 +44,25 @@ def read_password(address: Address, host: str, port: int) -> bytes:
 
 
 def tls_context(address: Address) -> ssl.SSLContext:
-    """Return the context for a connection with TLS. Raises OSError."""
+    """Return the context for a connection with TLS. Raises OSError, ValueError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = address.sslmode == "verify-full"
     if address.sslrootcert not in ("", "system"):
-        context.load_verify_locations(_path(address.sslrootcert))
+        context.load_verify_locations(path_of(address.sslrootcert))
     elif address.sslrootcert or address.sslmode.startswith("verify"):
         context.check_hostname = True  # public CAs sign for anybody
         context.load_default_certs()
-        if not address.sslrootcert and os.path.isfile(roots := _path(_USUAL_ROOTS)):
+        if not address.sslrootcert and os.path.isfile(roots := os.path.expanduser(_USUAL_ROOTS)):
             context.load_verify_locations(roots)
     else:
         context.verify_mode = ssl.CERT_NONE
     if address.sslcrl or address.sslcrldir:
-        file, folder = (_path(name) if name else None for name in (address.sslcrl, address.sslcrldir))
+        file, folder = (path_of(name) if name else None for name in (address.sslcrl, address.sslcrldir))
         context.load_verify_locations(file, folder)
         context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
     if address.sslcert and address.sslcertmode != "disable":
-        key = _path(address.sslkey or address.sslcert)
-        context.load_cert_chain(_path(address.sslcert), key, raw(address.sslpassword))  # never ask at the terminal
+        key = path_of(address.sslkey or address.sslcert)
+        context.load_cert_chain(path_of(address.sslcert), key, raw(address.sslpassword))  # never ask at the terminal
     if address.ssl_min_protocol_version == "TLSv1.3":  # Python allows nothing before 1.2
         context.minimum_version = ssl.TLSVersion.TLSv1_3
     if address.ssl_max_protocol_version not in ("", "TLSv1.3"):
@@ -73,12 +72,8 @@ def tls_context(address: Address) -> ssl.SSLContext:
     return context
 
 
-def _path(name: str) -> Path:
-    return Path(os.path.expanduser(name))  # unlike Path's, it does not raise for a user without a home
-
-
 def _read(name: str) -> bytes:
-    return _path(name).read_bytes().removeprefix(codecs.BOM_UTF8)
+    return raw(decode(path_of(name).read_bytes(), "surrogateescape"))
 
 
 def _unescaped(field: bytes) -> bytes:

@@ -124,7 +124,9 @@ class Address:
     @classmethod
     def parse(cls, url: str, environ: Mapping[str, str]) -> Address:
         """Parse a URL. Raises ValueError, which states the expected form and quotes no value."""
-        said = {name: environ[variable] for name, variable in _VARIABLES.items() if environ.get(variable)}
+        said = {  # the variables may come from a file with CRLF
+            name: value for name, variable in _VARIABLES.items() if (value := environ.get(variable, "").rstrip("\r\n"))
+        }
         default_ports = said.pop("port", "")
         said |= _parameters(url)
         for name, choices in _CHOICES.items():

@@ -159,7 +159,7 @@ class Connection:
             return self._dial(position, None)
         try:
             context = tls_context(address)
-        except OSError as error:
+        except (OSError, ValueError) as error:
             raise ConfigurationError(f"state: cannot read the certificates: {error}") from error
         insists = address.sslcert or address.sslrootcert or address.sslnegotiation == "direct"
         if insists or address.sslmode not in ("allow", "prefer"):
@@ -183,7 +183,7 @@ class Connection:
         host, port = address.hosts[position]
         try:
             password = read_password(address, host, port)
-        except OSError as error:
+        except (OSError, ValueError) as error:
             raise ConfigurationError(f"state: cannot read the password: {error}") from error
         target, patience = (address.hostaddr and address.hostaddr[position]) or host, address.connect_timeout
         if target.startswith("/"):

@@ -56,6 +56,12 @@ def test_a_wrong_url_is_refused_without_its_password(url: str) -> None:
     assert "hunter2" not in str(caught.value)
 
 
+def test_settings_from_a_file_with_crlf_mean_the_same() -> None:
+    url, environ = "postgresql://h/shop", {"PGPASSWORD": " p ", "PGSSLMODE": "require", "PGUSER": ""}
+    with_cr = {name: f"{value}\r" for name, value in environ.items()}
+    assert Address.parse(NodeConfig(state=f"{url}\r").state, with_cr) == Address.parse(url, environ)
+
+
 @pytest.mark.parametrize(
     ("url", "hosts"),
     [

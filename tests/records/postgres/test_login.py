@@ -210,8 +210,9 @@ async def test_passwords_come_from_files(
     server: LocalPostgres, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
-    (tmp_path / "password").write_bytes(b"\xef\xbb\xbfhunter2\r\n\r\n")
-    assert await is_encrypted(url_of(server, "app", "password_file=~/password"))
+    for encoding in ("utf-8-sig", "utf-16"):
+        (tmp_path / "password").write_bytes("hunter2\r\n\r\n".encode(encoding))
+        assert await is_encrypted(url_of(server, "app", "password_file=~/password"))
     (tmp_path / ".pgpass").write_text(
         "# shop\nother:*:*:*:wrong\n*:*:*:nobody:wrong\nlocalhost:*:postgres:app:hun\\ter2\n"
     )

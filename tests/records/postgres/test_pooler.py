@@ -120,6 +120,17 @@ async def test_settings_pass_neither_to_other_clients_nor_from_them(pooler: Pool
     assert {**theirs, "enable_seqscan": "on", "statement_timeout": "0"}.items() <= dict(before).items()
 
 
+async def test_large_values_and_more_statements_than_a_session_keeps_pass(pooler: Pooler) -> None:
+    with closing(Connection(Address.parse(pooler.url("several"), {}), "", lambda _: None, 30)) as connection:
+        large = os.urandom(3_000_000)
+        assert await connection.run("SELECT unnest(:a::BYTEA[])", a=[large]) == [[large]]
+        numbers = [*range(70), *range(70)]
+        assert [(await connection.run(f"SELECT {number}"))[0][0] for number in numbers] == numbers
+        with pytest.raises(StateUnavailable, match="division by zero"):
+            await connection.run("SELECT 1 / :a::INT", a=0)
+        assert await connection.run("SELECT 1 / :a::INT", a=1) == [[1]]
+
+
 async def test_a_refusal_of_the_pooler_stops_the_start(pooler: Pooler) -> None:
     for url, problem in (
         (pooler.url("one", "postgres:wrong"), "authentication failed"),
