@@ -92,6 +92,7 @@ JOURNALS: Final = Table("journals", {"id": _BYTES, "number": _NUMBER, "span": _N
 _OURS: Final = {
     **{table.name: set(table.columns) for table in (RECORDS, TRANSACTIONS, CALLS, ANSWERS, REPEATED, JOURNALS)},
     "store": {"version", "uuid"},
+    "lease": {"directory", "until_ms"},  # only nodes on etcd create it
 }
 #: The columns of all that has one of our names. A type has the name of its table, or would keep us from creating one.
 _COLUMNS: Final = f"""
@@ -122,7 +123,7 @@ def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
     if not run(f"SELECT 1 FROM pg_namespace WHERE nspname = '{schema}'"):
         run("CREATE SCHEMA IF NOT EXISTS $schema")
     tables = run(f"SELECT tablename FROM pg_tables WHERE schemaname = '{schema}' ORDER BY 1")
-    if others := [name for (name,) in tables if name not in (*_OURS, "lease")]:
+    if others := [name for (name,) in tables if name not in _OURS]:
         _log.warning(
             "schema %s has tables of another application, such as %s, whose migrations may drop the state of actors. "
             "Nodes get a schema of their own if `state` has no ?schema=",
@@ -163,7 +164,7 @@ def identify(run: Callable[[str], list[Any]], schema: str) -> str:
         raise ConfigurationError(
             f"schema {schema} has version {version}, and this program knows up to {_VERSION}: use a newer one"
         )
-    if foreign:
+    if foreign and (foreign, bool(identity)) != (["lease"], True):  # a cluster without etcd may have lived beside it
         raise ConfigurationError(
             f"in schema {schema}, another application has taken names that nodes need: {', '.join(foreign)}. "
             "Remove ?schema= from `state`, or name an unused schema there"

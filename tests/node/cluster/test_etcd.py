@@ -372,3 +372,13 @@ async def test_a_full_etcd_shows_in_readiness_and_metrics_until_it_has_room_agai
             post("maintenance/alarm", {"action": "DEACTIVATE", **alarm})
         await until(lambda: senior.readiness().is_ready and not ownerless(junior))
         assert {home for home, _ in await homes(junior)} == {"a", "b"}
+
+
+async def test_the_lease_on_a_schema_is_not_written_into_a_table_of_another_application(
+    cluster: Cluster, postgres: Any, database_url: str
+) -> None:
+    schema = database_url.rpartition("=")[2]
+    postgres.sql(f"CREATE SCHEMA {schema}; CREATE TABLE {schema}.lease (id int, car text, who text, a int, b int)")
+    with pytest.raises(ConfigurationError, match="another application"):
+        await cluster.start("a", state=database_url)
+    assert postgres.sql(f"SELECT tablename FROM pg_tables WHERE schemaname = '{schema}'") == "lease"

@@ -11,7 +11,7 @@ import subprocess
 import time
 import uuid
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import AsyncExitStack, closing, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -22,6 +22,7 @@ from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.errors import ConfigurationError, StateUnavailable
 from orbit_lite.records.postgres.address import Address
 from orbit_lite.records.postgres.connection import Connection
+from orbit_lite.records.postgres.database import Database
 from orbit_lite.testing.postgres import LocalPostgres
 
 CONFIG = """
@@ -129,6 +130,23 @@ async def test_large_values_and_more_statements_than_a_session_keeps_pass(pooler
         with pytest.raises(StateUnavailable, match="division by zero"):
             await connection.run("SELECT 1 / :a::INT", a=0)
         assert await connection.run("SELECT 1 / :a::INT", a=1) == [[1]]
+
+
+@pytest.mark.slow
+async def test_a_new_server_behind_the_pooler_is_noticed_and_checked(pooler: Pooler, postgres: LocalPostgres) -> None:
+    url = pooler.url("one")
+    database = Database(Address.parse(url, {}), "default", timeout=30)
+    async with AsyncExitStack() as ends:
+        ends.push_async_callback(database.close)
+        await database.read_clock()
+        assert not database.has_new_server.is_set()
+        postgres.kill()
+        postgres.start()
+        postgres.sql(f"UPDATE {url.rpartition('=')[2]}.store SET uuid = 'of another cluster'")
+        await database.read_clock()  # the connection to the pooler has lasted
+        assert database.has_new_server.is_set()
+        with pytest.raises(ConfigurationError, match="does not hold"):
+            await database.read_clock()
 
 
 async def test_a_refusal_of_the_pooler_stops_the_start(pooler: Pooler) -> None:
