@@ -15,10 +15,13 @@ from orbit_lite.cli.call import read_data
 from orbit_lite.cli.demo.rows import read_sheet
 from orbit_lite.cli.main import main
 from orbit_lite.config import DURATION, SIZE
+from orbit_lite.etcd import EtcdConfig
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, load_config
 from orbit_lite.node.settings.naming import KeptName, identified, keep_name
 from orbit_lite.node.settings.table import SETTINGS
+from orbit_lite.records.postgres._credentials import read_password
+from orbit_lite.records.postgres.address import Address
 from orbit_lite.rpc.client.balance.service_config import read_service_config
 from orbit_lite.security.bearer import TokenFile
 from orbit_lite.security.cluster_file import ClusterFile
@@ -68,6 +71,14 @@ def test_a_configuration_file(save):
 def test_a_file_of_tokens(save):
     tokens = TokenFile(save(f"shop client {'a' * 20}\n# nightly\nbackup operator {'b' * 20}\n"), "bank")
     assert [tokens(letter * 20).name for letter in "ab"] == ["shop", "backup"]
+
+
+def test_a_password_in_a_file(save):
+    path = save("Zoë's secret\n")
+    password = {"blank lines": " \nZoë's secret", "trailing blanks": "Zoë's secret "}.get(path.name, "Zoë's secret")
+    assert EtcdConfig.parse("etcd://me@a", {"ETCD_PASSWORD_FILE": f"{path}\r"}).password == password
+    address = Address.parse("postgresql://me@a/b", {"PGPASSWORD_FILE": f"{path}\r"})
+    assert read_password(address, "a", 5432) == password.encode()
 
 
 def test_a_request_in_a_file(save):
