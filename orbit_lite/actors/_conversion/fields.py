@@ -96,7 +96,7 @@ def hooks_of(cls: type) -> Iterator[Callable[..., Any]]:
         found += [validator.func for validator in decorators.model_validators.values()]
     for item in found:
         function = inspect.unwrap(getattr(item, "__func__", item))
-        if (code := getattr(function, "__code__", None)) is None:
+        if not inspect.iscode(code := getattr(function, "__code__", None)):  # PyPy's built-ins have another kind
             continue
         is_generated = code.co_qualname.startswith("__create_fn__") or code.co_filename.startswith("<attrs generated")
         library = function.__globals__.get("__name__", "").partition(".")[0]
