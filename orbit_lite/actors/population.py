@@ -187,9 +187,9 @@ class Population:
         cells = (cell for reference in references if (cell := self.cells.get(reference)) is not None)
         while batch := list(islice(cells, _HOOKS_AT_ONCE)):
             for cell in batch:
-                if not cell.mailbox.is_idle:
+                if not (cell.mailbox.is_idle and cell.may_run()):  # without a lease, `on_deactivate` must wait
                     cell.reactivate()
-            await self.retire(batch)
+            await self.retire(cell for cell in batch if cell.may_run())
 
     def _forget(self, cell: Cell) -> None:
         del self.cells[cell.reference]

@@ -125,10 +125,10 @@ class PostgresStorage:
                     self._node.refuse_to_run(error)
                     return
                 await asyncio.sleep(_RETRY)
+        self._tasks.spawn(self._follow_failovers(), "follow failovers")
         async with asyncio.TaskGroup() as tasks:
             if self._lease is not None:
                 tasks.create_task(self._lease.keep(), name="renew the schema's lease")
-            tasks.create_task(self._follow_failovers(), name="follow failovers")
             await Upkeep(self._store).run()
 
     def _reactivate(self, actors: list[str]) -> None:
