@@ -87,18 +87,20 @@ class ClusterSimulation(ABC):
 
     def run(self) -> Report:
         """Run to the end, or to the first broken rule."""
-        rule = problem = ""
         with quiet(self._broken, self.world, self._expected), repeatable(self.world):
             try:
                 self._begin()
                 self._advance(lambda: self.world.now >= TROUBLE or self.world.steps >= self.plan.steps)
                 self._recover()
                 self._check_end()
+                return self._report()
             except Violation as violation:
-                rule, problem = violation.rule, violation.message
+                return self._report(violation.rule, violation.message)
             finally:
                 for process in (*(member.process for member in self._all), self._callers.process):
                     process.clean_up()
+
+    def _report(self, rule: str = "", problem: str = "") -> Report:
         world = self.world
         return Report(
             seed=world.seed,

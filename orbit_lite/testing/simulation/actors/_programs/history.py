@@ -19,6 +19,8 @@ __all__ = ["Call", "History", "Place", "Run", "Transact", "Turn"]
 
 NOTED = 4  # kind of step
 
+_DENIED = "`outcome` had said that its id has not committed"
+
 
 @dataclass(eq=False, slots=True)
 class Transact:
@@ -70,7 +72,7 @@ class Turn:
     """One run of a method.
 
     unit: gets its changes now. leaving: the unit whose value a stream has yielded, until the stream continues.
-    changes: those outside its transactions.
+    changes: those outside its transactions. is_tainted: it only reads, and it or a reader beside it made a change.
     """
 
     call: Call
@@ -78,7 +80,7 @@ class Turn:
     leaving: Unit | None = None
     changes: list[Change] = field(default_factory=list)
     transacts: list[Transact] = field(default_factory=list)
-    has_written: bool = False
+    is_tainted: bool = False
     has_raised: bool = False
     is_over: bool = False
 
@@ -102,13 +104,7 @@ class Place:
             return (run, "it began after its method had raised") if turn.has_raised else (None, "")
         if run is None:
             return None, ""
-        while run.is_over and run.transact.outer is not None:
-            run = run.transact.outer
-        return run, "it began after its function had ended" if run.attempt.is_over else ""
-
-    def is_beside(self, run: Run) -> bool:
-        """Return whether no call lies between here and the outermost function, so that both know of each other."""
-        return self.function is not None and run.attempt.transact.place.turn is self.turn
+        return run, "it began after its function had ended" if run.is_over or run.attempt.is_over else ""
 
 
 class History:
@@ -124,6 +120,7 @@ class History:
         self._units: dict[int, Unit] = {}
         self._changes: list[Change] = []
         self._runs: list[Run] = []
+        self._running: dict[str, list[Turn]] = {key: [] for key in KEYS}
 
     def fail(self, rule: str, problem: str) -> None:
         """Report a broken rule."""
@@ -155,7 +152,7 @@ class History:
             run.attempt.transact.keys.add(step.key)
         self._note(_name_of(place), f"begins call #{call.number} of {step.key}")
         try:
-            with self._within(run, place):
+            with self._within(place.function):
                 yield call
         except BaseException as error:
             self._note(f"call #{call.number}", f"raises {type(error).__name__}: {error}")
@@ -164,28 +161,27 @@ class History:
             raise
 
     @contextmanager
-    def _within(self, run: Run | None, place: Place) -> Iterator[None]:
+    def _within(self, run: Run | None) -> Iterator[None]:
         """Surround a call or a nested transaction, which must end before its function, and not begin after it."""
-        if run is None or not place.is_beside(run):
+        if run is None:
             yield
             return
-        is_late = run.attempt.is_over
+        is_late = run.is_over
         self._world.coverage["call after its function"] += is_late
-        run.attempt.open += 1
+        run.open += 1
         try:
             yield
-        except (TransactionAborted, InvocationFailed):
+        except TransactionAborted:
             is_late = False
             raise
         finally:
-            run.attempt.open -= 1
+            run.open -= 1
             if is_late:
-                self.fail("ownership", f"a call after the end of {run.attempt.unit} was not refused")
+                self.fail("ownership", f"a call after the end of {run.unit} was not refused")
 
     def _failed(self, turn: Turn, error: InvocationFailed) -> None:
         turn.unit.forbid("its caller was told that it failed")
-        is_guilty = turn.has_raised or turn.transacts or (turn.call.step.is_read_only and turn.has_written)
-        if self.is_calm and not is_guilty:
+        if self.is_calm and not (turn.has_raised or turn.transacts or turn.is_tainted):
             self.fail("blame", f"{turn.unit} did nothing wrong, and failed: {error}")
 
     def answered(self, call: Call, number: int, seen: list[int]) -> None:
@@ -207,6 +203,9 @@ class History:
         turn = Turn(call, self._unit(f"method of {call.step.key}", call.run, call.veto))
         turn.unit.claims[call] = turn
         call.turns.append(turn)
+        beside = self._running[call.step.key]
+        turn.is_tainted = any(other.is_tainted for other in beside)
+        beside.append(turn)
         if call.step.kind == "later":
             self.saved.add(call.number)
         self._note(turn.unit, f"begins for call #{call.number}")
@@ -224,6 +223,7 @@ class History:
             self._note(turn.unit, "returns")
         finally:
             turn.is_over = True
+            beside.remove(turn)
 
     @contextmanager
     def yielding(self, turn: Turn) -> Iterator[None]:
@@ -239,7 +239,6 @@ class History:
         turn = place.turn
         assert turn is not None  # noqa: S101  # only methods have such steps
         number = number or next(self._numbers)
-        turn.has_written = True
         try:
             yield number
         except Exception as error:
@@ -253,9 +252,11 @@ class History:
 
     def _change(self, number: int, turn: Turn, place: Place) -> Change:
         if turn.call.step.is_read_only:
+            for reader in self._running[turn.call.step.key] if not turn.is_over else ():
+                reader.is_tainted = True
             return Change(number, [], [])
-        if place.function is not None and (run := place.transaction()[0]) is not None:
-            return Change(number, [] if run.attempt.is_over else [run.unit], [run.unit])
+        if (run := place.function) is not None:
+            return Change(number, [run.unit], [run.unit])
         if turn.is_over:
             unit = self._unit(f"task that outlived {turn.unit}", veto=place.transaction()[1])
             unit.is_confirmed = self.is_calm and not turn.is_transacting
@@ -279,7 +280,7 @@ class History:
             transact.keys.add(turn.call.step.key)
         self._note(_name_of(place), f"calls transact {step.id or ''}")
         try:
-            with self._within(outer, place):
+            with self._within(place.function):
                 yield transact
         except BaseException as error:
             self._note(_name_of(place), f"gets {type(error).__name__} from transact: {error}")
@@ -317,7 +318,7 @@ class History:
         else:
             self._note(run.unit, "returns")
             if run.open:
-                run.unit.forbid("it returned before all of its calls had")
+                run.attempt.unit.forbid(f"{run.unit} returned before all of its calls had")
             for change in earlier:
                 change.must.append(run.unit)
         finally:
@@ -349,7 +350,9 @@ class History:
             return
         for run in before:
             self._world.coverage["outcome beside its transaction"] += run.attempt.transact.end is None
-            run.attempt.transact.barred.add(name)
+            run.unit.forbid(_DENIED)
+            if run is run.attempt or not run.attempt.is_over:  # between attempts, nothing runs under a nested id
+                run.attempt.transact.barred.add(name)
 
     def free_since(self) -> dict[str, float]:
         """Return for each actor when its last transaction ended. Actors that one may still hold are left out."""
@@ -363,7 +366,7 @@ class History:
         """Report the rules that are broken. Call this once all work has ended."""
         for run in self._runs:
             if run.transact.step.id in run.attempt.transact.barred:
-                run.unit.forbid("`outcome` had said that its id has not committed")
+                run.unit.forbid(_DENIED)
             if not run.is_over:
                 run.unit.forbid("it never returned")
         for rule, problem in broken_rules(self._units.values(), self._changes, self.saved):

@@ -27,7 +27,7 @@ class Failure(Exception):
 
 
 #: What programs raise, besides the errors of the cluster.
-ERRORS = (Failure, TimeoutError, ExceptionGroup)
+ERRORS = (Failure, TimeoutError, ExceptionGroup, asyncio.CancelledError)
 
 
 @dataclass(slots=True)
