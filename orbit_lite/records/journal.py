@@ -38,7 +38,7 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.model import AddressableReference, ChangeSet, Life, Outcome, RecordedCall, TransactionEnd
-from orbit_lite.model._limits import LARGEST_ENTRY, LONGEST_ID
+from orbit_lite.model._limits import LONGEST_ID
 from orbit_lite.model.records import delivery_of
 from orbit_lite.raft.core.errors import MachineMissing
 from orbit_lite.raft.driver import unix_ms
@@ -136,7 +136,7 @@ class Journal:
         name: str,
         clock: Callable[[], int],
         now: Callable[[], int] = unix_ms,
-        max_bytes: int = LARGEST_ENTRY,
+        max_bytes: int = 1 << 20,
         read: Callable[[float], Awaitable[None]] | None = None,
     ) -> None:
         self._log = log

@@ -321,7 +321,7 @@ class PartsLog(LoneLog):
         return {actor: row[2] for batch in self._machine.export() for actor, row in batch.records.items() if row}
 
 
-@pytest.mark.parametrize("end", ["commit", "retry", "forget"])
+@pytest.mark.parametrize("end", ["commit", "retry", "forget", "move"])
 async def test_parts_outlive_restarts_and_snapshots_and_take_effect_together(tmp_path: Path, end: str) -> None:
     log, store, now = PartsLog(tmp_path, None if end == "commit" else 2), RecordsMachine(), 0
     journal, other = (Journal(log, store, name=name, clock=lambda: now, max_bytes=ROOM) for name in "ab")
@@ -334,6 +334,9 @@ async def test_parts_outlive_restarts_and_snapshots_and_take_effect_together(tmp
     if end == "forget":
         now = 4 * SPAN_MS
         await other.settle("any")
+    elif end == "move":
+        await log.propose("actors", bytes(lite.RecordsEntry(move=lite.RecordsMove("database"))))
+    if end in ("forget", "move"):
         assert log.rows() == {"Account:s:alice": None, "Account:l:7": None}
     else:
         await journal.commit(large)

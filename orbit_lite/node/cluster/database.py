@@ -11,6 +11,7 @@ from itertools import chain
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
+from orbit_lite.model._limits import LARGEST_ENTRY
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.cluster.ports import LocalNode, Membership
 from orbit_lite.node.cluster.schema_lease import SchemaLease
@@ -55,6 +56,7 @@ class PostgresStorage:
             store,
             name=f"{node.node_id}/{node.incarnation}",
             clock=lambda: 0,  # the database has its own
+            max_bytes=LARGEST_ENTRY,
             # A node without Raft waits until a node that knows the decision releases the actor.
             is_in_doubt=(lambda _: True) if raft is None else raft.decisions.is_in_doubt,
             catch_up=None if raft is None else raft.consensus.read,

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory
+from orbit_lite.model._limits import LARGEST_ENTRY
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.parts import Part
@@ -40,7 +41,8 @@ class MemoryStorage:
         self._directory = directory
         self._is_refused = node.config.directory is not None
         machine = self._machine = RecordsMachine()
-        self.records = Journal(LoneLog(machine, self._check_alone), machine, name="lone", clock=_monotonic_ms)
+        log = LoneLog(machine, self._check_alone)
+        self.records = Journal(log, machine, name="lone", clock=_monotonic_ms, max_bytes=LARGEST_ENTRY)
         self.kept = RecordsAdministration(self.records, machine)
         self.foundation = (Part("records", drain=self.records.drain, close=self._close, samples=self.kept.samples),)
         self.presence = (delivering(Deliveries(self.records, machine, leads=lambda: True), node),)
