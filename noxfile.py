@@ -201,7 +201,7 @@ def wheel(session: nox.Session) -> None:
 def released(session: nox.Session) -> None:
     """Check that the programs of every release still work, and that every new public name has a page."""
     session.install(".[testing]", *groups("test"))
-    session.run("pytest", "tests/release/test_surface.py", *session.posargs)
+    session.run("pytest", "tests/release/test_surface.py", "tests/compat", *session.posargs)
 
 
 @nox.session

@@ -68,6 +68,11 @@ def is_ours(thing: object) -> bool:
     return str(getattr(thing, "__module__", "")).startswith("orbit_lite")
 
 
+def is_deprecated(thing: object) -> bool:
+    """Return whether this is an old form: an earlier record has it, and no page needs it."""
+    return str(getattr(thing, "__module__", "")).startswith("orbit_lite._compat")
+
+
 def modules(package: str) -> dict[str, bool]:
     """Return a package and all modules in it whose paths have no leading underscore, and whether each is a package."""
     found = {package: True}
@@ -128,6 +133,8 @@ def class_facts(path: str, cls: type, public: Mapping[object, str]) -> Iterator[
         yield from call_fact(path)
     for name in members(cls, without=bases):
         value = inspect.getattr_static(cls, name, None)
+        if is_deprecated(value):
+            continue
         if inspect.isfunction(value) or isinstance(value, classmethod | staticmethod):
             yield from call_fact(f"{path}.{name}")
         else:
@@ -146,7 +153,7 @@ def python_facts(pages: Iterable[str]) -> Iterator[Fact]:
     for path in sorted(paths, key=lambda path: (path.count("."), path)):
         yield Fact("name", path)
         value = pkgutil.resolve_name(path)
-        if is_ours(value) and (inspect.isclass(value) or inspect.isfunction(value)):
+        if is_ours(value) and not is_deprecated(value) and (inspect.isclass(value) or inspect.isfunction(value)):
             public.setdefault(value, path)
     for value, path in public.items():
         yield from class_facts(path, value, public) if inspect.isclass(value) else call_fact(path)
@@ -307,8 +314,8 @@ TRIALS: dict[str, Callable[[Fact], str | None]] = {
 }
 
 
-def broken(facts: Iterable[Fact]) -> dict[str, str]:
-    """Return what is wrong with each fact that does not hold, by `KIND SUBJECT`."""
+def broken(facts: Iterable[Fact]) -> dict[Fact, str]:
+    """Return what is wrong with each fact that does not hold."""
     listed = cache(lambda: {*command_facts("orbit-lite", cli, hidden=True), *wire_facts()})
     found = {}
     for fact in facts:
@@ -317,11 +324,11 @@ def broken(facts: Iterable[Fact]) -> dict[str, str]:
                 if fact.kind in TRIALS:
                     problem = TRIALS[fact.kind](fact)
                 else:
-                    problem = None if fact in listed() else f"is gone, or has changed ({fact})"
+                    problem = None if fact in listed() else "is gone, or has changed"
         except (AttributeError, ImportError):
             problem = "is gone"
         if problem:
-            found[f"{fact.kind} {fact.subject}"] = problem
+            found[fact] = problem
     return found
 
 
@@ -390,16 +397,16 @@ def read_records(folder: Path) -> set[Fact]:
 
 
 def check(folder: Path, pages: list[str]) -> list[str]:
-    """Return all problems, a line each. folder: has the records and the exceptions."""
+    """Return all problems. folder: has the records and the exceptions."""
     released = read_records(folder)
     tables = tomllib.loads((folder / "exceptions.toml").read_text(encoding="utf-8"))
-    excepted = {name for table in tables.values() for name in table}
+    excepted = {Fact.parse(line) for table in tables.values() for line in table}
     problems = broken(released)
     return [
-        *(f"{name}: {problems[name]}. Keep it in orbit_lite/_compat." for name in sorted(problems.keys() - excepted)),
-        *(f"{name}: holds. Take it out of exceptions.toml." for name in sorted(excepted - problems.keys())),
+        *(f"{fact}\n  {problems[fact]}. Keep it in orbit_lite/_compat." for fact in sorted(problems.keys() - excepted)),
+        *(f"{fact}\n  holds. Take it out of exceptions.toml." for fact in sorted(excepted - problems.keys())),
         *(
-            f"{name}: is new, and no page describes it. Describe it, or begin its name with _."
+            f"{name}\n  is new, and no page describes it. Describe it, or begin its name with _."
             for name in undescribed(offered(pages), released, pages)
         ),
     ]

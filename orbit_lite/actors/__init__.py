@@ -1,5 +1,6 @@
 """Actors: their types, their homes, and their calls, which run one at a time."""
 
+from orbit_lite import _compat
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.arguments import parse_arguments, parse_result, render_arguments
 from orbit_lite.actors.driver import ActorSystem
@@ -28,3 +29,5 @@ __all__ = [
     "read_only",
     "render_arguments",
 ]
+
+_compat.restore(__name__)

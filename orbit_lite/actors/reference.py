@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
 from uuid import UUID
 
+from orbit_lite import _compat
 from orbit_lite.actors.arguments import render_arguments
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.proxy import Proxy, proxy_to
@@ -98,16 +99,25 @@ class ActorAccess:
     @overload
     def actor(self, actor: str, key: Key | str | int | None = None) -> ActorRef: ...
 
-    def actor(self, actor: Any, key: Key | str | int | None = None, *, timeout: Duration | None = None) -> Any:
+    def actor(
+        self,
+        actor: Any = None,
+        key: Key | str | int | None = None,
+        *,
+        timeout: Duration | None = None,
+        addressable_type: str | None = None,
+    ) -> Any:
         """Return an actor. Given a class, return a proxy with its methods; given a type name, return an ActorRef.
 
         key: see `Key.of` for plain keys. timeout: seconds for each method call; None = the default of node or client.
-        This neither calls nor activates the actor.
+        addressable_type: deprecated. This neither calls nor activates the actor.
         """
         if isinstance(actor, str):
             if timeout is not None:
                 raise TypeError(f"give the time limit to the call: actor({actor!r}).invoke(…, timeout={timeout})")
             return ActorRef(self._way(), AddressableReference.of(actor, key))
+        if actor is None:
+            return _compat.load("actors").actor(self, addressable_type, key)
         return proxy_to(actor, key, self._way(), limit_of(timeout))
 
     async def transact(

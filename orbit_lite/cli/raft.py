@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite import _compat
 from orbit_lite.cli import stores
 from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
@@ -160,24 +161,27 @@ async def _transfer(target: str | None, endpoint: str, timeout: float, *, as_jso
 @raft.command(short_help="Add a node to the cluster.")
 @click.argument("node")
 @click.argument("address")
+@click.option("--learner", is_flag=True, hidden=True)
 @endpoint_option
 @timeout_option
 @json_option
-def add(*, node: str, address: str, endpoint: str, timeout: float, as_json: bool) -> int:
+def add(*, node: str, address: str, learner: bool, endpoint: str, timeout: float, as_json: bool) -> int:
     """Add NODE, which serves at ADDRESS and was started with --join.
 
     Such a node usually joins by itself. Use this if it cannot reach the cluster. It becomes a voter once it has caught
     up, unless there are seven voters.
     """
-    return run(_add(NodeId.parse(node), address, endpoint, timeout, as_json=as_json))
+    if learner:
+        _compat.warn("--learner", "start the node with --join. The leader makes learners voters, two at a time")
+    return run(_add(NodeId.parse(node), address, endpoint, timeout, learner=learner, as_json=as_json))
 
 
-async def _add(node_id: NodeId, address: str, endpoint: str, timeout: float, *, as_json: bool) -> int:
+async def _add(node_id: NodeId, address: str, endpoint: str, timeout: float, *, learner: bool, as_json: bool) -> int:
     from orbit_lite.rpc import Endpoint
 
     Endpoint.parse(address)
     async with _leader(endpoint, timeout) as client:
-        await client.add(node_id, address, timeout=timeout)
+        await client.add(node_id, address, learner=learner, timeout=timeout)
         members = (await client.status(timeout=timeout)).members
     votes = any(member.node_id == node_id and member.voter for member in members)
     if as_json:

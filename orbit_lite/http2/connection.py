@@ -51,6 +51,7 @@ class Connection:
         "_lending",
         "_next_id",
         "_opening",
+        "_reader",  # only for `orbit_lite._compat`
         "_wished_window",
         "answers",
         "budgets",

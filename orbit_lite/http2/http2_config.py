@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from orbit_lite import _compat
 from orbit_lite.config import Config, flag, number, seconds, size, whole
+from orbit_lite.errors import ConfigurationError
 
 __all__ = ["Http2Config"]
 
@@ -100,3 +102,9 @@ class Http2Config(Config):
 
     max_queued_answers: int = whole(100, 1, 1 << 31)
     """Acknowledgements that may wait for a peer that does not read."""
+
+    def __post_init__(self) -> None:
+        try:
+            Config.__post_init__(self)
+        except ConfigurationError as error:
+            raise _compat.load("http2").OutOfRange(error.message) from error

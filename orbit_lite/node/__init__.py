@@ -1,5 +1,6 @@
 """Assembles all parts into a node, with its settings, startup and shutdown, and provides the cluster client."""
 
+from orbit_lite import _compat
 from orbit_lite.actors.messages import message_codecs
 from orbit_lite.converters.protobuf import ProtobufCodec
 from orbit_lite.node.client.client import OrbitClient
@@ -24,3 +25,5 @@ __all__ = [
     "load_config",
     "reloadable",
 ]
+
+_compat.restore(__name__)

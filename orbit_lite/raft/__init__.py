@@ -1,5 +1,6 @@
 """Raft (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", extended version; thesis 2014)."""
 
+from orbit_lite import _compat
 from orbit_lite.raft.consensus import (
     RaftConsensus,
 )
@@ -127,3 +128,5 @@ __all__ = [
     "encode_configuration",
     "founding_id",
 ]
+
+_compat.restore(__name__)

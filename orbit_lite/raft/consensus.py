@@ -10,8 +10,9 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
+from typing import TypeVar, cast
 
+from orbit_lite import _compat
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
 from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand
@@ -277,14 +278,15 @@ class RaftConsensus:
 
     async def propose(
         self,
-        machine: str,
-        data: bytes,
+        machine: str | bytes | None = None,
+        data: bytes | None = None,
         *,
         client: str = "",
         seq: int = 0,
         since: int | None = None,
         version: int = 1,
         timeout: Duration | None = 30.0,
+        kind: str | None = None,
     ) -> bytes:
         """Replicate a command for the named state machine, and return the result of its `apply`.
 
@@ -297,12 +299,15 @@ class RaftConsensus:
                 when it first heard of the client. Set it to retry a proposal safely through another node, however late.
             version: the `command_version` that a machine needs for this command.
             timeout: seconds.
+            kind: deprecated, as is a call without `machine`.
 
         The first command of a state machine, or of a version, waits until every member has confirmed that it has it.
         Raises MachineMissing, ProposalLost (it may have been applied), NotLeader without a leader, ProposalDropped,
         SessionForgotten, StoreFailed, ParseError for a command that is too large.
         """
         timeout = limit_of(timeout)
+        if data is None or not isinstance(machine, str):
+            machine, data = cast(tuple[str, bytes], _compat.load("raft").proposal(machine, data, kind))
         if client and seq < 1:
             raise ConfigurationError(f"seq={seq}: the proposals of a session count from 1")
         check_size(data, client, self.config.max_entry_bytes)

@@ -19,7 +19,9 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from itertools import groupby
 from operator import itemgetter
+from typing import Any
 
+from orbit_lite import _compat
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError, quote
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry, RaftCommand, is_kind
 from orbit_lite.model._formats import NEWER, check_format
@@ -277,7 +279,9 @@ class Machines:
             is_whole = for_first_release and name in _NUMBERS
             if (is_whole or name in self.used) and not isinstance(machine, LargeStateMachine):
                 try:
-                    state = machine.snapshot()
+                    state: Any = machine.snapshot()
+                    if callable(state):
+                        state = _compat.load("raft").snapshot_pieces(machine, state)
                     states[name] = _joined(state) if is_whole else state
                 except Exception as error:  # any failure: this replica cannot continue
                     raise InternalError(f"state machine {name!r} failed to snapshot: {error!r}") from error

@@ -55,6 +55,9 @@ class Method:
     def __post_init__(self) -> None:
         object.__setattr__(self, "is_unary", not (self.client_streaming or self.server_streaming))
 
+    def __hash__(self) -> int:
+        return hash(self.path)  # guards of earlier releases look a method up among paths
+
     @classmethod
     def of(cls, path: str, cardinality: CardinalityLike, request_type: type, reply_type: type) -> Method:
         """Return the method for the arguments that grpclib's and betterproto's stubs and services pass."""

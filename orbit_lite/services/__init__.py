@@ -1,5 +1,6 @@
 """Orbit's RPCs: the services that this process offers to peers, and the clients with which it calls others."""
 
+from orbit_lite import _compat
 from orbit_lite.services.actors.connection import OrbitConnectionService
 from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.actors.service import ActorsService
@@ -75,3 +76,5 @@ __all__ = [
     "reflection_services",
     "start_raft_server",
 ]
+
+_compat.restore(__name__)

@@ -1,5 +1,6 @@
 """Durable storage behind the ports of consensus, on the standard library's SQLite."""
 
+from orbit_lite import _compat
 from orbit_lite.storage.backup import (
     BackupReport,
     StoreReport,
@@ -33,3 +34,5 @@ __all__ = [
     "restore_machines",
     "states_for_backup",
 ]
+
+_compat.restore(__name__)

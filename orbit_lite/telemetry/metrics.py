@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from operator import add
 from types import MappingProxyType
 
+from orbit_lite import _compat
+
 __all__ = [
     "BATCH",
     "CALLS",
@@ -86,10 +88,10 @@ class Histogram:
         #: Numbers that are not in a bucket yet. To save a call, append to it, and `sort_in` when it has BATCH numbers.
         self.new: list[float] = []
 
-    def record(self, value: float) -> None:
-        """Add a number."""
+    def record(self, value: float | None = None, seconds: float | None = None) -> None:
+        """Add a number. seconds: deprecated."""
         new = self.new
-        new.append(value)
+        new.append(value if value is not None else _compat.load("telemetry").duration(seconds))
         if len(new) >= BATCH:
             self.sort_in()
 

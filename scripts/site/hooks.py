@@ -10,6 +10,8 @@ from pathlib import Path
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 
+from orbit_lite._compat.table import NAMES
+
 ROOT = Path(__file__).parents[2]
 
 #: Packages with names for users, and the titles of their pages.
@@ -40,7 +42,9 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 def members(package: str) -> str:
     """Return what lets mkdocstrings describe the classes and functions that a package lists in `__all__`."""
     module = importlib.import_module(package)
-    found = ((name, getattr(module, name)) for name in module.__all__ if not name.endswith("Converter"))
+    deprecated = NAMES.get(package.rpartition(".")[2], {})
+    names = (name for name in module.__all__ if not name.endswith("Converter") and name not in deprecated)
+    found = ((name, getattr(module, name)) for name in names)
     return "".join(
         f"::: {item.__module__}.{item.__qualname__}\n    options:\n      heading: {name}\n      toc_label: {name}\n\n"
         for name, item in found

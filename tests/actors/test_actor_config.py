@@ -12,10 +12,8 @@ def test_defaults_are_those_of_orbit_rs_where_it_has_them() -> None:
     assert config.wrap_arguments
 
 
-def test_actors_may_stay_for_ever_and_calls_may_not() -> None:
+def test_actors_may_stay_for_ever() -> None:
     assert ActorConfig(idle_timeout=None).idle_timeout is None
-    with pytest.raises(ConfigurationError, match=r"^invocation_timeout="):
-        ActorConfig(invocation_timeout=None)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(

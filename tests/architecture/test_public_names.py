@@ -17,7 +17,7 @@ HOMES: dict[str, tuple[str, ...]] = orbit_lite._HOMES
 PACKAGES = ["orbit_lite.errors"] + [
     f"orbit_lite.{module.name}"
     for module in pkgutil.iter_modules(orbit_lite.__path__)
-    if module.ispkg and module.name != "testing"  # needs the extra of the same name
+    if module.ispkg and module.name not in ("_compat", "testing")  # the latter needs the extra of the same name
 ]
 
 

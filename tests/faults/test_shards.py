@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite.cli.demo.cluster import Cluster
-from orbit_lite.cli.demo.play import play
+from orbit_lite.cli.demo.play import Limits, play
 from orbit_lite.cli.demo.progress import Progress
 from orbit_lite.cli.demo.report import Report
 from orbit_lite.cli.demo.rows import read_sheet
@@ -66,7 +66,9 @@ async def test_every_transfer_counts_once(tmp_path: Path, request: pytest.Fixtur
     async with Cluster(3, "orbit_lite.cli.demo.bank", tmp_path, log_level="warning", settings=settings) as cluster:
         faults = asyncio.create_task(disturb(cluster))
         try:
-            result = await cluster.guard(play(sheet, cluster, Progress(quiet=True), opening=100_000, kill=False))
+            result = await cluster.guard(
+                play(sheet, cluster, Progress(quiet=True), opening=100_000, kill=False, limits=Limits())
+            )
         finally:
             faults.cancel()
             with suppress(asyncio.CancelledError):

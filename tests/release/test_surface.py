@@ -25,7 +25,7 @@ def test_every_release_is_kept_and_every_new_name_has_a_page():
 def problems_with(subject):
     facts = [fact for fact in RELEASED if subject in fact.subject]
     assert facts
-    return surface.broken(facts)
+    return {f"{fact.kind} {fact.subject}": problem for fact, problem in surface.broken(facts).items()}
 
 
 def test_a_removed_name_is_noticed(monkeypatch):
@@ -121,7 +121,7 @@ def test_the_check_fails_for_a_broken_fact_and_for_an_exception_that_is_not_need
     )
     monkeypatch.setattr(surface, "RECORDS", tmp_path)
     assert surface.check(tmp_path, PAGES) == [
-        "name orbit_lite.Lost: is gone. Keep it in orbit_lite/_compat.",
-        "name orbit_lite.Channel: holds. Take it out of exceptions.toml.",
+        "name orbit_lite.Lost\n  is gone. Keep it in orbit_lite/_compat.",
+        "name orbit_lite.Channel\n  holds. Take it out of exceptions.toml.",
     ]
     assert surface.main(["check"]) == 1

@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite import _compat
 from orbit_lite._text import path_of
 from orbit_lite.cli.demo.money import parse_cents
-from orbit_lite.cli.options import WholeNumber, json_option, run
+from orbit_lite.cli.options import Duration, WholeNumber, json_option, run
 from orbit_lite.cli.output import is_terminal, print_json
 from orbit_lite.cli.problems import FAILED, TERMINATED
 from orbit_lite.errors import IoError, ParseError, quote
@@ -62,6 +63,9 @@ class _Amount(_AmountType):
 @click.option(
     "--opening", type=_Amount(), default="1000.00", show_default=True, help="Opening balance of each account."
 )
+@click.option("--limit", type=_Amount(), help="Refuse transfers that would lift an account above this balance.")
+@click.option("--in-flight", type=WholeNumber(1, 1000), default=256, show_default=True, help="Transfers at a time.")
+@click.option("--timeout", type=Duration(), default="60s", show_default=True, help="Time limit of each actor call.")
 @click.option("--kill/--no-kill", default=None, help="Kill two nodes while transfers run.  [default: with 3 or more]")
 @click.option(
     "--keep/--no-keep",
@@ -78,6 +82,9 @@ def demo(
     shards: int,
     directory: str,
     opening: int,
+    limit: int | None,
+    in_flight: int,
+    timeout: float,
     kill: bool | None,
     keep: bool | None,
     log_level: str,
@@ -106,7 +113,7 @@ def demo(
 
     async def perform() -> int:
         from orbit_lite.cli.demo.cluster import Cluster
-        from orbit_lite.cli.demo.play import play
+        from orbit_lite.cli.demo.play import Limits, play
         from orbit_lite.cli.demo.progress import Progress
         from orbit_lite.cli.demo.report import Report, document, print_report
 
@@ -129,10 +136,12 @@ def demo(
                 if shards > 1:
                     progress.say(f"Each node has {shards} shards")
                 progress.say(f"Watch them: {cluster.safest(leader).page}")
-                result = await cluster.guard(play(sheet, cluster, progress, opening=opening, kill=is_killing))
-                report = Report(name, sheet, opening, result)
+                limits = Limits(limit, in_flight, timeout)
+                playing = play(sheet, cluster, progress, opening=opening, kill=is_killing, limits=limits)
+                result = await cluster.guard(playing)
+                report = Report(name, sheet, opening, result, limit)
                 if as_json:
-                    print_json(document(report))
+                    print_json(await _compat.load("demo").with_old_fields(document(report), cluster))
                 else:
                     print_report(report, everything=everything)
                 if is_staying:

@@ -16,13 +16,24 @@ from orbit_lite.cli.demo.rows import Sheet, Transfer
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.node import OrbitClient
 
-__all__ = ["Kill", "Result", "play"]
+__all__ = ["Kill", "Limits", "Result", "play"]
 
 _Result = TypeVar("_Result")
 
-_WINDOW = 256  # most transfers that run, or wait for an earlier one of the same account
 _CALLS = 64  # at the same time, to open accounts and to read balances
 _LIMIT = 60.0  # seconds for a transfer, and for the count: a killed node costs some
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """balance: most cents that a transfer may leave in the account that it pays. timeout: seconds for each call.
+
+    in_flight: most transfers that run, or wait for an earlier one of the same account.
+    """
+
+    balance: int | None = None
+    in_flight: int = 256
+    timeout: float = _LIMIT
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,16 +68,18 @@ class Result:
     seconds: float = 0.0
 
 
-async def play(sheet: Sheet, cluster: Cluster, progress: Progress, *, opening: int, kill: bool) -> Result:
+async def play(
+    sheet: Sheet, cluster: Cluster, progress: Progress, *, opening: int, kill: bool, limits: Limits
+) -> Result:
     """Run the sheet's transfers on the cluster, and return what has happened. Raises OrbitError.
 
     opening: cents that are paid into each account first. kill: whether to kill nodes.
     """
     urls, file = [node.url for node in cluster.nodes], cluster.cluster_file
-    async with OrbitClient(urls, cluster_file=file, request_timeout=_LIMIT) as client:
+    async with OrbitClient(urls, cluster_file=file, request_timeout=limits.timeout) as client:
         progress.say(f"{len(sheet.accounts)} accounts are opened")
         await _each(sheet.accounts, lambda name: client.actor(Account, name).credit(opening))
-        traffic = Traffic(client, cluster, progress)
+        traffic = Traffic(client, cluster, progress, limits)
         killing = asyncio.create_task(traffic.kill_nodes(len(sheet.transfers))) if kill else None
         try:
             await traffic.run(sheet.transfers)
@@ -85,7 +98,7 @@ async def _count(client: OrbitClient, accounts: Sequence[str]) -> dict[str, int]
     async def read() -> list[int]:
         return await _each(accounts, lambda name: client.actor(Account, name).balance())
 
-    return dict(zip(accounts, await client.transact(read), strict=True))
+    return dict(zip(accounts, await client.transact(read, timeout=_LIMIT), strict=True))
 
 
 async def _each(names: Iterable[str], call: Callable[[str], Awaitable[_Result]]) -> list[_Result]:
@@ -102,8 +115,9 @@ async def _each(names: Iterable[str], call: Callable[[str], Awaitable[_Result]])
 class Traffic:
     """Runs transfers, and kills nodes meanwhile."""
 
-    def __init__(self, client: OrbitClient, cluster: Cluster, progress: Progress) -> None:
+    def __init__(self, client: OrbitClient, cluster: Cluster, progress: Progress, limits: Limits) -> None:
         self.result = Result()
+        self._limits = limits
         self._client = client
         self._cluster = cluster
         self._progress = progress
@@ -114,7 +128,7 @@ class Traffic:
     async def run(self, transfers: Sequence[Transfer]) -> None:
         """Run many transfers at the same time, but those of each account in their order."""
         latest: dict[str, asyncio.Task[None]] = {}
-        places = asyncio.Semaphore(_WINDOW)
+        places = asyncio.Semaphore(self._limits.in_flight)
         began = time.perf_counter()
         with self._progress.count("transfers", len(transfers)) as count:
 
@@ -136,11 +150,16 @@ class Traffic:
                     latest.update(dict.fromkeys(accounts, task))
         self.result.seconds = time.perf_counter() - began
 
+    async def _move(self, row: Transfer) -> None:
+        await transfer(self._client, row.sender, row.receiver, row.amount)
+        most = self._limits.balance
+        if most is not None and await self._client.actor(Account, row.receiver).balance() > most:
+            raise InvocationFailed.because("the account would exceed the limit")
+
     async def _transfer(self, row: Transfer) -> None:
         result, began = self.result, time.perf_counter()
-        arguments = self._client, row.sender, row.receiver, row.amount
         try:
-            await self._client.transact(transfer, *arguments, id=f"{self._prefix}-{row.line}")
+            await self._client.transact(self._move, row, id=f"{self._prefix}-{row.line}", timeout=_LIMIT)
         except InvocationFailed as error:
             result.refused[row] = error.reason
         except OrbitError as error:

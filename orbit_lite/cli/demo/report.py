@@ -21,19 +21,21 @@ _SHOWN_ROWS = 15
 
 @dataclass(frozen=True)
 class Report:
-    """source: name of the input. opening: cents in each account at the start."""
+    """source: name of the input. opening: cents in each account at the start. limit: see `Limits.balance`."""
 
     source: str
     sheet: Sheet
     opening: int
     result: Result
+    limit: int | None = None
 
     @cached_property
     def right_balances(self) -> dict[str, int]:
         """The balances that result from applying the file's rows in order."""
         cents = dict.fromkeys(self.sheet.accounts, self.opening)
         for row in self.sheet.transfers:
-            if row.amount <= cents[row.sender]:
+            fits = self.limit is None or cents[row.receiver] + row.amount <= self.limit
+            if row.amount <= cents[row.sender] and fits:
                 cents[row.sender] -= row.amount
                 cents[row.receiver] += row.amount
         return cents

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from orbit_lite import _compat
 from orbit_lite._text import decode, path_of, trim
 from orbit_lite.config import Config, shown, suggestion
 from orbit_lite.errors import ConfigurationError, quote
@@ -72,7 +73,8 @@ def load_config(
         file = None if path is None else path_of(path)
     except ValueError as error:
         raise ConfigurationError(f"the configuration file {shown(str(path))}: must be {error}") from error
-    said = _options(overrides or {})
+    old = _compat.load("settings")
+    said = _options({old.renamed(name): value for name, value in (overrides or {}).items()})
     written = {} if file is None else _flatten(_read_file(file), file)
     found: dict[str, tuple[object, str]] = {}
     for setting in SETTINGS:
@@ -80,10 +82,13 @@ def load_config(
         if source is None:
             continue
         raw, origin = source
+        if old.read(setting.key, raw, origin, found):
+            continue
         try:
             found[setting.key] = setting.kind.take(raw), origin
         except ValueError as error:
             raise ConfigurationError(f"{origin}: {setting.key} = {shown(raw)}: must be {error}") from error
+    old.add_profile(found)
     if found.get("server.dev_mode", (False,))[0] and "logging.level" not in found:
         found["logging.level"] = "debug", "server.dev_mode"
     for key in ("raft.new_cluster", "raft.join"):

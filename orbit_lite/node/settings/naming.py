@@ -11,9 +11,10 @@ import secrets
 import string
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 from urllib.parse import quote as percent_encoded
 
+from orbit_lite import _compat
 from orbit_lite._text import decode, trim
 from orbit_lite.errors import ConfigurationError, IoError, ParseError
 from orbit_lite.model import NodeId
@@ -45,6 +46,8 @@ def with_raft(config: NodeConfig) -> NodeConfig:
     If the folder has a log, Raft stays on: otherwise the node would serve without that state. With an empty folder, a
     node that names no other node is a cluster of its own, unless etcd and a database leave nothing for Raft to keep.
     """
+    if config.raft and not (config.new_cluster or config.join or config.seed_nodes):
+        return cast(NodeConfig, _compat.load("settings").founding_alone(config))
     if config.data_dir is None or config.raft:
         return config
     if config.seed_nodes or (config.directory and config.state):

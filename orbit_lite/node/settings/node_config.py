@@ -41,6 +41,7 @@ LOG_LEVELS = {
     "critical": "critical",
 }
 CARRIERS = {name: name for name in ("process", "thread", "interpreter")}
+RAFT_PROFILES = {name: name for name in ("default", "orbit-rs")}
 LOG_FORMATS = {name: name for name in ("auto", "text", "json")}
 
 
@@ -168,6 +169,10 @@ class NodeConfig(Config):
     """Lifetime of the certificates that the cluster's CA issues. Nodes renew their certificates at 50 to 80 % of it."""
 
     consensus: RaftConfig = section(RaftConfig, key="raft", prefix="ORBIT_RAFT_")
+
+    raft_profile: str = setting("default", choice(RAFT_PROFILES), key="raft.profile")
+    """Deprecated. "orbit-rs" changes the defaults of the two election timeouts and the heartbeat interval to 150 ms,
+    300 ms and 50 ms."""
 
     security: SecurityConfig = section(SecurityConfig)
 

@@ -20,9 +20,10 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import logging
-from collections import OrderedDict
-from typing import Any, Protocol
+from collections import Counter, OrderedDict
+from typing import Any, Protocol, cast
 
+from orbit_lite import _compat
 from orbit_lite.converters import MessageContentConverter, MessageConverter
 from orbit_lite.converters.presence import fields, int64, required
 from orbit_lite.errors import (
@@ -127,6 +128,7 @@ class InvocationStream:
         self._queue: OrderedDict[_Call, None] = OrderedDict()
         self._pending: dict[int, _Call] = {}
         self._next_id = 1
+        self._dropped = Counter[bool]()  # answers for which nobody waited, by whether they were asked for
         self._work = asyncio.Event()
         self._runner: asyncio.Task[None] | None = None
         self._is_open = False
@@ -144,13 +146,17 @@ class InvocationStream:
         """Calls that wait to be sent."""
         return len(self._queue)
 
-    async def invoke(self, request: InvocationRequest, *, attempts: int = 0, timeout: float) -> JsonText:
+    async def invoke(self, request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None) -> JsonText:
         """Send one invocation and wait for its result.
 
         attempts: how often it was forwarded before. timeout: seconds; the deadline of the calling handler applies, too.
         Raises the peer's error, TimeoutError, ConnectionLost, or the reason why the stream cannot be opened; `executed`
         says whether the call may have run. Raises OverloadedError when too many calls wait.
+
+        A call without a timeout is deprecated, and returns the result's value instead of its text.
         """
+        if timeout is None:
+            return cast(JsonText, await _compat.load("services").invoke(self, request, attempts))
         call = _Call(request, attempts)
         deadline = current_deadline()
         limit = timeout if deadline is None else min(timeout, deadline.remaining())
@@ -307,6 +313,7 @@ class InvocationStream:
         message_id = int64(state, "message_id")
         call = self._pending.pop(message_id, None)
         if call is None:
+            self._dropped[0 < message_id < self._next_id] += 1
             log.debug("< %s answered message %d, for which nobody waits", self.peer, message_id)
             return
         if self._queue:

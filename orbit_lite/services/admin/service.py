@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Protocol
 
+from orbit_lite import _compat
 from orbit_lite.actors import ActorView
 from orbit_lite.codec import encode
 from orbit_lite.converters import AddressableReferenceConverter, NodeInfoConverter
@@ -146,6 +147,7 @@ class NodeAdminService(lite.NodeAdminBase):
             problems=list(report.problems),
             warnings=list(report.warnings),
             samples=samples_to_proto(report.samples),
+            **_compat.load("reports").status_fields(report.samples),
         )
 
     async def list_nodes(self, list_nodes_request: lite.ListNodesRequest) -> lite.ListNodesResponse:
@@ -263,7 +265,7 @@ class AdminClient:
             in_flight_calls=answer.in_flight_calls,
             problems=texts(state, "problems"),
             warnings=texts(state, "warnings"),
-            samples=each(state, "samples", sample_from_proto),
+            samples=each(state, "samples", sample_from_proto) or _compat.load("reports").samples_of(answer),
         )
 
     async def nodes(self, *, timeout: float | None = None) -> tuple[NodeView, ...]:

@@ -7,6 +7,7 @@ The consensus core is the real one; time, network, disks and clients are simulat
 checked after every step, and the clients' history is checked for linearizability at the end.
 """
 
+from orbit_lite import _compat
 from orbit_lite.testing.simulation.batch import EFFECTS, Summary, explain, run_seed, run_seeds
 from orbit_lite.testing.simulation.faults import Action
 from orbit_lite.testing.simulation.invariants import RULES
@@ -40,3 +41,5 @@ __all__ = [
     "run_seeds",
     "shrink",
 ]
+
+_compat.restore(__name__)

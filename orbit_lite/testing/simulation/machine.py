@@ -6,8 +6,9 @@ import json
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from random import Random
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
+from orbit_lite import _compat
 from orbit_lite.raft import StateMachine
 from orbit_lite.testing.simulation.linearizability import ILLEGAL
 
@@ -162,7 +163,9 @@ class Replica:
 
     def snapshot(self) -> bytes:
         sessions = {client: [seq, result.hex()] for client, (seq, result) in sorted(self.sessions.items())}
-        state = self.machine.snapshot()
+        state: Any = self.machine.snapshot()
+        if callable(state):
+            state = _compat.load("raft").snapshot_pieces(self.machine, state)
         return json.dumps(sessions).encode() + b"\n" + (state if isinstance(state, bytes) else b"".join(state))
 
     def restore(self, data: bytes) -> None:

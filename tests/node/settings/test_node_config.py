@@ -307,6 +307,7 @@ def test_an_error_in_a_field_names_the_field(field: str, value: object) -> None:
         dataclasses.replace(NodeConfig(), **{field: value})  # type: ignore[arg-type]
 
 
+@pytest.mark.filterwarnings("ignore:An invocation_timeout without a limit")
 @pytest.mark.parametrize("cls", [type(part) for part in parts(NodeConfig())])
 def test_a_value_of_any_type_is_read_or_refused_with_the_name_of_a_field(cls: Any) -> None:
     values = [object(), "text", "", 5, 1.5, True, None, b"x", ["a"], [1], {"a": 1}, {"a": "b"}, {1: 2}, Path("x")]

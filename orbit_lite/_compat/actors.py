@@ -1,0 +1,128 @@
+"""The old forms of `orbit_lite.actors`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from itertools import count
+from typing import Any, Protocol
+
+from orbit_lite._compat import warn
+from orbit_lite._compat.results import give_values
+from orbit_lite.actors import ActorConfig, ActorRegistry, ActorSystem, parse_arguments, render_arguments
+from orbit_lite.actors.arguments import render_json
+from orbit_lite.config import YEAR
+from orbit_lite.directory.placement import Placement
+from orbit_lite.errors import AddressableNotFound, ConfigurationError
+from orbit_lite.model import AddressableReference, InvocationReason, InvocationRequest, JsonText, NodeId
+
+__all__ = ["Homes", "Hosts", "Placement"]
+
+
+class Hosts(Protocol):
+    """Knows which nodes host an actor type."""
+
+    def hosts_of(self, addressable_type: str) -> Sequence[NodeId]: ...
+
+
+class Homes(Protocol):
+    """Knows where each actor lives, in a cluster that agrees on it. See `orbit_lite.model.Homes`."""
+
+    async def resolve_addressable(self, addressable: AddressableReference) -> NodeId: ...
+    async def refresh(self) -> None: ...
+    def epoch_of(self, reference: AddressableReference) -> int | None: ...
+    async def release(self, reference: AddressableReference, epoch: int) -> None: ...
+
+
+class _Directory:
+    """The homes that an old `Homes` gives, or else a placement among hosts."""
+
+    def __init__(self, system: ActorSystem, hosts: Hosts, placement: Placement, homes: Homes | None) -> None:
+        self._system = system
+        self._hosts = hosts
+        self._placement = placement
+        self._homes = homes
+        self.permit = count().__next__  # nobody tells us of a change, so each call must look again
+
+    def known_home(self, reference: AddressableReference) -> NodeId | None:
+        if self._homes is not None:
+            return None
+        system, kind = self._system, reference.addressable_type
+        home = self._placement.place(reference, self._hosts.hosts_of(kind))
+        return system.node_id if home is None and system._is_draining and kind in system.registry else home
+
+    def epoch_of(self, reference: AddressableReference) -> int | None:
+        if self._homes is not None:
+            return self._homes.epoch_of(reference)
+        return 0 if self.known_home(reference) == self._system.node_id else None
+
+    async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
+        if self._homes is not None:
+            return await self._homes.resolve_addressable(addressable)
+        if (home := self.known_home(addressable)) is None:
+            raise AddressableNotFound(str(addressable))
+        return home
+
+    async def release(self, reference: AddressableReference, epoch: int) -> None:
+        if self._homes is not None:
+            await self._homes.release(reference, epoch)
+
+    async def refresh(self, reference: AddressableReference | None = None) -> None:
+        if self._homes is not None:
+            await self._homes.refresh()
+
+    def awaited(self, addressable_type: str) -> str | None:
+        return None
+
+
+class _Invoker:
+    """An old invoker: it returns values, and gets arguments in the form in which they travel."""
+
+    def __init__(self, system: ActorSystem, old: Any) -> None:
+        self._system = system
+        self._old = old
+
+    async def invoke(self, node_id: NodeId, request: InvocationRequest, **options: Any) -> JsonText:
+        if self._system.config.wrap_arguments and request.reason is not InvocationReason.REROUTED:
+            request = replace(request, arguments=render_arguments(parse_arguments(request.arguments), wrapped=True))
+        return render_json(await self._old.invoke(node_id, request, **options), "the result")
+
+
+def actor_system(
+    new: Callable[..., None],
+    self: ActorSystem,
+    node_id: NodeId,
+    *,
+    registry: ActorRegistry,
+    invoker: Any,
+    hosts: Hosts,
+    placement: Placement | None = None,
+    homes: Homes | None = None,
+    **others: Any,
+) -> None:
+    warn("ActorSystem(hosts=, placement=, homes=)", "pass one directory=, such as an AnnouncedDirectory")
+    if "directory" in others:
+        raise ConfigurationError("ActorSystem takes directory=, or else hosts=, placement= and homes=")
+    if not hasattr(invoker, "stream") or hasattr(invoker, "_gives_values"):
+        invoker = _Invoker(self, invoker)
+    directory = _Directory(self, hosts, placement or Placement(), homes)
+    new(self, node_id, registry=registry, invoker=invoker, directory=directory, **{"backoff": None, **others})
+    give_values(self, "handle")
+
+
+def actor_config(new: Callable[..., None], self: ActorConfig, **settings: Any) -> None:
+    warn("An invocation_timeout without a limit", 'it means 366 days; write a duration, such as "30d"')
+    new(self, **settings | {"invocation_timeout": YEAR})
+
+
+def register(new: Callable[..., Any], self: object, /, **given: Any) -> Any:
+    warn("register(cls=)", "pass the class by position")
+    return new(self, given.pop("cls"), **given)
+
+
+def actor(access: Any, addressable_type: str | None, key: object) -> Any:
+    """Return what `ActorAccess.actor` does for a call without its first argument."""
+    if addressable_type is None:
+        raise TypeError("actor() needs an actor's class, or the name of its type")
+    warn("actor(addressable_type=)", "pass the type by position")
+    return access.actor(addressable_type, key)

@@ -1,0 +1,234 @@
+"""The old forms of `orbit_lite.directory`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import time
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from orbit_lite.directory import MemberTable, Observation, Placement
+from orbit_lite.errors import AddressableNotFound, ClusterError, ConfigurationError, NodeNotFound
+from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeResolver, NodeView
+from orbit_lite.rpc import Endpoint
+
+
+@dataclass(frozen=True, slots=True)
+class MemberView:
+    """A member of the cluster; see `NodeView`. incarnation: 0 if it is not known."""
+
+    info: NodeInfo
+    incarnation: int
+    last_seen: float
+    reachable: bool
+    is_self: bool = False
+    last_error: str = ""
+
+
+def member_view(view: NodeView, table: MemberTable | None) -> MemberView:
+    incarnation = 0
+    if table is not None:
+        incarnation = table._self[1] if view.is_self and table._self else table._members[view.node.id].incarnation
+    return MemberView(view.node, incarnation, view.last_seen, view.reachable, view.is_self, view.last_error)
+
+
+def _home(placement: Placement, hosts: tuple[NodeId, ...], actor: AddressableReference) -> NodeId:
+    if (home := placement.place(actor, hosts)) is None:
+        raise AddressableNotFound(str(actor))
+    return home
+
+
+class Membership(MemberTable):
+    """A table of members that is a NodeResolver, too. A node's incarnation grows with each start."""
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        *,
+        lease_duration: float = 15.0,
+        placement: Placement | None = None,
+        seeds: Mapping[NodeId, str] | None = None,
+    ) -> None:
+        super().__init__(node_id, lease_duration=lease_duration, seeds=seeds)
+        self._placement = placement or Placement()
+
+    def observe(self, info: NodeInfo, *, incarnation: int, now: float) -> Observation:
+        """Record an announcement, unless a later start of its node is known."""
+        self.advance(now)
+        if info.id in self._members and incarnation < self._members[info.id].incarnation:
+            return Observation.STALE
+        return super().observe(info, incarnation=incarnation, now=now)
+
+    def views(self, now: float) -> list[MemberView]:  # type: ignore[override]
+        """Return all members: ourselves first, then sorted by id."""
+        return [member_view(view, self) for view in super().views(now)]
+
+    async def resolve_node(self, node_id: NodeId) -> str:
+        """Return the node's latest endpoint, else its seed's. Raises NodeNotFound."""
+        if (address := self.address_of(node_id)) is None:
+            raise NodeNotFound(str(node_id))
+        return address
+
+    async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
+        """Return the actor's node. Raises AddressableNotFound when none hosts its type."""
+        return _home(self._placement, self.hosts_of(addressable.addressable_type), addressable)
+
+
+class StaticNodeResolver:
+    """A NodeResolver over a fixed list.
+
+    nodes: the endpoint of each. types: the nodes that host each actor type; None = all host all. Raises ParseError for
+    a malformed endpoint, and NodeNotFound for a host that is not among the nodes.
+    """
+
+    def __init__(
+        self,
+        nodes: Mapping[NodeId, str],
+        *,
+        types: Mapping[str, Iterable[NodeId]] | None = None,
+        placement: Placement | None = None,
+    ) -> None:
+        self._urls = {node_id: Endpoint.parse(url).url for node_id, url in nodes.items()}
+        self._types = {name: tuple(sorted(set(hosts))) for name, hosts in (types or {}).items()}
+        self._default = tuple(sorted(self._urls)) if types is None else ()
+        self._placement = placement or Placement()
+        if unknown := set().union(*self._types.values()) - self._urls.keys():
+            raise NodeNotFound(str(min(unknown)))
+
+    def hosts_of(self, addressable_type: str) -> tuple[NodeId, ...]:
+        """Return the nodes that host the type, sorted."""
+        return self._types.get(addressable_type, self._default)
+
+    async def resolve_node(self, node_id: NodeId) -> str:
+        """Return the node's endpoint. Raises NodeNotFound."""
+        if node_id not in self._urls:
+            raise NodeNotFound(str(node_id))
+        return self._urls[node_id]
+
+    async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
+        """Return the actor's node. Raises AddressableNotFound when none hosts its type."""
+        return _home(self._placement, self.hosts_of(addressable.addressable_type), addressable)
+
+    def __repr__(self) -> str:
+        return f"<StaticNodeResolver {', '.join(map(str, sorted(self._urls)))}>"
+
+
+class CachingNodeResolver:
+    """A NodeResolver that remembers the answers of `inner`. Callers that ask at the same time share one look-up.
+
+    ttl: seconds to keep an answer. negative_ttl: the same for "not found". max_entries: answers about nodes, and as
+    many about actors. Call `close` at the end.
+    """
+
+    def __init__(
+        self,
+        inner: NodeResolver,
+        *,
+        ttl: float = 30.0,
+        negative_ttl: float = 1.0,
+        max_entries: int = 10_000,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        for name, value, least in (("ttl", ttl, 0), ("negative_ttl", negative_ttl, 0), ("max_entries", max_entries, 1)):
+            if not value >= least:
+                raise ConfigurationError(f"{name}={value!r}: must be at least {least}")
+        self._nodes = _Cache(inner.resolve_node, NodeNotFound, (ttl, negative_ttl), max_entries, clock)
+        self._actors = _Cache(inner.resolve_addressable, AddressableNotFound, (ttl, negative_ttl), max_entries, clock)
+
+    async def resolve_node(self, node_id: NodeId) -> str:
+        """Return the node's endpoint. Raises what the inner resolver does."""
+        return await self._nodes.get(node_id)  # type: ignore[no-any-return]
+
+    async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
+        """Return the actor's node. Raises what the inner resolver does."""
+        return await self._actors.get(addressable)  # type: ignore[no-any-return]
+
+    def invalidate(self, name: NodeId | AddressableReference | None = None) -> None:
+        """Forget a node and its actors, or one actor, or everything. Running look-ups answer, but are not kept."""
+        for cache in (self._nodes, self._actors):
+            for key, (answer, _) in list(cache.answers.items()):
+                if name in (None, key, answer):
+                    del cache.answers[key]
+            cache.running.pop(name, None)
+            if name is None or (isinstance(name, NodeId) and cache is self._actors):
+                cache.running.clear()
+
+    async def close(self) -> None:
+        """Cancel the running look-ups, and wait until they have ended."""
+        self.invalidate()
+        while tasks := self._nodes.tasks | self._actors.tasks:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+
+    def __repr__(self) -> str:
+        return f"<CachingNodeResolver {len(self._nodes.answers)} nodes, {len(self._actors.answers)} actors>"
+
+
+class _Cache:
+    """The answers for one kind of name, least recently used first. ttls: for an answer, and for the error `missing`."""
+
+    def __init__(
+        self,
+        look_up: Callable[[Any], Any],
+        missing: type[ClusterError],
+        ttls: tuple[float, float],
+        size: int,
+        clock: Callable[[], float],
+    ) -> None:
+        self.answers: OrderedDict[object, tuple[object, float]] = OrderedDict()
+        self.running: dict[object, asyncio.Task[Any]] = {}
+        self.tasks: set[asyncio.Task[Any]] = set()
+        self._waiting = Counter[asyncio.Task[Any]]()
+        self._look_up, self._missing, self._ttls, self._size, self._clock = look_up, missing, ttls, size, clock
+
+    async def get(self, key: object) -> Any:
+        answer, expires = self.answers.pop(key, (None, 0.0))
+        if answer is not None and self._clock() < expires:
+            self.answers[key] = answer, expires
+        else:
+            answer = await self._share(key)
+        if isinstance(answer, ClusterError):
+            raise self._missing(answer.message)
+        return answer
+
+    async def _share(self, key: object) -> object:
+        if (task := self.running.get(key)) is None:
+            # In an empty context, so that the first caller's deadline does not apply to the others.
+            task = self.running[key] = asyncio.create_task(self._find(key), context=contextvars.Context())
+            self.tasks.add(task)
+            task.add_done_callback(self.tasks.discard)
+        self._waiting[task] += 1
+        try:
+            return await asyncio.shield(task)
+        finally:
+            self._waiting[task] -= 1
+            if not self._waiting[task]:
+                del self._waiting[task]
+                self._end(key, task)
+                task.cancel()
+
+    async def _find(self, key: object) -> object:
+        try:
+            answer, ttl = await self._look_up(key), self._ttls[0]
+        except self._missing as error:
+            answer, ttl = error, self._ttls[1]
+        finally:
+            is_valid = self._end(key, asyncio.current_task())
+        if is_valid and ttl > 0:
+            self.answers[key] = answer, self._clock() + ttl
+            if len(self.answers) > self._size:
+                self.answers.popitem(last=False)
+        return answer
+
+    def _end(self, key: object, task: object) -> bool:
+        """Let no more callers join a look-up. Return whether they could until now."""
+        return self.running.get(key) is task and bool(self.running.pop(key))
+
+
+def restore(new: Callable[..., None], self: object, data: Iterable[bytes]) -> None:
+    """Take what `snapshot` returns, which used to be bytes."""
+    new(self, b"".join(data))

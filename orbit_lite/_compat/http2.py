@@ -1,0 +1,100 @@
+"""The old forms of `orbit_lite.http2`: a connection that also receives, and has an object for each stream."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.http2 import Connection, Fields, FrameReader
+from orbit_lite.http2.events import (
+    DataReceived,
+    Event,
+    HeadersReceived,
+    RequestReceived,
+    RequestsReceived,
+    ResponsesReceived,
+)
+from orbit_lite.http2.streams import Stream, closed
+
+
+class OutOfRange(ConfigurationError, ValueError):
+    """A setting of Http2Config is invalid. Programs catch it as either base."""
+
+
+class _Head(HeadersReceived):
+    """A header block. opens: it is a request."""
+
+    __slots__ = ("opens",)
+
+    def __init__(self, stream: Stream, block: Any, ends: bool, *, opens: bool = False) -> None:
+        super().__init__(stream, block, ends)
+        self.opens = opens
+
+
+class _Receiving(Connection):
+    """The class of a connection once it has received by itself. Its methods take and return streams, not their ids."""
+
+    __slots__ = ()
+
+    def open_whole(self, fields: Fields, data: bytes) -> Any:
+        number = super().open_whole(fields, data)
+        return None if number is None else self.find(number)
+
+    def reply(self, stream: Any, head: Fields, data: bytes, tail: Fields) -> bool:
+        return super().reply(getattr(stream, "id", stream), head, data, tail)
+
+    def release(self, stream: Any) -> bool:
+        return super().release(getattr(stream, "id", stream))
+
+
+def _reader(self: Connection) -> FrameReader:
+    if not isinstance(self, _Receiving):
+        self.__class__ = _Receiving
+        self._reader = FrameReader(self)  # type: ignore[attr-defined]
+    return self._reader  # type: ignore[attr-defined, no-any-return]
+
+
+def has_more(self: Connection) -> bool:
+    return _reader(self).has_more
+
+
+def is_waiting(self: Connection) -> bool:
+    return _reader(self).is_waiting
+
+
+def next_timer(self: Connection) -> float | None:
+    """See `FrameReader.next_timer`."""
+    return _reader(self).next_timer()
+
+
+def handle_timer(self: Connection, now: float) -> list[Event]:
+    """See `FrameReader.handle_timer`."""
+    return _reader(self).handle_timer(now)
+
+
+def receive(self: Connection, data: bytes | memoryview, now: float) -> list[Event]:
+    """See `FrameReader.receive`. Each header block and each piece of DATA is an event of its own."""
+    before = dict(self.streams)
+    return [single for event in _reader(self).receive(data, now) for single in _singly(self, event, before)]
+
+
+def _singly(connection: Connection, event: Event, before: Mapping[int, Stream | None]) -> Iterator[Event]:
+    """before: the streams that were open before the event."""
+    if isinstance(event, RequestsReceived):
+        for number, data in event.run:
+            stream = connection.find(number) or closed(number)
+            yield from (_Head(stream, event.head, False, opens=True), DataReceived(stream, data, 0, True))
+    elif isinstance(event, ResponsesReceived):
+        for number, data in event.run:
+            stream = before.get(number) or closed(number)
+            yield from (_Head(stream, event.head, False), DataReceived(stream, data, 0, False))
+            yield _Head(stream, event.tail, True)
+    elif isinstance(event, RequestReceived):
+        yield _Head(event.stream, event.block, event.ends and not event.data, opens=True)
+        if event.data:
+            yield DataReceived(event.stream, event.data, event.size, event.ends)
+    elif isinstance(event, HeadersReceived):
+        yield _Head(event.stream, event.block, event.ends)
+    else:
+        yield event

@@ -1,0 +1,128 @@
+"""The old forms of `orbit_lite.node`."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from dataclasses import fields, replace
+from typing import Any
+
+from orbit_lite._compat import warn
+from orbit_lite._compat.actors import register
+from orbit_lite._compat.directory import MemberView, member_view
+from orbit_lite._compat.raft import named
+from orbit_lite._compat.reports import MethodReport, calls_of
+from orbit_lite._compat.settings import node_config
+from orbit_lite._compat.table import NODE_FIELDS
+from orbit_lite.actors import ActorConfig
+from orbit_lite.model import NodeInfo
+from orbit_lite.node import NodeConfig, OrbitNode, StepResult
+from orbit_lite.node.cluster.announced import AnnouncedMembership
+from orbit_lite.raft import RaftConfig, StateMachine
+
+__all__ = ["DrainStep", "node_config", "register"]
+
+# ---------------------------------------------------------------- NodeConfig
+
+
+def raft_config(self: NodeConfig) -> RaftConfig:
+    """Return the settings of Raft."""
+    return self.consensus
+
+
+def _timing(name: str) -> Callable[[NodeConfig], float | None]:
+    """Return the function that reads a timing. None: it is the profile's."""
+
+    def read(self: NodeConfig) -> float | None:
+        profile = RaftConfig.orbit_rs() if self.raft_profile == "orbit-rs" else RaftConfig()
+        value: float = getattr(self.consensus, name)
+        return None if value == getattr(profile, name) else value
+
+    return read
+
+
+raft_election_timeout_min = _timing("election_timeout_min")
+raft_election_timeout_max = _timing("election_timeout_max")
+raft_heartbeat_interval = _timing("heartbeat_interval")
+
+
+def raft_join(self: NodeConfig) -> bool:
+    return bool(self.join)
+
+
+# ---------------------------------------------------------------- OrbitNode
+
+
+def orbit_node(
+    new: Callable[..., None],
+    self: OrbitNode,
+    config: NodeConfig | None = None,
+    *,
+    state_machine: StateMachine | None = None,
+    **others: Any,
+) -> None:
+    names = {*NODE_FIELDS, *(field.name for field in fields(NodeConfig))}
+    if not isinstance(others.get("actors"), ActorConfig):
+        names.remove("actors")  # classes to host
+    config = replace(config or NodeConfig(), **{name: others.pop(name) for name in names & others.keys()})
+    if state_machine is not None:
+        warn("OrbitNode(state_machine=)", 'write machines={"data": …}, and propose("data", …)')
+        if config.raft or config.data_dir is not None:  # without Raft, the machine used to be ignored
+            others["machines"] = named(others.get("machines"), data=state_machine)
+    new(self, config, **others)
+
+
+class _Members:
+    """The node's directory as a Membership. Without Raft or etcd, it has a table that programs can change."""
+
+    def __init__(self, node: OrbitNode) -> None:
+        self.node_id = node.node_id
+        self._directory = node.directory
+        self._table = getattr(node.directory, "table", None)
+
+    def views(self, now: float) -> list[MemberView]:
+        views = self._directory.members() if self._table is None else self._table.views(now)
+        return [member_view(view, self._table) for view in views]
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._table if hasattr(self._table, name) else self._directory, name)
+
+
+membership = _Members
+
+
+def method_reports(self: OrbitNode) -> tuple[MethodReport, ...]:
+    """Return what the node has served, by method."""
+    return calls_of(self.samples())
+
+
+def peer_joined(self: OrbitNode, info: NodeInfo) -> None:
+    """Announce this node to another one from now on. With Raft or etcd, all members know each other already."""
+    if isinstance(cluster := self._cluster.membership, AnnouncedMembership):
+        cluster._announcer.add(info.url)
+
+
+# ---------------------------------------------------------------- drain
+
+
+class DrainStep(enum.Enum):
+    """The steps of a drain, in their order."""
+
+    HEALTH = "health"
+    ANNOUNCE = "announce"
+    STREAMS = "streams"
+    ACTORS = "actors"
+    CALLS = "calls"
+
+
+#: The part of the node that does each step. All other parts serve its actors.
+_PARTS = dict(zip(DrainStep, ("health", "announcements", "calls", "actors", "server"), strict=True))
+
+
+def step(self: StepResult) -> DrainStep:
+    return next((step for step, part in _PARTS.items() if part == self.part), DrainStep.ACTORS)
+
+
+def step_result(new: Callable[..., None], self: StepResult, step: DrainStep, *given: Any, **others: Any) -> None:
+    warn("StepResult with a DrainStep", "pass the name of a part")
+    new(self, _PARTS.get(step, step), *given, **others)

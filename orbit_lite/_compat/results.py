@@ -1,0 +1,60 @@
+"""Handlers and invokers used to return a result's value. Now they return its JSON text."""
+
+from __future__ import annotations
+
+import inspect
+from typing import Any
+
+from orbit_lite._compat import warn_about
+from orbit_lite.actors.arguments import parse_result, render_json
+from orbit_lite.errors import SerializationError
+from orbit_lite.model import Json, JsonText
+
+
+def give_values(instance: Any, method: str) -> None:
+    """Let a method of one of our objects return values, since an old program has made the object."""
+    new = getattr(instance, method)
+
+    async def old(*arguments: Any, **named: Any) -> Json:
+        return parse_result(await new(*arguments, **named))
+
+    vars(instance).update({method: old, "_gives_values": True})
+
+
+class AsText:
+    """A handler or invoker like the given one, whose method returns text.
+
+    The method's annotation tells what it returns: `JsonText` or `Json`. Else results are text until one is no JSON.
+    """
+
+    def __init__(self, given: Any, method: str) -> None:
+        self._given = given
+        self._method = method
+        self._gives_values = hasattr(given, "_gives_values")
+        setattr(self, method, self._call)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._given, name)
+
+    async def _call(self, *arguments: Any, **named: Any) -> JsonText:
+        method = getattr(self._given, self._method)
+        result: JsonText = await method(*arguments, **named)
+        if not self._gives_values:
+            annotation = str(inspect.get_annotations(method).get("return", ""))
+            if annotation.endswith(("JsonText", str(JsonText))):
+                return result
+            if _is_json(result) and not (annotation.endswith("Json") or "dict[" in annotation):
+                return result
+            warn_about(method, f"A value as the result of {self._method}", "return its JSON text: json.dumps(value)")
+            self._gives_values = True
+        return render_json(result, "the result")
+
+
+def _is_json(result: object) -> bool:
+    if not isinstance(result, str):
+        return isinstance(result, bytes)
+    try:
+        parse_result(result)
+    except SerializationError:
+        return False
+    return True

@@ -1,0 +1,134 @@
+"""The old forms of `orbit_lite.services`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from orbit_lite._compat import warn
+from orbit_lite._compat.reports import EndpointReport, Given, MethodReport, TransportReport, calls_of, transport_of
+from orbit_lite._compat.results import AsText, give_values
+from orbit_lite.actors import ActorConfig, parse_result
+from orbit_lite.config import Config, number, seconds, whole
+from orbit_lite.converters import ConnectionInfoResponseConverter
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.model import InvocationRequest, Json, NodeId
+from orbit_lite.services import InvocationStream, NodeReport
+from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
+
+__all__ = ["EndpointReport", "MethodReport", "StreamConfig", "TransportReport"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StreamConfig(Config):
+    """The limits of an InvocationStream. Its channel decides when to dial again, so streams ignore `backoff_…`."""
+
+    request_timeout: float = seconds(30.0, 0.001)
+    max_in_flight: int = whole(1024, 1, 1_000_000)
+    max_waiting: int = whole(10_000, 1, 1_000_000)
+    backoff_initial: float = seconds(0.1, 0.0, 3600.0)
+    backoff_multiplier: float = number(2.0, 1.0, 100.0)
+    backoff_max: float = seconds(1.0, 0.0, 3600.0)
+
+    def _check_together(self) -> None:
+        if self.backoff_max < self.backoff_initial:
+            raise ConfigurationError(f"backoff_max={self.backoff_max!r}: must be at least backoff_initial")
+
+    def backoff(self, failures: int, draw: float) -> float:
+        """Return the delay after so many failures in a row. draw: random, from 0 to 1."""
+        longest = min(self.backoff_max, self.backoff_initial * self.backoff_multiplier ** min(failures - 2, 64))
+        return draw * longest if failures > 1 else 0.0
+
+
+# ---------------------------------------------------------------- InvocationStream
+
+
+def invocation_stream(
+    new: Callable[..., None], self: InvocationStream, channel: object, *, config: StreamConfig | None, **others: Any
+) -> None:
+    warn("InvocationStream(config=)", "pass max_in_flight and max_waiting, and a timeout to each call")
+    limits = config or StreamConfig()
+    new(self, channel, max_in_flight=limits.max_in_flight, max_waiting=limits.max_waiting, **others)
+
+    async def invoke(request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None) -> Json:
+        limit = limits.request_timeout if timeout is None else timeout
+        return await _value(self, request, attempts, limit)
+
+    vars(self).update(invoke=invoke, _config=limits)
+
+
+async def invoke(self: InvocationStream, request: InvocationRequest, attempts: int) -> Any:
+    """Return the value of a call without a timeout."""
+    warn("InvocationStream.invoke without a timeout", "pass timeout=, and read the text by actors.parse_result")
+    return await _value(self, request, attempts, config(self).request_timeout)
+
+
+async def _value(self: InvocationStream, request: InvocationRequest, attempts: int, timeout: float) -> Json:
+    text = await type(self).invoke(self, request, attempts=attempts, timeout=timeout)
+    return parse_result(text, peer=self.peer, method=f"{request.reference.addressable_type}.{request.method}")
+
+
+def config(self: InvocationStream) -> StreamConfig:
+    return vars(self).get("_config") or StreamConfig(max_in_flight=self._max_in_flight, max_waiting=self._max_waiting)
+
+
+def late_answers(self: InvocationStream) -> int:
+    return self._dropped[True]
+
+
+def stray_answers(self: InvocationStream) -> int:
+    return self._dropped[False]
+
+
+def abort(self: InvocationStream) -> None:
+    """Reset the stream. Waiting calls fail with ConnectionLost."""
+    self._refuse_calls()
+    if self._runner is not None:
+        self._runner.cancel()
+
+
+async def info(self: InvocationStream, *, timeout: float | None = None) -> NodeId:
+    """Return who the peer says that it is."""
+    stub = ConnectionServiceStub(self._channel)
+    answer = await stub.get_connection_info(ConnectionInfoRequestProto(), timeout=timeout)
+    return ConnectionInfoResponseConverter.from_proto(answer).node_id
+
+
+# ---------------------------------------------------------------- others
+
+
+def peer_streams(  # noqa: PLR0917  (those of PeerStreams)
+    new: Callable[..., None], self: object, node_id: NodeId, resolver: object, pool: object, config: StreamConfig
+) -> None:
+    warn("PeerStreams with a StreamConfig", "pass an ActorConfig, and read results by actors.parse_result")
+    new(self, node_id, resolver, pool, ActorConfig(invocation_timeout=config.request_timeout))
+    give_values(self, "invoke")
+
+
+def connection_service(
+    new: Callable[..., None], self: object, node_id: NodeId, handler: object, *, relay: object = None, **others: Any
+) -> None:
+    new(self, node_id, AsText(handler, "handle"), relay=None if relay is None else AsText(relay, "invoke"), **others)
+
+
+def node_report(
+    new: Callable[..., None],
+    self: NodeReport,
+    *,
+    node: object,
+    transport: TransportReport | None = None,
+    calls: Iterable[MethodReport] = (),
+    **others: Any,
+) -> None:
+    warn("NodeReport(transport=, calls=)", "pass samples=")
+    samples = Given.of(others.pop("samples", ()), transport or TransportReport(), calls)
+    new(self, node=node, samples=samples, **others)
+
+
+def transport(self: NodeReport) -> TransportReport:
+    return transport_of(self.samples)
+
+
+def calls(self: NodeReport) -> tuple[MethodReport, ...]:
+    return calls_of(self.samples)

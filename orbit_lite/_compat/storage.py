@@ -1,0 +1,27 @@
+"""The old forms of `orbit_lite.storage`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import IO
+
+from orbit_lite._compat import warn
+from orbit_lite.raft import LogStore, SnapshotMeta
+from orbit_lite.storage import BackupReport, begin_backup
+
+
+def write_backup(store: LogStore, out: IO[bytes], *, through: int | None = None) -> BackupReport:
+    """Write the bytes of `export_snapshot` to an open file, which is not made durable."""
+    return begin_backup(store, out, through=through)()
+
+
+def write_snapshot(
+    new: Callable[..., None], self: LogStore, meta: SnapshotMeta, data: Iterable[bytes], *, first_index: int
+) -> None:
+    warn("write_snapshot(meta, data)", "give the data to draft_snapshot first")
+    offset = 0
+    self.draft_snapshot(0, b"")
+    for part in data:
+        self.draft_snapshot(offset, part)
+        offset += len(part)
+    new(self, meta, first_index=first_index)

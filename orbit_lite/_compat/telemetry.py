@@ -1,0 +1,65 @@
+"""The old forms of `orbit_lite.telemetry`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from orbit_lite._compat import warn
+from orbit_lite.telemetry import CallStats, Histogram, MethodStats, TextFormatter
+
+
+def _percentile(percent: float, self: MethodStats) -> float:
+    """Return a percentile of all calls, also the failed ones."""
+    return sum(self.failures.values(), self.latency).percentile(percent)
+
+
+p50, p90, p99, largest = (partial(_percentile, percent) for percent in (50, 90, 99, 100))
+
+
+def method_stats(
+    new: Callable[..., None], self: MethodStats, calls: int = 0, errors: int = 0, latency: Histogram | None = None
+) -> None:
+    """Make statistics whose counts are variables. The present ones follow from the histograms."""
+    warn("MethodStats(calls, errors, latency)", "make it without arguments, and record in .latency and by .failed")
+    new(self)
+    self.latency = latency or self.latency
+    counts = {"calls": calls, "errors": errors}
+
+    def variable(name: str) -> property:
+        return property(lambda _: counts[name], lambda _, value: counts.update({name: value}))
+
+    self.__class__ = type("MethodStats", (MethodStats,), {"__slots__": (), **{name: variable(name) for name in counts}})
+
+
+def record(self: CallStats, method: str, seconds: float, *, error: bool = False) -> None:
+    """Count a call that has ended."""
+    if error:
+        self.method(method).failed("UNKNOWN", max(0.0, seconds))
+    else:
+        self.method(method).latency.record(max(0.0, seconds))
+
+
+def duration(seconds: float | None) -> float:
+    """Return the number for a call of `Histogram.record` without its first argument."""
+    if seconds is None:
+        raise TypeError("record() needs a number")
+    warn("Histogram.record(seconds=)", "pass the number by position")
+    return max(0.0, seconds)
+
+
+def text_formatter(  # noqa: PLR0917  (those of logging.Formatter)
+    new: Callable[..., None],
+    self: TextFormatter,
+    fmt: str | None = None,
+    datefmt: str | None = None,
+    style: str = "%",
+    validate: bool = True,
+    *,
+    defaults: object = None,
+    **others: Any,
+) -> None:
+    if fmt or datefmt or defaults:  # `logging.config` passes None
+        warn("TextFormatter with a format", "leave it out, since the lines have a fixed form")
+    new(self, **others)
