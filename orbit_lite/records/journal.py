@@ -336,7 +336,7 @@ class Journal:
         if self._version < 2 and self._needs_version_2(commit):
             self._upgrading = self._upgrading or spawn(self._upgrade(), "version of the records")
             return None
-        if len(data) <= self._room or not self._store.needs_parts:
+        if len(data) <= self._room or not self._store._needs_parts:
             return data
         if entry.partial is not None or self._partial not in (None, commit):
             return None
@@ -391,7 +391,7 @@ class Journal:
         """Return what an encoded commit has that version 1 cannot express, or an empty text."""
         if commit.set.nested:
             return "a nested transaction with an id"
-        if len(commit.data) > self._room and self._store.needs_parts:
+        if len(commit.data) > self._room and self._store._needs_parts:
             return f"a commit of {len(commit.data):,} bytes, more than max_entry_bytes,"
         return ""
 

@@ -45,7 +45,7 @@ class RecordsMachine:
     """
 
     command_version = ENTRY_VERSION
-    reports_commits = needs_parts = True
+    reports_commits = _needs_parts = True
 
     def __init__(self, folder: Path | None = None, *, owner: str = "") -> None:
         """Raises StoreFailed; ConfigurationError for a file of a newer format."""

@@ -32,7 +32,7 @@ class Store(Protocol):
     #: See `Records.reports_commits`.
     reports_commits: bool
     #: Whether a commit that is larger than an entry must come in parts. If not, it gets an entry of its own.
-    needs_parts: bool
+    _needs_parts: bool
 
     @property
     def applied_index(self) -> int:

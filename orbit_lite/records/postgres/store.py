@@ -78,7 +78,7 @@ WHERE id = ANY(ARRAY(SELECT id FROM $schema.calls WHERE id = ANY(:ours::BIGINT[]
 class PostgresStore:
     """A `Log` and a `Store`. It serves once `waits` is empty; `Upkeep` does its periodic work."""
 
-    reports_commits = needs_parts = False
+    reports_commits = _needs_parts = False
 
     def __init__(self, database: Database) -> None:
         self.database = database
