@@ -89,7 +89,7 @@ async def test_loops_take_turns_and_each_leaves_nothing_behind(node, new_loop, r
     loops = [await asyncio.to_thread(runner, new_loop, add_in_every_way(client)) for _ in range(4)]
     assert await node.actor(Account, "a").add(0) == 8
     await no_connections(node)
-    for _ in range(3):  # PyPy needs several
+    for _ in range(8 if sys.implementation.name == "pypy" else 1):  # PyPy frees one layer of finalizers each time
         gc.collect()
     assert [loop() for loop in loops[:-1]] == [None] * 3
     assert not [record for record in caplog.records if record.name == "asyncio"]
