@@ -14,6 +14,7 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.actors import ActorContext as ActorContext
     from orbit_lite.actors import ActorRef as ActorRef
     from orbit_lite.actors import actor as actor
+    from orbit_lite.actors import blocking as blocking
     from orbit_lite.actors import read_only as read_only
     from orbit_lite.converters import AddressableLeaseConverter as AddressableLeaseConverter
     from orbit_lite.converters import AddressableReferenceConverter as AddressableReferenceConverter
@@ -100,6 +101,7 @@ _HOMES = {
         "ActorContext",
         "ActorRef",
         "actor",
+        "blocking",
         "read_only",
     ),
     "orbit_lite.converters": (

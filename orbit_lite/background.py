@@ -6,14 +6,16 @@ it. Nobody awaits its result, so its failure is logged.
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import logging
 import os
+import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
 from typing import Any
 
-__all__ = ["Tasks", "in_forked_child", "report_failure", "spawn"]
+__all__ = ["Tasks", "in_forked_child", "report_failure", "spawn", "start_thread"]
 
 
 def spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
@@ -21,6 +23,14 @@ def spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
     task = asyncio.get_running_loop().create_task(work, name=name, context=Context())
     task.add_done_callback(report_failure)
     return task
+
+
+def start_thread(work: Callable[[], object], name: str) -> threading.Thread:
+    """Start a background thread that does not keep the process alive. Raises RuntimeError if the system refuses."""
+    is_daemon = getattr(_thread, "daemon_threads_allowed", lambda: True)()  # not in a subinterpreter
+    thread = threading.Thread(target=Context().run, args=(work,), name=name, daemon=is_daemon)
+    thread.start()
+    return thread
 
 
 def report_failure(task: asyncio.Task[Any]) -> None:

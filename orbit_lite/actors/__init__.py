@@ -1,6 +1,7 @@
 """Actors: their types, their homes, and their calls, which run one at a time."""
 
 from orbit_lite import _compat
+from orbit_lite.actors._blocking import blocking
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.arguments import parse_arguments, parse_result, render_arguments
 from orbit_lite.actors.driver import ActorSystem
@@ -24,6 +25,7 @@ __all__ = [
     "ActorsDrained",
     "actor",
     "actor_type_of",
+    "blocking",
     "parse_arguments",
     "parse_result",
     "read_only",

@@ -39,7 +39,7 @@ async def transact_in(
 ) -> _Result:
     """Run a transaction for a method or one of its tasks; see `ActorCaller.run_transaction`."""
     call, mailbox = turn.call, turn.turns.cell.mailbox
-    is_task = asyncio.current_task() is not call.task
+    is_task = asyncio.current_task() is not call.task and not call.is_own_thread()
     first = call.begun.pop(id, None) if id is not None and call.begun else None
     last: Enlistment | None = None
     must_yield = False

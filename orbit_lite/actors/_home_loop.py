@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine
+from functools import partial
 from threading import get_ident
 from typing import Any, TypeVar
 from weakref import WeakSet
 
+from orbit_lite.actors._threads import current_job
+from orbit_lite.actors.calls import current_call
 from orbit_lite.background import in_forked_child
 from orbit_lite.errors import ConfigurationError, ConnectionLost, Executed, TimeoutError
 
@@ -42,7 +45,10 @@ class HomeLoop:
         """Await `begin()` in the home loop, from another one. timeout: seconds in which it ends by itself."""
         if self._own is None:
             raise self.refusal("the node runs in the process that forked this one")
-        if not self._own.is_running():
+        if (job := current_job.get()) is not None and job.call is current_call.get() and job.loop is self._own:
+            job.check()
+            begin = partial(job.serve, begin)
+        elif not self._own.is_running():  # a job's loop comes back, although one in virtual time stops between events
             raise self.refusal("the event loop that started the node does not run now")
         turn = threading.Lock()  # whoever takes it decides whether the work begins: the home loop, or the caller
 

@@ -2,8 +2,9 @@
 
 State changes in a turn: one run of a method or hook, with the tasks that it starts. A turn commits as a whole or leaves
 nothing. A task that outlives its turn gets short turns of its own: what it changes is committed in the next round of
-the event loop. That is impossible while a call has unsaved changes or a transaction holds the actor, and wrong if the
-task's own method has failed. Then the task gets a frozen copy of the saved state, so a change raises where it is made.
+the event loop. That is impossible while a call has unsaved changes or a thread, or a transaction holds the actor, and
+wrong if the task's own method has failed. Then the task gets a frozen copy of the saved state, so a change raises where
+it is made. So does the thread of a failed turn; what it changes through a kept reference is undone when it has ended.
 
 A task that has kept a reference into the state never asks for it. So while the context of an ended turn is alive, the
 state is compared before each turn and at intervals.
@@ -204,6 +205,8 @@ class Turns:
             return True
         if not self.is_alive() or (cell.epoch and not cell.may_run()):
             return False
+        if self._has_threads():
+            return False
         if cell.mailbox.state in _ENDING:
             return bool(self.running)  # `on_deactivate` may wait for the task, and saves its change
         if cell.mailbox.holder is not None or self.enlistment is not None or (self.running and self.state.is_changed()):
@@ -214,6 +217,10 @@ class Turns:
         else:  # it changes the state at any time from now on
             cell.loop.call_soon_threadsafe(self._watch_thread, context=Context())
         return True
+
+    def _has_threads(self) -> bool:
+        """Return whether a blocking method may change the state at any moment."""
+        return any(call.jobs for call in (*self.cell.mailbox.running, *(turn.call for turn in self.running)))
 
     def frozen(self) -> Any:
         """Return the saved state as a copy that refuses changes."""
@@ -230,7 +237,7 @@ class Turns:
 
     def compare(self) -> None:
         """Like `catch_up`, but also for references that tasks have kept. Nobody else may have changed the state."""
-        if self._is_touched or (self._timer is not None and not self.running):
+        if self._is_touched or (self._timer is not None and not self.running and not self._has_threads()):
             self.save()
 
     def save(self) -> None:
@@ -334,4 +341,6 @@ class Turns:
 
     async def recorded(self) -> Sequence[RecordedCall]:
         """See Recorder."""
-        return await self._records.recorded(self.cell.reference)
+        if get_ident() == self._thread:
+            return await self._records.recorded(self.cell.reference)
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.recorded(), self.cell.loop))

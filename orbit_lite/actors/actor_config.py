@@ -48,6 +48,10 @@ class ActorConfig(Config):
     deactivation_timeout: float = seconds(10.0, 0.001)
     """Time limit of `on_deactivate`."""
 
+    blocking_threads: int = whole(16, 1, 1024)
+    """Maximum `@blocking` methods that work at a time in each shard; further ones wait. Those that wait for other
+    actors do not count, up to eight times as many."""
+
     wrap_arguments: bool = flag(True)
     """Send arguments to Orbit-RS nodes as `{"value", "type_name"}` objects, as their actors expect them; false sends
     bare values. Both forms are accepted."""

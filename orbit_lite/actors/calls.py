@@ -19,6 +19,7 @@ from hashlib import sha256
 from typing import Any, Final
 from zlib import crc32
 
+from orbit_lite.actors._threads import Job, current_job
 from orbit_lite.actors.mailbox import Call
 from orbit_lite.actors.registry import refusal
 from orbit_lite.errors import DrainingError, Executed, OrbitError, Status, TimeoutError, quote
@@ -76,6 +77,7 @@ class ActorCall(Call):
         "has_counted",
         "hold",
         "id",
+        "jobs",
         "loop",
         "refused",
         "since",
@@ -112,6 +114,8 @@ class ActorCall(Call):
         self.waits_since = 0.0
         self.deadline = math.inf
         self.arguments: JsonText | tuple[Json, ...] = ()
+        #: The blocking functions that the method has begun, until their threads have left them.
+        self.jobs: tuple[Job, ...] = ()
         self._nested: Counter[int] | None = None
         self._cancels = 0
 
@@ -163,6 +167,23 @@ class ActorCall(Call):
         if (circle := self.circle()) is not None:
             reason = f"the actor would wait for itself: {' → '.join(map(str, circle))}"
             raise refusal(self.method, self.reference.addressable_type, reason, Status.FAILED_PRECONDITION)
+
+    # ------------------------------------------------------------ threads
+
+    def add_job(self, job: Job) -> None:
+        """Note a blocking function that the method has begun."""
+        self.jobs += (job,)
+        job.done.add_done_callback(self._remove_job, context=contextvars.Context())
+
+    def _remove_job(self, done: asyncio.Future[None]) -> None:
+        self.jobs = tuple(job for job in self.jobs if job.done is not done)
+
+    def is_own_thread(self) -> bool:
+        """Return whether the running code works for one of the jobs. Raises CommitRefused if that is abandoned."""
+        if (job := current_job.get()) is None or job not in self.jobs:
+            return False
+        job.check()
+        return True
 
     # ------------------------------------------------------------ an early end
 

@@ -2,7 +2,7 @@
 
 A method runs in its caller's task, once the mailbox gives the call its turn. So a call needs no task of its own, a
 cancelled caller cancels its method, and the method sees the caller's context variables. Hooks run in tasks of their
-own, because a caller that leaves must not end them.
+own, because a caller that leaves must not end them. A call that leaves a thread behind keeps its turn until that ends.
 
 The instance comes and goes with activation; the cell stays as long as calls wait, so none is lost in between.
 """
@@ -13,6 +13,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import aclosing
+from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -83,7 +84,7 @@ class Cell:
 
     `DurableCell` is the only subclass. It extends these steps, and calls `_result`, `_close` and `_begin_anew`:
 
-    - of a call: `run`, `_begin`, `pass_on`
+    - of a call: `run`, `_begin`, `_after_threads`, `pass_on`
     - of a transaction: `_held` (with `_lock_number`), `_end_transaction`, `end_life`
     - of a life: `_activate`, `_make`, `_enter_hook`, `_call_hook`, `_activated`, `_wind_up`, `_end_life`, `_forget`;
       it may set `_is_dropped`
@@ -96,6 +97,7 @@ class Cell:
         "_is_dropped",
         "_is_permanent",
         "_is_unlocking",
+        "_late_change",
         "_permit",
         "_retire_requested",
         "actor_type",
@@ -129,6 +131,7 @@ class Cell:
         self._retire_requested = False
         self._is_dropped = False
         self._is_unlocking = False
+        self._late_change: Change | None = None  # what the holder has committed while a thread of it still ran
         self._is_permanent = actor_type.idle_timeout(around.config) is None
         self._gone: asyncio.Future[None] | None = None
 
@@ -171,7 +174,20 @@ class Cell:
         finally:
             current_call.reset(token)
             self.calls += 1
-            self.pass_on(call)
+            if call.jobs:
+                self._wait_for_threads(call)
+            else:
+                self.pass_on(call)
+
+    def _wait_for_threads(self, call: ActorCall) -> None:
+        for job in call.jobs:
+            job.abandon()
+        ended = Context().run(asyncio.gather, *(job.done for job in call.jobs))
+        ended.add_done_callback(lambda _: self._after_threads(call), context=Context())
+
+    def _after_threads(self, call: ActorCall) -> None:
+        """End the turn of a call whose threads have outlived it."""
+        self.pass_on(call)
 
     def _method_for(self, call: ActorCall, *, gives_many: bool) -> Method:
         """Return the call's method. Raises InvocationFailed if there is none for it, or if it would wait for itself."""
@@ -349,11 +365,12 @@ class Cell:
         is_ours = not self.epoch or self.may_run()
         if mailbox.current is not None and mailbox.current.transaction == transaction:
             self._is_unlocking = True  # the lock ends with its last call
+            self._late_change = self._late_change or change
             for call in self.around.in_flight:
                 if call.transaction == transaction and call.reference == self.reference:
                     call.cut("its transaction was rolled back", CommitRefused)
             return is_ours
-        self._is_unlocking = False
+        change, self._late_change, self._is_unlocking = change or self._late_change, None, False
         if not self._end_transaction(change):
             is_ours = False
             if mailbox.state is MailboxState.LOCKED:

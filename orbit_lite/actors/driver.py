@@ -23,6 +23,7 @@ from typing import Any, Self, TypeVar
 from orbit_lite.actors._enlistment import transact_in
 from orbit_lite.actors._fairness import Fairness
 from orbit_lite.actors._home_loop import HomeLoop
+from orbit_lite.actors._threads import Threads
 from orbit_lite.actors._turns import current_turn
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.arguments import hold_arguments, json_copy, parse_result, render_arguments, render_json
@@ -166,6 +167,7 @@ class ActorSystem:
         #: The calls that `handle` has served, as `Type.method`, even those for other nodes.
         self.stats = CallStats()
         self._fairness = Fairness()
+        self._threads = Threads(self.config.blocking_threads)  # `blocking` finds them through the owner of its call
         self._at_once = AtOnce(self, self.stats)
 
     @cached_property
@@ -403,7 +405,7 @@ class ActorSystem:
         deadline = now + limit
         caller = parent = current_call.get()
         if parent is not None:
-            if parent.task is not asyncio.current_task(self._loop):
+            if parent.task is not asyncio.current_task(self._loop) and not parent.is_own_thread():
                 parent = None  # a task that the method started: the method may not wait for it, or has ended
             elif parent.deadline < deadline:
                 deadline = parent.deadline
@@ -659,10 +661,13 @@ class ActorSystem:
         before = self._in_flight.ended
         await self._in_flight.quiet(timeout)
         cut = sum(call.cut("the node is shutting down") for call in self._in_flight)
+        patience = self._loop.time() + self.config.deactivation_timeout
         if cut:
             _log.warning("%d actor calls cut off after a drain of %g s", cut, timeout)
             await self._in_flight.quiet(self.config.deactivation_timeout)
+        await self._threads.quiet(patience - self._loop.time())
         deactivated = await self._population.retire_all()
+        self._threads.close()
         for stuck in self._in_flight:
             _log.error("%s was cut off and does not end", stuck)
         self._in_flight.close()
@@ -713,6 +718,7 @@ class ActorSystem:
             yield Sample("orbit_actor_active", count, {"type": name})
         yield Sample("orbit_actor_mailbox_depth", stages[Stage.WAITING])
         yield Sample("orbit_actor_calls_unsaved", stages[Stage.SAVING] + stages[Stage.HELD])
+        yield from self._threads.samples()
         if self._transactions is not None:
             yield from self._transactions.samples()
 

@@ -199,8 +199,13 @@ class DurableCell(Cell):
                 turn.call.refused = error = leaves[0]
         turn.turns.catch_up()
         turn.turns.end(turn, has_failed=True)
-        self._restore()
+        if not turn.call.jobs:
+            self._restore()
         return error
+
+    def _after_threads(self, call: ActorCall) -> None:
+        self._restore()
+        super()._after_threads(call)
 
     async def _perform_once(self, call: ActorCall, work: Coroutine[Any, Any, object]) -> object:
         """Like `_perform`, but if an earlier attempt has taken effect, return its answer instead."""
@@ -219,7 +224,8 @@ class DurableCell(Cell):
                 if self.life is None or call.ending is not None or not call.blames(error):
                     raise
                 call.refused = failure = method_failed(self.actor_type, self.reference, call.method, error)
-                if self.mailbox.holder is None:  # else its transaction is about to commit an answer
+                # A transaction is about to commit an answer, and a thread is not rolled back yet.
+                if self.mailbox.holder is None and not call.jobs:
                     self._save(self.life, call, f"{_FAILED}{failure.raised}\n{failure.message}")
                 raise failure from error
 
@@ -351,6 +357,8 @@ class DurableCell(Cell):
         A repeated call always stores its result, so that a delayed earlier attempt cannot run. So does a call that has
         taken effect through a committed transaction.
         """
+        if turn.call.jobs:
+            raise InvocationFailed.because(turn.flaw or "it ended before a blocking method that it began: await that")
         if self.life is None and turn.turns.state.is_blank():
             return  # an earlier commit of the turn has deleted the state
         life, state = self._living(), self._checked(turn)

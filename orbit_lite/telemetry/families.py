@@ -76,6 +76,8 @@ HELP: Mapping[str, str] = {
     "orbit_actor_active": "Actors that are active on this node, by type.",
     "orbit_actor_mailbox_depth": "Calls that wait in the mailboxes of all actors of this node.",
     "orbit_actor_calls_unsaved": "Calls that have run, and whose change is not yet saved.",
+    "orbit_actor_threads": "Calls of `@blocking` methods that have a thread, even if they have run out of time.",
+    "orbit_actor_threads_awaited": "Calls of `@blocking` methods that wait for a thread; see `blocking_threads`.",
     "orbit_actor_moves_total": "Actors that rebalancing has moved away from this node.",
     "orbit_actor_records": "Actors of the cluster that have a saved state.",
     "orbit_actor_recorded_calls": "Calls that the cluster will make later: schedules, reminders, messages of commits.",

@@ -9,6 +9,9 @@
 When nothing is left to run, the clock jumps to the next timer. Without a timer nothing can ever happen again, which
 raises `Deadlock`. Work for other threads (`run_in_executor`) runs in the loop's own thread, also in virtual time:
 `work_time` seconds after the call, one job at a time per executor. This loop does not support sockets.
+
+`@blocking` methods run on real threads. While one works, a jump takes as much real time as it skips. So a quick method
+takes no virtual time, and a slow one meets its time limit.
 """
 
 from __future__ import annotations
@@ -17,10 +20,13 @@ import asyncio
 import contextvars
 import math
 import selectors
+import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
 from functools import partial, wraps
 from typing import Any, ParamSpec, Protocol, TypeVar, TypeVarTuple, runtime_checkable
+
+from orbit_lite.actors._threads import has_working_threads
 
 __all__ = ["Deadlock", "Stage", "VirtualTimeLoop", "run", "virtual_time"]
 
@@ -105,10 +111,18 @@ class _Jumps(selectors.DefaultSelector):
     def __init__(self, loop: VirtualTimeLoop) -> None:
         super().__init__()
         self._loop = loop
+        self._waited = 0.0  # real seconds since the last jump
 
     def select(self, timeout: float | None = None) -> Any:
         events = super().select(0)
-        if not events and timeout != 0:
+        if events or timeout == 0:
+            return events
+        if has_working_threads(self._loop):
+            began = time.monotonic()
+            events = super().select(None if timeout is None else max(0.0, timeout - self._waited))
+            self._waited += time.monotonic() - began
+        if not events:
+            self._waited = 0.0
             self._loop.wait()
         return events
 

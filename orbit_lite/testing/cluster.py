@@ -14,11 +14,13 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from typing import Any, TypeVar, cast
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem, render_arguments
+from orbit_lite.actors._threads import has_working_threads
 from orbit_lite.actors.arguments import parse_result
 from orbit_lite.actors.transactions._scope import current_scope
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
@@ -35,6 +37,8 @@ __all__ = ["MemoryCluster"]
 _ActorClass = TypeVar("_ActorClass", bound=type)
 _Result = TypeVar("_Result")
 
+#: Real seconds between two looks at a thread that works.
+_POLL = 0.001
 #: In virtual seconds: the time limit of a test, that of a call, and the pause between attempts.
 _LONGEST, _PATIENCE, _PAUSE = 24 * 3600.0, 30.0, 0.1
 
@@ -80,6 +84,7 @@ class MemoryCluster(ActorAccess):
         if self._has_played:
             raise ConfigurationError("a MemoryCluster plays once: make a new one")
         self._has_played = self._is_playing = True
+        self._waited = 0.0  # real seconds since the last jump
         with repeatable(self._world):
             try:
                 return self._watch(self._client.begin(work))
@@ -90,10 +95,24 @@ class MemoryCluster(ActorAccess):
 
     def _watch(self, task: asyncio.Task[_Result]) -> _Result:
         while not task.done():
+            self._wait_for_threads()
             self._world.advance()
             if self._world.now > _LONGEST:
                 raise Deadlock(f"the test has not ended after {_LONGEST / 3600:g} virtual hours")
         return task.result()
+
+    def _wait_for_threads(self) -> None:
+        """Let the next jump take real time while `@blocking` methods work, as in `VirtualTimeLoop`."""
+        busy = [process for process in self._processes if process.runs and has_working_threads(process.loop)]
+        while busy and self._waited < self._world.until_next:
+            for process in busy:
+                if process.loop._ready:  # type: ignore[attr-defined]  # private to asyncio
+                    process.post(lambda: None)
+                    return
+            time.sleep(_POLL)
+            self._waited += _POLL
+        if self._world.until_next:
+            self._waited = 0.0
 
     # ------------------------------------------------------------ faults
 

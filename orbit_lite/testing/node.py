@@ -121,7 +121,7 @@ class MemoryNode(ActorAccess):
         return self._system
 
     def _now(self) -> int:
-        return int((self._began + asyncio.get_running_loop().time()) * 1000)
+        return int((self._began + self._loop.time()) * 1000)
 
     def play(self, work: Coroutine[Any, Any, _Result]) -> _Result:
         """Start the node, run a coroutine in virtual time, and return its result."""
@@ -158,7 +158,8 @@ class MemoryNode(ActorAccess):
             self._system = None
 
     async def __aenter__(self) -> Self:
-        self._began = time.time() - asyncio.get_running_loop().time()
+        self._loop = asyncio.get_running_loop()
+        self._began = time.time() - self._loop.time()
         await self._start()
         return self
 

@@ -11,7 +11,7 @@ from decimal import Decimal
 from typing import assert_type
 from uuid import uuid4
 
-from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
+from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor, blocking
 from orbit_lite.actors import ActorRef
 
 
@@ -21,6 +21,10 @@ class Account:
 
     async def debit(self, amount: Decimal, note: str = "") -> Decimal:
         return await self.context.actor(Account, "bank").debit(amount)
+
+    @blocking
+    def statement(self, year: int) -> str:
+        return str(year)
 
     async def history(self) -> AsyncIterator[int]:
         yield 1
@@ -36,6 +40,8 @@ async def calls(node: OrbitNode, client: OrbitClient, context: ActorContext) -> 
         assert_type(await account.debit(Decimal(5), note="x"), Decimal)
         async for entry in account.history():
             assert_type(entry, int)
+        assert_type(await account.statement(year=2026), str)
+        await account.statement("x")  # type: ignore[arg-type]
         await account.debit("x")  # type: ignore[arg-type]
         await account.debit()  # type: ignore[call-arg]
         await account.credit(5)  # type: ignore[attr-defined]

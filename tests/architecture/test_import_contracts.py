@@ -22,10 +22,12 @@ CONTRACTS: dict[str, dict[str, Any]] = {
 # Packages that decide. Every file of them is pure, except the shells: they wait, read clocks and draw randomness.
 CORES = {"actors", "codec", "converters", "directory", "errors", "http2", "model", "raft", "rpc", "transactions"}
 SHELLS = {
+    "orbit_lite.actors._blocking",
     "orbit_lite.actors._enlistment",
     "orbit_lite.actors._fairness",
     "orbit_lite.actors._home_loop",
     "orbit_lite.actors._state_attribute",
+    "orbit_lite.actors._threads",
     "orbit_lite.actors._turns",
     "orbit_lite.actors._working_state",
     "orbit_lite.actors.transactions._scope",

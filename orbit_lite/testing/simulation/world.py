@@ -58,6 +58,11 @@ class World:
         self._number += 1
         heappush(self._queue, (self.now + delay, self._number, call, arguments))
 
+    @property
+    def until_next(self) -> float:
+        """Seconds until the next event; 0 if there is none."""
+        return self._queue[0][0] - self.now if self._queue else 0.0
+
     def advance(self) -> bool:
         """Run the next event. Return False if there is none."""
         if not self._queue:

@@ -1,0 +1,216 @@
+"""The threads on which the blocking functions of one actor system run.
+
+Only the event loop changes the pool. A thread that waits for an actor lends its place to the next job, because that
+actor may need a thread itself. The threads are daemons: nothing can cancel one, and it must not keep its process alive.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from contextvars import Context, ContextVar, copy_context
+from functools import partial
+from queue import SimpleQueue
+from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
+
+from orbit_lite.background import start_thread
+from orbit_lite.errors import CommitRefused, Executed
+from orbit_lite.telemetry import Sample
+
+__all__ = ["Job", "Threads", "current_job", "has_working_threads"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+_Result = TypeVar("_Result")
+
+#: With the threads that wait for actors, the pool grows to this many times its size.
+_GROWTH = 8
+
+#: The job to which the running code belongs, also in the calls that its thread makes.
+current_job: ContextVar[Job | None] = ContextVar("orbit_lite.job", default=None)
+#: The event loops for which a thread works now, with one entry for each pool.
+_busy: WeakKeyDictionary[Threads, asyncio.AbstractEventLoop] = WeakKeyDictionary()
+
+
+def has_working_threads(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether a thread works for this loop now, so that virtual time must not jump."""
+    return loop in _busy.values()
+
+
+class Job:
+    """One run of a function, in a copy of the current context. call: the actor call that it is for.
+
+    done: is set when the thread has left the function, or will never enter it. tasks: what the thread waits for.
+    """
+
+    def __init__(self, threads: Threads, call: object, function: Callable[[], Any]) -> None:
+        self.call = call
+        self.loop = asyncio.get_running_loop()
+        self.done: asyncio.Future[None] = self.loop.create_future()
+        self.is_abandoned = False
+        self.tasks: set[asyncio.Task[Any]] = set()
+        self._threads = threads
+        context = copy_context()
+        context.run(current_job.set, self)
+        self._work: Callable[[], Any] | None = partial(context.run, function)
+        self._result: Any = None
+        self._error: BaseException | None = None
+
+    def run(self) -> None:
+        """Run the function in this thread."""
+        work, self._work = self._work, None  # its context would keep the turn alive
+        try:
+            self._result = work and work()
+        except BaseException as error:  # noqa: BLE001  # `result` raises it
+            self.fail(error)
+
+    def fail(self, error: BaseException) -> None:
+        """Let `result` raise an error."""
+        self._work, self._error = None, error
+
+    def result(self) -> Any:
+        """Return what the function has returned, or raise what it has raised."""
+        error, self._error = self._error, None
+        if error is not None:
+            raise error
+        return self._result
+
+    def abandon(self) -> None:
+        """Note that nobody waits for the job any more: cancel its calls, and refuse further ones."""
+        if self.is_abandoned or self.done.done():
+            return
+        self.is_abandoned = True
+        for task in self.tasks:
+            task.cancel()
+        if self._threads.withdraw(self):
+            self.fail(self._refusal(Executed.NO))
+            self.done.set_result(None)
+        else:
+            _log.warning("%s has ended, but its thread runs on: the actor waits for it, and saves nothing", self.call)
+
+    def check(self) -> None:
+        """Raise CommitRefused if the thread may not call actors any more."""
+        if self.is_abandoned:
+            raise self._refusal(Executed.NO)
+
+    def _refusal(self, executed: Executed) -> CommitRefused:
+        return CommitRefused(f"{self.call} has ended, so its thread calls nobody", executed=executed, retryable=False)
+
+    async def serve(self, begin: Callable[[], Awaitable[_Result]]) -> _Result:
+        """Await `begin()` in the event loop, for the thread, which waits for it."""
+        self.check()
+        if (task := asyncio.current_task()) is None:
+            raise RuntimeError("a thread's calls need a task")
+        self.tasks.add(task)
+        self._threads.update(self)
+        try:
+            return await begin()
+        except asyncio.CancelledError:
+            if self.is_abandoned:
+                raise self._refusal(Executed.MAYBE) from None
+            raise
+        finally:
+            self.tasks.remove(task)
+            self._threads.update(self)
+
+
+class Threads:
+    """A pool for one event loop. size: how many jobs work at a time."""
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        # Dicts as ordered sets. Nested jobs go first, and the pool always grows for them: a thread waits for each.
+        self._queued: dict[Job, None] = {}
+        self._nested: dict[Job, None] = {}
+        self._started: dict[Job, None] = {}
+        self._working: set[Job] = set()
+        self._inbox: SimpleQueue[Job | None] = SimpleQueue()
+        self._idle = 0
+        self._is_closed = False
+
+    def submit(self, call: object, function: Callable[[], Any]) -> Job:
+        """Run a function as soon as a thread is free."""
+        outer, job = current_job.get(), Job(self, call, function)
+        (self._nested if outer is not None and outer.tasks else self._queued)[job] = None
+        self._dispatch()
+        return job
+
+    def withdraw(self, job: Job) -> bool:
+        """Take a job back. Return False if it has started."""
+        self._queued.pop(job, None)
+        self._nested.pop(job, None)
+        return job not in self._started
+
+    def update(self, job: Job) -> None:
+        """Note that a job has begun or ceased to wait for actors, or has ended."""
+        if job in self._started and not job.tasks:
+            self._working.add(job)
+        else:
+            self._working.discard(job)
+        self._dispatch()
+
+    def _dispatch(self) -> None:
+        while len(self._working) < self._size:
+            queue = self._nested or self._queued
+            if not queue or (queue is self._queued and len(self._started) >= self._size * _GROWTH):
+                break
+            del queue[job := next(iter(queue))]
+            self._start(job)
+        if self._working:
+            _busy[self] = next(iter(self._working)).loop
+        else:
+            _busy.pop(self, None)
+
+    def _start(self, job: Job) -> None:
+        if self._idle:
+            self._idle -= 1
+        else:
+            try:
+                start_thread(self._serve, "orbit-lite blocking")
+            except RuntimeError as error:  # the system allows no more threads
+                job.fail(error)
+                job.done.set_result(None)
+                return
+        self._started[job] = None
+        self._working.add(job)
+        self._inbox.put(job)
+
+    def _serve(self) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            while (job := self._inbox.get()) is not None:
+                job.run()
+                job.loop.call_soon_threadsafe(self._ended, job, context=Context())
+                del job
+
+    def _ended(self, job: Job) -> None:
+        del self._started[job]
+        job.done.set_result(None)
+        self._idle += 1
+        self.update(job)
+        self._shrink()
+
+    def _shrink(self) -> None:
+        while self._idle > (0 if self._is_closed else self._size):
+            self._idle -= 1
+            self._inbox.put(None)
+
+    async def quiet(self, timeout: float) -> None:
+        """Wait until the abandoned jobs have ended, `timeout` seconds at most."""
+        if timeout > 0 and (late := [job.done for job in self._started if job.is_abandoned]):
+            await asyncio.wait(late, timeout=timeout)
+
+    def close(self) -> None:
+        """End each thread as soon as it is idle."""
+        self._is_closed = True
+        self._shrink()
+        _busy.pop(self, None)
+        for job in self._started:
+            _log.error("the thread of %s does not end", job.call)
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield how many jobs have a thread, and how many wait for one."""
+        yield Sample("orbit_actor_threads", len(self._started))
+        yield Sample("orbit_actor_threads_awaited", len(self._queued) + len(self._nested))
