@@ -7,10 +7,10 @@ import math
 import time
 from collections.abc import Callable
 
+from orbit_lite.directory._drift import CLOCK_DRIFT, usable
+
 __all__ = ["CLOCK_DRIFT", "LocalLease"]
 
-#: Share by which the node ends its lease early, because its clock may be this much slower than those of others.
-CLOCK_DRIFT = 0.1
 #: Seconds for methods to end once their actors may live elsewhere.
 _CUT_GRACE = 0.1
 
@@ -29,7 +29,7 @@ class LocalLease:
         self.number = 0
         #: Loop time until which work of a lost lease may run.
         self.vacant_from = 0.0
-        self._length = duration * (1 - CLOCK_DRIFT) - grace
+        self._length = usable(duration, grace)
         self._grace = grace
         self._lost = lost
         self._ends: float | None = None
@@ -49,10 +49,15 @@ class LocalLease:
 
     def extend(self, asked: float) -> None:
         """Start or extend the lease. asked: loop time when the node asked for the renewal."""
+        self.end_at(asked + self._length)
+
+    def end_at(self, end: float) -> None:
+        """Start the lease, or move its end to this loop time."""
         loop = asyncio.get_running_loop()
-        if self._ends is not None and self._ends <= loop.time():
-            self.lose()  # this process was suspended, and handles the answer before the timer
-        elif (end := asked + self._length) > loop.time():
+        if self._ends is not None and min(self._ends, end) <= loop.time():
+            self._ends = min(self._ends, end)
+            self.lose()  # for example, this process was suspended, and handles the answer before the timer
+        elif end > loop.time():
             self.end()
             self._ends, self._now = end, loop.time
             self._timer = loop.call_at(end, self.lose)

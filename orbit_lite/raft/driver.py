@@ -229,6 +229,7 @@ class Driver:
             self._is_in_turn = False
         self.changes.look(self.failure)
         self.peers.follow(core.configuration)
+        self.exchange.follow(core.leader, core.config.heartbeat_interval)
         self._arm()
 
     def _do(self, ready: Ready) -> bool:

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from orbit_lite.errors import InternalError, NetworkError, OrbitError, OverloadedError
+from orbit_lite.errors import ConnectionLost, Executed, InternalError, NetworkError, OrbitError, OverloadedError
 from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, VoteRequest
 from orbit_lite.raft.core.log import wire_bytes
 from orbit_lite.raft.core.messages import (
@@ -67,6 +67,9 @@ class Exchange:
         self._expected: set[asyncio.Future[Response]] = set()
         self._forwards: dict[NodeId, list[tuple[LiteCommand, asyncio.Future[tuple[int, int]]]]] = {}
         self._reads: dict[NodeId, list[asyncio.Future[int | None]]] = {}
+        self._leader: NodeId | None = None
+        #: Forwarded proposals and reads without an answer, each with the leader that was asked.
+        self._awaited: dict[asyncio.Future[Any], NodeId] = {}
 
     @property
     def is_lite(self) -> bool:
@@ -167,11 +170,32 @@ class Exchange:
             if not future.done():
                 future.set_exception(error)
 
+    # ------------------------------------------------------------ a new leader
+
+    def follow(self, leader: NodeId | None, patience: float) -> None:
+        """Note the current leader. Give earlier ones `patience` seconds for their answers: they may be frozen."""
+        if leader is not None and leader != self._leader:
+            self._leader = leader
+            if late := {answer: asked for answer, asked in self._awaited.items() if asked != leader}:
+                self._spawn(self._abandon(late, patience))
+
+    @staticmethod
+    async def _abandon(late: dict[asyncio.Future[Any], NodeId], patience: float) -> None:
+        await asyncio.sleep(patience)
+        for answer, asked in late.items():
+            if not answer.done():
+                answer.set_exception(ConnectionLost(f"{asked} leads no more", executed=Executed.MAYBE, peer=str(asked)))
+
+    def _await(self, leader: NodeId, answer: asyncio.Future[Any]) -> None:
+        self._awaited[answer] = leader
+        answer.add_done_callback(self._awaited.pop)
+
     # ------------------------------------------------------------ proposals for the leader
 
     async def forward(self, leader: NodeId, command: LiteCommand) -> tuple[int, int]:
         """Forward the command, and return its (term, index) there. Commands of one turn of the loop travel together."""
         position: asyncio.Future[tuple[int, int]] = asyncio.get_running_loop().create_future()
+        self._await(leader, position)
         waiting = self._forwards.setdefault(leader, [])
         waiting.append((command, position))
         if len(waiting) == 1:
@@ -218,6 +242,7 @@ class Exchange:
     def read_index(self, leader: NodeId, term: int, asked: asyncio.Future[int | None]) -> None:
         """Ask the leader up to which index a read must wait; None: it no longer leads. Reads of one turn share a
         request."""
+        self._await(leader, asked)
         waiting = self._reads.setdefault(leader, [])
         waiting.append(asked)
         if len(waiting) == 1:

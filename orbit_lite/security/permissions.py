@@ -33,6 +33,8 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.RaftPeer", _VOTERS, "PreVote TransferVote InstallSnapshot TimeoutNow"),
         ("orbit.lite.RaftPeer", _MEMBERS, "Identify FetchState ReadIndex Propose"),
         ("orbit.lite.RaftMembership", _MEMBERS, "Join"),
+        ("orbit.lite.Leases", _MEMBERS, "Renew ReportStuck"),
+        ("orbit.lite.Leases", _VOTERS, "Testify"),
         # Certificates. A new machine presents the secret of an invitation.
         ("orbit.lite.Enrolment", ANYONE, "Introduce Enrol"),
         ("orbit.lite.Enrolment", frozenset(Role), "Renew"),

@@ -54,6 +54,8 @@ SHELLS = {
     "orbit_lite.directory.etcd.store",
     "orbit_lite.directory.lease",
     "orbit_lite.directory.questions",
+    "orbit_lite.directory.replicated._heartbeats",
+    "orbit_lite.directory.replicated._service",
     "orbit_lite.directory.replicated.directory",
     "orbit_lite.directory.replicated.registration",
     "orbit_lite.directory.resolver",

@@ -34,14 +34,6 @@ _Result = TypeVar("_Result")
 _START_LIMIT = 60.0  # seconds for a node to start, and for the nodes to form a cluster, on a busy machine
 _ASK_AGAIN = 0.05  # seconds
 _ASK_LIMIT = 1.0  # seconds for a node to say who leads
-#: Shorter than usual: when a node's lease has ended, its accounts come up elsewhere. A new leader must exist by then.
-_TIMES = {
-    "ORBIT_LEASE_DURATION": "3s",
-    "ORBIT_ANNOUNCE_INTERVAL": "1s",
-    "ORBIT_RAFT_ELECTION_TIMEOUT_MIN": "500ms",
-    "ORBIT_RAFT_ELECTION_TIMEOUT_MAX": "1s",
-    "ORBIT_RAFT_HEARTBEAT_INTERVAL": "100ms",
-}
 _STOP_GRACE = 1.5  # seconds between SIGTERM and SIGKILL; nothing is lost, since the demo deletes its data anyway
 _LAST_WORDS = 4096  # bytes
 
@@ -62,7 +54,7 @@ class NodeProcess:
         self.was_killed = False
         self._log = folder / f"{name}.log"
         self._options = ("--node-id", name, "--data-dir", str(folder / name), *options)
-        self._settings = {**_TIMES, **(settings or {})}
+        self._settings = dict(settings or {})
         self._port = "0"
         self._process: asyncio.subprocess.Process | None = None
 

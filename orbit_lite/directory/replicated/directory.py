@@ -11,9 +11,10 @@ import asyncio
 import builtins
 import contextlib
 import logging
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+import math
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import Any, Protocol, Self
+from typing import Any, Protocol, Self, cast
 
 from orbit_lite.background import report_failure
 from orbit_lite.directory.cold_start import ColdStart
@@ -21,6 +22,17 @@ from orbit_lite.directory.documents import check_lease
 from orbit_lite.directory.lease import CLOCK_DRIFT
 from orbit_lite.directory.placement import Placement
 from orbit_lite.directory.questions import Questions
+from orbit_lite.directory.replicated._heartbeats import AskWitness, Heartbeats
+from orbit_lite.directory.replicated._leases import (
+    Answer,
+    Pace,
+    Renew,
+    Testify,
+    held_by,
+    is_suspected,
+    length_of,
+    plain,
+)
 from orbit_lite.directory.replicated.commands import (
     LONGEST_TICK_MS,
     ActorPlacement,
@@ -34,7 +46,7 @@ from orbit_lite.directory.replicated.commands import (
     decode_reply,
     encode_command,
 )
-from orbit_lite.directory.replicated.machine import Change, DirectoryMachine, NodeChange, Resync
+from orbit_lite.directory.replicated.machine import Change, DirectoryMachine, NodeChange, NodeRecord, Resync
 from orbit_lite.directory.replicated.registration import NodeSuperseded, Registration
 from orbit_lite.directory.watch import Watch
 from orbit_lite.errors import (
@@ -52,6 +64,7 @@ from orbit_lite.errors import (
     TimeoutError,
 )
 from orbit_lite.model import AddressableReference, LiteKind, NodeId, NodeInfo, NodeStatus, NodeView
+from orbit_lite.raft import RaftConsensus
 
 __all__ = ["NodeSuperseded", "PlacementUnavailable", "ReplicatedDirectory", "ReplicatedLog"]
 
@@ -65,6 +78,8 @@ _PAUSE = 0.05
 _LOOK_AGAIN = 1.0
 #: Most places to try for an actor when candidates turn out to be gone.
 _ATTEMPTS = 3
+#: Factor by which a lease on heartbeats may grow when renewals are slow.
+_GROWTH = 4
 #: Seconds between attempts while all hosts are full: meanwhile they deactivate idle actors.
 _ROOM_PAUSES = (0.05, 0.1, 0.2, 0.4, 0.8)
 
@@ -109,6 +124,8 @@ class ReplicatedDirectory:
         request_timeout: seconds for one request to the cluster.
         on_lease_lost: called when this node must stop acting in its actors' names, with the seconds that are left until
             others may act in them: `grace`, or less when it is called late.
+        witnesses: reaches the `witness` of other members. With it, and a `RaftConsensus` as the log, leases ride on
+            heartbeats, and the cluster replaces a silent node after `failover_timeout` seconds.
 
     `start` registers the node and keeps it registered. While the node leads the cluster, it also advances the cluster's
     clock. `stop` reports that it hosts nothing any more.
@@ -129,14 +146,19 @@ class ReplicatedDirectory:
         request_timeout: float = 10.0,
         grace: float = 0.0,
         on_lease_lost: Callable[[float], None] | None = None,
+        witnesses: AskWitness | None = None,
+        failover_timeout: float = 2.0,
     ) -> None:
         check_lease(lease_duration)
+        shortest = lease_duration if witnesses is None else failover_timeout
+        if not 0 < shortest <= lease_duration:
+            raise ConfigurationError(f"failover_timeout={shortest}: must be above 0, up to {lease_duration:g} s")
         if not 0 < tick_interval <= LONGEST_TICK_MS / 1000:
             raise ConfigurationError(
                 f"tick_interval={tick_interval}: must be above 0, up to {LONGEST_TICK_MS / 1000:g} s"
             )
-        if not 0 <= grace < lease_duration * (1 - CLOCK_DRIFT):
-            raise ConfigurationError(f"grace={grace}: must be less than the lease of {lease_duration:g} seconds")
+        if not 0 <= grace < shortest * (1 - CLOCK_DRIFT):
+            raise ConfigurationError(f"grace={grace}: must be less than the lease of {shortest:g} seconds")
         self.machine = machine
         self._log = log
         self._registration = Registration(
@@ -163,6 +185,10 @@ class ReplicatedDirectory:
         self._tasks: list[asyncio.Task[None]] = []
         self._cold_start = ColdStart(self, expected_nodes)
         self._placing = Questions(self._place)
+        self._witnesses = witnesses
+        self._pace = Pace(shortest, min(_GROWTH * shortest, lease_duration), grace)
+        self._heartbeats: Heartbeats | None = None
+        self._held: dict[AddressableReference, NodeId] = {}
 
     # ------------------------------------------------------------ life
 
@@ -178,14 +204,21 @@ class ReplicatedDirectory:
         registration.incarnation = registration.incarnation if incarnation is None else incarnation
         self._settled_at = asyncio.get_running_loop().time() + self._lease_duration
         self._unlisten = self.machine.listen(self._follow)
+        self._find_held()
         self._spawn(self._measure_time(), "directory clock")
         if registration.info is not None:
+            if self._witnesses is not None:
+                log = cast(RaftConsensus, self._log)
+                self._heartbeats = Heartbeats(
+                    log, self.machine, registration, self._pace, ask=self._ask, ask_witness=self._witnesses
+                )
+                self._spawn(self._heartbeats.run(), "directory heartbeats")
             self._spawn(registration.stay(), "directory registration")
             self._spawn(self._cold_start.begin_at(registration.has_begun), "directory cold start")
 
     async def stop(self, timeout: float = 2.0) -> None:
         """Report that this node hosts nothing any more, in at most `timeout` seconds, and end. Idempotent."""
-        tasks, self._tasks = self._tasks, []
+        tasks, self._tasks, self._heartbeats = self._tasks, [], None
         for task in tasks:
             task.cancel()
         try:
@@ -275,6 +308,8 @@ class ReplicatedDirectory:
         info = self._registration.info
         if placement is None or info is None or placement.node_id != info.id or not self.has_lease:
             return None
+        if self._held and reference in self._held:
+            return None  # a `Place` that was under way came after the hold
         record = self.machine.nodes.get(info.id)
         return placement.epoch if record is not None and record.incarnation == self._registration.incarnation else None
 
@@ -282,6 +317,27 @@ class ReplicatedDirectory:
         """Report that the actor no longer lives here. Raises what `RaftConsensus.propose` raises."""
         if (info := self._registration.info) is not None:
             await self._ask(Release(reference, info.id, epoch))
+
+    # ------------------------------------------------------------ the leases of others
+
+    def witness(self, request: Renew | Testify) -> Answer:
+        """Answer another member about a lease. Raises ClusterError unless this directory runs."""
+        if self._heartbeats is None:
+            raise ClusterError("this node is no witness of leases now", code=Status.UNAVAILABLE)
+        return self._heartbeats.answer(request)
+
+    def note_stuck(self, node_id: NodeId, actors: Iterable[AddressableReference]) -> None:
+        """Take a node's report that methods of these actors block its loop. While such come, they do not move."""
+        if self._heartbeats is not None:
+            self._heartbeats.note_stuck(node_id, actors)
+
+    def holder_of(self, reference: AddressableReference) -> NodeId | None:
+        """Return the node that has lost its lease, but is still stuck in a method of the actor."""
+        return self._held.get(reference)
+
+    def _find_held(self) -> None:
+        expired = [record for record in self.machine.nodes.values() if is_suspected(record.register)]
+        self._held = {actor: record.info.id for record in expired for actor in held_by(record.register)}
 
     # ------------------------------------------------------------ who is where
 
@@ -300,9 +356,9 @@ class ReplicatedDirectory:
         is_current = info is None or self._registration.is_current
         views = [
             NodeView(
-                node=record.info,
+                node=plain(record.info),
                 reachable=is_current and record.info.status is not NodeStatus.STOPPED,
-                last_seen=self.machine.age_of(record) / 1000,
+                last_seen=self._silence_of(record),
             )
             for node_id, record in sorted(nodes.items())
             if not self._is_me(node_id)
@@ -314,6 +370,10 @@ class ReplicatedDirectory:
         if info is not None:
             views.insert(0, NodeView(node=info, reachable=True, is_self=True))
         return views
+
+    def _silence_of(self, record: NodeRecord) -> float:
+        heard = None if self._heartbeats is None else self._heartbeats.silence(record)
+        return self.machine.age_of(record) / 1000 if heard is None else heard
 
     def hosts_of(self, addressable_type: str) -> tuple[NodeId, ...]:
         """Return the ACTIVE nodes that host the type, sorted, as far as this node knows."""
@@ -343,7 +403,7 @@ class ReplicatedDirectory:
         placement = self.machine.actors.get(reference)
         if placement is None or (self._is_starting and self._is_me(placement.node_id)):
             return None
-        return placement.node_id
+        return None if self._held and reference in self._held else placement.node_id
 
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
         """Return the node where the actor lives. An actor without a home gets one.
@@ -382,6 +442,8 @@ class ReplicatedDirectory:
             await self._registration.has_begun.wait()  # then there is a leader, and this replica is up to date
         if not self.machine.actors:
             await self._cold_start.wait()
+        while reference in self._held:
+            await self._news.wait()
         try:
             return await self._find_home(reference)
         except (AddressableNotFound, OverloadedError, ParseError):
@@ -432,6 +494,9 @@ class ReplicatedDirectory:
     def _follow(self, change: Change) -> None:
         self._registration.follow(change)
         if isinstance(change, NodeChange | Resync):
+            if self._heartbeats is not None:
+                self._heartbeats.follow(change)
+            self._find_held()
             self._listed = None
             news, self._news = self._news, asyncio.Event()
             news.set()
@@ -469,12 +534,15 @@ class ReplicatedDirectory:
             return reply
 
     async def _measure_time(self) -> None:
-        """Advance the cluster's clock while this node leads."""
+        """Advance the cluster's clock while this node leads, unless heartbeats decide about all nodes."""
         loop = asyncio.get_running_loop()
         measured: tuple[int, float] | None = None  # the term, and the time of its last tick
         while True:
             await asyncio.sleep(self._tick_interval)
             if not self._log.is_leader():
+                continue
+            if self._heartbeats is not None and not any(map(_needs_clock, self.machine.nodes.values())):
+                measured = None
                 continue
             term, now = self._log.get_current_term(), loop.time()
             began = measured[1] if measured is not None and measured[0] == term else now
@@ -488,6 +556,10 @@ class ReplicatedDirectory:
         info = self._registration.info
         name = info.id if info is not None else "an asker"
         return f"<ReplicatedDirectory of {name}, {'with' if self.has_lease else 'without'} lease, {self.machine!r}>"
+
+
+def _needs_clock(record: NodeRecord) -> bool:
+    return length_of(record.register) == math.inf or is_suspected(record.register)
 
 
 def _with_status(info: NodeInfo, status: NodeStatus) -> NodeInfo:

@@ -1,8 +1,9 @@
 """A node's registration in the replicated directory, and its lease.
 
-The node re-registers periodically. Each time it may act in its actors' names for a lease, which it measures with its
-own clock and ends earlier than the cluster does. A node that lost its lease begins a new life, like a restarted one:
-its actors get a home with a new epoch, here or elsewhere, so their two lives cannot be confused.
+The node may act in its actors' names while both its leases last: a short one on heartbeats, if it has registered one
+(see `_leases`), and the one in the log, for which it re-registers periodically. It measures them with its own clock,
+and ends them earlier than the cluster does. A node that lost its lease begins a new life, like a restarted one: its
+actors get a home with a new epoch, here or elsewhere, so their two lives cannot be confused.
 """
 
 from __future__ import annotations
@@ -11,10 +12,14 @@ import asyncio
 import builtins
 import contextlib
 import logging
+import math
 from collections.abc import Callable
 from typing import Protocol
 
+from orbit_lite.directory._drift import usable
+from orbit_lite.directory.documents import LONGEST_LEASE_MS
 from orbit_lite.directory.lease import LocalLease
+from orbit_lite.directory.replicated._leases import Answer, Support, is_suspected, with_length
 from orbit_lite.directory.replicated.commands import Command, Refusal, Refused, Register, Registered, Reply
 from orbit_lite.directory.replicated.machine import Change, DirectoryMachine, NodeChange, NodeFull, PlacementChange
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, OverloadedError, Status
@@ -26,6 +31,8 @@ _log = logging.getLogger("orbit_lite.directory")
 
 #: Share of the lease after which the registration is renewed: two renewals may fail.
 _RENEWAL = 1 / 3
+#: Factor by which the lease in the log is longer beside one on heartbeats.
+_FALLBACK = 2
 #: Failures in a row before a warning: at first, and right after a leader was lost, there is none.
 _PATIENCE = 5
 
@@ -70,6 +77,13 @@ class Registration:
         self.has_begun = asyncio.Event()
         #: Why the last attempt failed; None when it did not.
         self.problem: OrbitError | None = None
+        #: The support of this life, and the seconds for which it counts; inf: the node does not depend on it.
+        self.support = Support()
+        self.length = math.inf
+        self._wanted = self._proposed = math.inf  # lengths: the next to register, and that of `_revision`
+        self._supported_from = math.inf  # the support has had no gap since this time
+        self._logged_until = -math.inf  # the end of the lease in the log
+        self._grace = grace
         self._ask = ask
         self._machine = machine
         self._revision = 0
@@ -98,19 +112,23 @@ class Registration:
         if self.info is not None and info.id != self.info.id:
             raise ConfigurationError(f"node {self.info.id} cannot speak for {info.id}")
         if info != self.info:
-            self._revision += 1
+            self._revise()
             self.info = info
+
+    def _revise(self) -> None:
+        self._revision += 2  # the one between is for the leader's suspicion
 
     async def stay(self) -> None:
         """Keep the node registered. Returns only when another process has taken its id."""
         failures = 0
-        loop, pause = asyncio.get_running_loop(), self._lease_duration * _RENEWAL
+        loop = asyncio.get_running_loop()
         while True:
             self._renew.clear()
-            following = loop.time() + pause  # the lease, too, counts from the moment when we ask for it
+            began = loop.time()  # the lease, too, counts from the moment when we ask for it
             try:
                 await self._register()
                 self.problem, failures = None, 0
+                following = began + self._logged_length * _RENEWAL
             except NodeSuperseded as error:
                 _log.error("%s", error, extra={"code": error.orb_code})
                 return
@@ -118,7 +136,7 @@ class Registration:
                 self.problem, failures = error, failures + 1
                 if failures == _PATIENCE:
                     _log.warning("the registration was not renewed; the node keeps trying: %s", error)
-                following = loop.time() + pause / 10
+                following = loop.time() + self._lease_duration * _RENEWAL / 10
             with contextlib.suppress(builtins.TimeoutError):
                 async with asyncio.timeout_at(following):
                     await self._renew.wait()
@@ -131,11 +149,12 @@ class Registration:
                 raise ConfigurationError("this directory was made without a node to register")
             if self.failure is not None:
                 raise self.failure
+            self._move_end()  # the lease may be over before its timer has run
             wait = self.lease.vacant_from - asyncio.get_running_loop().time()
             if wait > 0 and info.status is not NodeStatus.STOPPED:
                 await asyncio.sleep(wait)
             asked = asyncio.get_running_loop().time()
-            register = Register(info, self.incarnation, self._revision, int(self._lease_duration * 1000))
+            register = self._prepare(info := self.info or info, asked)
             reply = await self._ask(register, timeout=self._request_timeout)
             match reply:
                 case Registered() if info.status is NodeStatus.STOPPED:
@@ -143,7 +162,7 @@ class Registration:
                 case Registered():
                     self.has_begun.set()
                     if register.incarnation == self.incarnation:  # else the lease was lost meanwhile
-                        self.lease.extend(asked)
+                        self._registered(asked)
                 case Refused(Refusal.SUPERSEDED, message) if not self.has_begun.is_set():
                     self._follow_up(info.id)
                     raise ClusterError(f"{info.id} is registered as a later start than this: {message}", retryable=True)
@@ -155,6 +174,51 @@ class Registration:
                     raise OverloadedError(f"{info.id} cannot be registered: {message}")
                 case _:
                     raise ClusterError(f"{info.id} cannot be registered: {reply}")
+
+    def _prepare(self, info: NodeInfo, now: float) -> Register:
+        """Return the next registration. It may take effect at any time, so count with whatever it shortens."""
+        if (known := self._suspicion()) is not None:
+            if known.info.status is NodeStatus.STOPPED and not self.has_lease:  # it expired before it had a lease
+                self._begin_life()
+            elif known.revision > self._revision:
+                self._revise()
+        length = math.inf if info.status is NodeStatus.STOPPED else self._wanted
+        if length < self.length or not self.has_lease:
+            if not self._can_rely_on(length):
+                length = self.length if self.has_lease else math.inf
+            if length < self.length:
+                self._supported_from = now
+            self.length = length
+        if length != self._proposed:
+            self._proposed = length
+            self._revise()
+        self._logged_until = min(self._logged_until, now + usable(self._logged_length, self._grace))
+        register = Register(
+            with_length(info, length), self.incarnation, self._revision, int(self._logged_length * 1000)
+        )
+        self._move_end()
+        return register
+
+    def _registered(self, asked: float) -> None:
+        """Start or extend the lease after the cluster has taken the latest registration."""
+        self._logged_until = asked + usable(self._logged_length, self._grace)
+        is_unbroken = self._supported_from <= asked and self._supported_until > asyncio.get_running_loop().time()
+        if self.length == math.inf or is_unbroken:
+            self.length = self._proposed
+            self.lease.end_at(min(self._logged_until, self._supported_until))
+        else:
+            self._renew.set()
+
+    @property
+    def _logged_length(self) -> float:
+        factor = 1 if self._proposed == math.inf else _FALLBACK
+        return min(self._lease_duration * factor, LONGEST_LEASE_MS / 1000)
+
+    def _suspicion(self) -> Register | None:
+        """Return the leader's suspicion or expiry of this life, if that is the node's latest entry."""
+        record = None if self.info is None else self._machine.nodes.get(self.info.id)
+        is_ours = record is not None and record.incarnation == self.incarnation and is_suspected(record.register)
+        return record.register if record is not None and is_ours else None
 
     def _follow_up(self, node_id: NodeId) -> None:
         """Exceed the registered incarnation: it came from a clock, which may have been set back since."""
@@ -176,13 +240,46 @@ class Registration:
 
     # ------------------------------------------------------------ the lease
 
+    def want(self, length: float) -> None:
+        """Register a lease on heartbeats of so many seconds, once it has support; inf: none."""
+        self._wanted = length
+        is_due = length > self._proposed or (length < self._proposed and self._can_rely_on(length))
+        if is_due and self.info is not None and self.info.status is not NodeStatus.STOPPED:
+            self._renew.set()
+
+    def _can_rely_on(self, length: float) -> bool:
+        """Return whether the support is fresh enough for a lease of this length."""
+        return asyncio.get_running_loop().time() - self.support.since < usable(length, self._grace) / 2
+
+    def take_support(self, support: Support, witness: NodeId, asked: float, answer: Answer) -> bool:
+        """Count a witness's answer to a life that had this `support`. Return whether the lease has advanced."""
+        now, until = asyncio.get_running_loop().time(), self._supported_until
+        if support is not self.support or not support.take(witness, asked, answer):
+            return False
+        if until <= now:
+            self._supported_from = now
+        self._move_end()
+        return True
+
+    @property
+    def _supported_until(self) -> float:
+        return math.inf if self.length == math.inf else self.support.since + usable(self.length, self._grace)
+
+    def _move_end(self) -> None:
+        if self.lease.ends > -math.inf:  # only a registration starts a lease
+            self.lease.end_at(min(self._logged_until, self._supported_until))
+
+    def _begin_life(self) -> None:
+        self.incarnation += 1
+        self.support = Support()
+        self._renew.set()
+
     def _lease_lost(self, left: float) -> None:
         """Stop acting in the actors' names, and register a new life once that has certainly ended."""
         if self.info is None:
             return
         left = 0.0 if self.failure else left
-        self.incarnation += 1
-        self._renew.set()
+        self._begin_life()
         level = logging.ERROR if self.info.capabilities.addressable_types else logging.DEBUG
         _log.log(level, "the lease of %s is over: its actors may live elsewhere in %.1f s", self.info.id, left)
         if self.on_lease_lost is not None:
@@ -206,3 +303,5 @@ class Registration:
             case NodeFull():
                 return
         self.lease.number += 1
+        if self._suspicion() is not None:
+            self._renew.set()

@@ -67,6 +67,10 @@ class AnnouncedMembership:
         """See `Membership`. This directory has no servers."""
         return ()
 
+    def stuck_contacts(self) -> Sequence[str]:
+        """See `Membership`. This directory takes no reports."""
+        return ()
+
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
         """Replace the nodes that the configuration names, and announce this node to them."""
         self.directory.table.set_seeds(seeds)

@@ -90,6 +90,10 @@ class EtcdMembership:
         """Register this node's present types."""
         self.directory.session.announce()
 
+    def stuck_contacts(self) -> Sequence[str]:
+        """See `Membership`. This directory takes no reports."""
+        return ()
+
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
         """Replace the seeds, whose addresses count for nodes that do not register."""
         self.directory.seeds = {**self._node.config.partners, **seeds}

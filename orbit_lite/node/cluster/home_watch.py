@@ -8,6 +8,7 @@ from typing import Protocol
 from orbit_lite.actors import ActorSystem
 from orbit_lite.background import Tasks
 from orbit_lite.directory import NodeChange, NodeFull, ReplicatedDirectory, Resync
+from orbit_lite.directory.replicated._leases import is_expiry
 from orbit_lite.model import NodeId
 
 __all__ = ["HomeWatch"]
@@ -60,7 +61,7 @@ class HomeWatch:
         async for change in self._watch:
             match change:
                 case NodeChange(_, node_id, record) if node_id != self._actors.node_id:
-                    if record is None:
+                    if record is None or is_expiry(record.register):
                         self._peers.forget(node_id)
                 case NodeFull(_, node_id) if node_id == self._actors.node_id:
                     await self._actors.make_room()

@@ -72,6 +72,9 @@ class Membership(_Component, Protocol):
     async def examine(self) -> Sequence[Contact]:
         """Return how this node reaches the servers that keep the directory."""
 
+    def stuck_contacts(self) -> Sequence[str]:
+        """Return the URLs that take this node's report of a stuck loop. Any thread may call this."""
+
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
         """Replace the nodes that the configuration names."""
 

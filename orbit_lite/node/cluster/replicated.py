@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from orbit_lite.directory import DirectoryMachine, NodeChange, Placement, ReplicatedDirectory
+from orbit_lite.directory.replicated._service import LeasesService, Witnesses
 from orbit_lite.errors import ClusterError, ConfigurationError
 from orbit_lite.model import NodeId, NodeStatus
 from orbit_lite.node.cluster.consensus import NodeConsensus
@@ -13,7 +14,9 @@ from orbit_lite.node.cluster.home_watch import HomeWatch
 from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.parts import Part
 from orbit_lite.node.readiness import Facts
+from orbit_lite.node.settings.node_config import failover_of
 from orbit_lite.services import Announcement, Contact
+from orbit_lite.services.callers import check_name, check_node
 
 __all__ = ["DIRECTORY_TAG", "GRACE", "ReplicatedMembership", "directories_of"]
 
@@ -38,10 +41,14 @@ class ReplicatedMembership:
     agrees_on_homes = True
 
     def __init__(self, node: LocalNode, raft: NodeConsensus) -> None:
-        config, lease = node.config, node.config.lease_duration
+        config, failover = node.config, failover_of(node.config)
+        lease = max(config.lease_duration, failover)
         self._node = node
         self._machine = raft.directory
+        self._consensus = raft.consensus
+        self._addresses = raft.transport.addresses
         self._homes: HomeWatch | None = None
+        self._witnesses = Witnesses(node.pool, raft.consensus, raft.transport.addresses, timeout=failover)
         self.directory = ReplicatedDirectory(
             raft.consensus,
             raft.directory,
@@ -50,9 +57,14 @@ class ReplicatedMembership:
             placement=Placement(config.placement),
             seeds={**config.partners, **config.seed_nodes},
             expected_nodes=config.expected_nodes,
-            grace=lease * GRACE,
+            grace=failover * GRACE,
+            witnesses=self._witnesses.ask,
+            failover_timeout=failover,
         )
-        self.foundation = (Part("directory", start=self._start, drain=self._leave, close=self._close),)
+        services = [LeasesService(self.directory, raft.consensus, check_node, check_name)]
+        self.foundation = (
+            Part("directory", services=services, start=self._start, drain=self._leave, close=self._close),
+        )
         self.presence = (Part("announcements", drain=self._retreat),)
 
     def facts(self, facts: Facts) -> Facts:
@@ -62,6 +74,11 @@ class ReplicatedMembership:
     def tell(self) -> None:
         """Register this node's current types."""
         self.directory.announce(self._node.info)
+
+    def stuck_contacts(self) -> Sequence[str]:
+        """See `Membership`: the other voters."""
+        voters = self._consensus.core.configuration.voters if self._consensus.is_running else ()
+        return [address for node_id, address in self._addresses().items() if node_id in voters]
 
     async def examine(self) -> Sequence[Contact]:
         """See `Membership`. This directory has no servers."""
@@ -111,4 +128,7 @@ class ReplicatedMembership:
             if self._homes is not None:
                 await self._homes.close()
         finally:
-            await self.directory.stop()
+            try:
+                await self.directory.stop()
+            finally:
+                self._witnesses.close()

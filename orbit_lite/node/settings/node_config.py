@@ -29,7 +29,7 @@ from orbit_lite.rpc import BreakerConfig, PoolConfig, RetryConfig, ServerConfig,
 from orbit_lite.security import JoinToken
 from orbit_lite.security.security_config import SecurityConfig
 
-__all__ = ["CLUSTER_FILE", "NodeConfig", "raft_directory"]
+__all__ = ["CLUSTER_FILE", "NodeConfig", "failover_of", "raft_directory"]
 
 LOG_LEVELS = {
     "debug": "debug",
@@ -43,6 +43,16 @@ LOG_LEVELS = {
 CARRIERS = {name: name for name in ("process", "thread", "interpreter")}
 RAFT_PROFILES = {name: name for name in ("default", "orbit-rs")}
 LOG_FORMATS = {name: name for name in ("auto", "text", "json")}
+
+
+class _Unset(float):
+    """A default that can be told from the same value when a user has set it."""
+
+    __slots__ = ()
+
+
+#: Seconds after which a cluster replaces a silent node, unless a setting says otherwise.
+_FAILOVER, _FAILOVER_ON_ETCD = 2.0, 3.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -133,10 +143,15 @@ class NodeConfig(Config):
     announce_interval: float = seconds(5.0, 0.1, 3600.0, key="cluster.announce_interval")
     """Time between two announcements to one node."""
 
-    lease_duration: float = seconds(15.0, 0.2, 86_400.0, key="cluster.lease_duration")
-    """How long the cluster trusts a node that it does not hear from. With Raft or etcd, a node that cannot renew its
-    lease stops its actors by then, and they fail over after it. So a shorter lease means a quicker failover, but
-    shorter pauses of a node stop its actors. At least twice `announce_interval`."""
+    failover_timeout: float | None = seconds(None, 1.0, 3600.0, none="auto", key="cluster.failover_timeout")
+    """With Raft or etcd: the silence after which a node's actors move to other nodes. A pause of more than half of it
+    may end the node's actors. With Raft, a node that sees delays takes up to four times as long, within
+    `lease_duration`. None = 2 s with Raft and 3 s with etcd, or `lease_duration` if you set that."""
+
+    lease_duration: float = seconds(_Unset(15.0), 0.2, 86_400.0, key="cluster.lease_duration")
+    """How long the cluster trusts a node that it does not hear from, where `failover_timeout` does not apply: without
+    Raft and etcd, for a voter that the majority needs, and while a voter runs an earlier release. At least twice
+    `announce_interval`."""
 
     expected_nodes: int = whole(1, 1, 100_000, key="cluster.expected_nodes")
     """Nodes that start together. In its first 10 s a node places no actor until this many have joined, so that the
@@ -246,3 +261,12 @@ CLUSTER_FILE: Final = "cluster.pem"
 def raft_directory(data_dir: Path) -> Path:
     """Return the folder in `data_dir` that holds the Raft log."""
     return data_dir / "raft"
+
+
+def failover_of(config: NodeConfig) -> float:
+    """Return the seconds that `failover_timeout` stands for."""
+    if config.failover_timeout is not None:
+        return config.failover_timeout
+    if not isinstance(config.lease_duration, _Unset):
+        return config.lease_duration
+    return _FAILOVER if config.directory is None else _FAILOVER_ON_ETCD

@@ -27,7 +27,7 @@ from orbit_lite.node.hosting import Hosting, make_pool
 from orbit_lite.node.parts import Part, Parts
 from orbit_lite.node.process import process_samples
 from orbit_lite.node.protection import Protection
-from orbit_lite.node.settings.node_config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig, failover_of
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.logs import Forwarder, set_levels
 from orbit_lite.node.shards.program import Registration, load
@@ -164,7 +164,7 @@ class Shard:
         while True:
             left = self._directory.lease_ends - time.monotonic()
             if -math.inf < left <= 0:
-                grace = max(0.0, left + self._config.lease_duration * GRACE)
+                grace = max(0.0, left + failover_of(self._config) * GRACE)
                 if ended := await self._actors.give_way(grace):
                     _log.warning("%d actors ended here: the node's lease is over", ended)
             await asyncio.sleep(left if 0 < left < _POLL else _POLL)

@@ -24,7 +24,7 @@ from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.hosting import Hosting
 from orbit_lite.node.listening import listen
 from orbit_lite.node.parts import Part
-from orbit_lite.node.settings.node_config import NodeConfig
+from orbit_lite.node.settings.node_config import NodeConfig, failover_of
 from orbit_lite.node.shards.carriers import carrier_of
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.logs import levels
@@ -137,7 +137,7 @@ class Supervisor:
             yield self._owned.enter_context(socket.create_server(f"{folder}/{index}", family=socket.AF_UNIX))
 
     def _make_slot(self, index: int, unix: socket.socket) -> Slot:
-        config, lease = self._config, self._config.lease_duration
+        config, lease = self._config, max(self._config.lease_duration, failover_of(self._config))
         port = config.shard_port and config.shard_port + index - 1
         tcp = self._owned.enter_context(listen(config.bind, port, option="--shard-port"))
         self._ports.append(tcp.getsockname()[1])
@@ -194,7 +194,7 @@ class Supervisor:
     # ------------------------------------------------------------ keeping the shards up to date
 
     async def _tick(self) -> None:
-        interval = min(_LONGEST_TICK, self._config.lease_duration / _TICKS)
+        interval = min(_LONGEST_TICK, failover_of(self._config) / _TICKS)
         while True:
             for slot in self.slots:
                 slot.tick(interval)

@@ -1,0 +1,268 @@
+"""Carries out the rules of `_leases`: a node's heartbeats, its answers as a witness, and the leader's verdicts."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import logging
+import math
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
+from dataclasses import replace
+from typing import Any, Final, TypeAlias
+
+from orbit_lite.background import Tasks, spawn
+from orbit_lite.directory.replicated import _leases
+from orbit_lite.directory.replicated._leases import Answer, Pace, Renew, Testify, Witness
+from orbit_lite.directory.replicated.commands import Register, Registered
+from orbit_lite.directory.replicated.machine import Change, DirectoryMachine, NodeChange, NodeRecord
+from orbit_lite.directory.replicated.registration import Ask, Registration
+from orbit_lite.errors import OrbitError, Status
+from orbit_lite.model import AddressableReference, NodeId, NodeStatus
+from orbit_lite.raft import RaftConsensus
+
+__all__ = ["AskWitness", "Heartbeats"]
+
+_log = logging.getLogger("orbit_lite.directory")
+
+#: Returns another node's answer. Raises OrbitError; UNIMPLEMENTED for a node of an earlier release.
+AskWitness: TypeAlias = Callable[[NodeId, Renew | Testify], Awaitable[Answer]]
+
+#: Share of the interval after which a node without support asks again, and the leader asks for testimony again.
+_HASTE: Final = 1 / 8
+
+
+class Heartbeats:
+    """The leases on heartbeats, as one node takes part in them. Create it when the node starts, and `run` it."""
+
+    def __init__(
+        self,
+        log: RaftConsensus,
+        machine: DirectoryMachine,
+        registration: Registration,
+        pace: Pace,
+        *,
+        ask: Ask,
+        ask_witness: AskWitness,
+    ) -> None:
+        self._log = log
+        self._machine = machine
+        self._registration = registration
+        self._pace = pace
+        self._ask = ask
+        self._ask_witness = ask_witness
+        self._now = asyncio.get_running_loop().time
+        self._witness = Witness(self._now())
+        self._jobs: dict[Hashable, asyncio.Task[None]] = {}
+        self._outdated: set[NodeId] = set()  # nodes of an earlier release
+        self._named: frozenset[NodeId] = frozenset()  # the leader's voters, which this node's log may lack
+        self._supported = -math.inf  # `Support.since` of any life, while a lease depended on it
+        self._missed: tuple[int, float] | None = None  # a term and a time at which there was a leader, but none here
+        self._settled: tuple[int, float] = -1, math.inf  # a configuration's index, and since when it is committed
+
+    async def run(self) -> None:
+        """Send heartbeats, and judge the others while this node leads, until cancelled."""
+        self._begin("judge", self._judge)
+        try:
+            await self._beat()
+        finally:
+            jobs = list(self._jobs.values())
+            for job in jobs:
+                job.cancel()
+            await asyncio.gather(*jobs, return_exceptions=True)
+
+    def _begin(self, key: Hashable, work: Callable[..., Coroutine[Any, Any, None]], *arguments: object) -> None:
+        """Start a job, unless the last one with this key still runs."""
+        if key not in self._jobs:
+            job = self._jobs[key] = spawn(work(*arguments), "a lease's job")
+            job.add_done_callback(lambda _: self._jobs.pop(key))
+
+    async def _hear(self, witness: NodeId, request: Renew | Testify) -> Answer | None:
+        if witness == self._log.node_id:
+            return self.answer(request)
+        try:
+            answer = await self._ask_witness(witness, request)
+        except OrbitError as error:
+            if error.code is Status.UNIMPLEMENTED:
+                self._outdated.add(witness)
+            return None
+        self._outdated.discard(witness)
+        return answer
+
+    def _known(self, node_id: NodeId) -> Register | None:
+        record = self._machine.nodes.get(node_id)
+        return None if record is None else record.register
+
+    @property
+    def _voters(self) -> frozenset[NodeId]:
+        return self._log.core.configuration.voters
+
+    # ------------------------------------------------------------ as a witness
+
+    def answer(self, request: Renew | Testify) -> Answer:
+        """Answer a node or the leader."""
+        known, now = self._known(request.node_id), self._now()
+        if isinstance(request, Renew):
+            silence = self._witness.renew(request, known, now, is_current=self._registration.has_begun.is_set())
+        else:
+            silence = self._witness.testify(request, known, now)
+        return Answer(silence, self._voters, self._log.is_leader())
+
+    def note_stuck(self, node_id: NodeId, actors: Iterable[AddressableReference]) -> None:
+        """Take the report of a node whose loop is stuck."""
+        if node_id in self._machine.nodes:
+            self._witness.note_stuck(node_id, actors, self._now())
+
+    def silence(self, record: NodeRecord) -> float | None:
+        """Return the seconds since the node's last heartbeat; None if it sends none here."""
+        is_heard = self._log.node_id in self._voters and _leases.length_of(record.register) < math.inf
+        return self._witness.silence(record.register, self._now()) if is_heard else None
+
+    def follow(self, change: Change) -> None:
+        """Handle a change of the directory's machine."""
+        if isinstance(change, NodeChange) and change.record is None:
+            self._witness.forget(change.node_id)
+
+    # ------------------------------------------------------------ as a node
+
+    async def _beat(self) -> None:
+        registration, interval = self._registration, self._pace.interval
+        while True:
+            began = self._now()
+            is_needed = registration.length < math.inf or _leases.is_replaceable(self._log.node_id, self._voters)
+            if is_needed and registration.failure is None and not self._is_cut_off():
+                for witness in sorted(self._voters | self._named):
+                    self._begin(witness, self._renew, witness)
+            self._choose_length()
+            await asyncio.sleep(interval * _HASTE if self._is_in_haste(began) else interval)
+
+    def _is_in_haste(self, now: float) -> bool:
+        """Return whether the last heartbeat was in vain, and the next one is worth sending early."""
+        is_late = now - self._registration.support.since > 1.5 * self._pace.interval
+        return is_late and self._wants_length and (self._registration.has_lease or self._log.get_leader() is not None)
+
+    def _is_cut_off(self) -> bool:
+        """Return whether there is a leader whose messages do not arrive. This node's actors could save nothing then."""
+        log, missed = self._log, self._missed
+        if missed is None or log.get_leader() is not None or log.get_current_term() != missed[0]:
+            self._missed = None
+            return False
+        return self._now() - missed[1] > self._pace.interval
+
+    async def _renew(self, witness: NodeId) -> None:
+        registration = self._registration
+        support, asked = registration.support, self._now()
+        answer = await self._hear(witness, Renew(self._log.node_id, registration.incarnation))
+        if answer is None:
+            return
+        now = self._now()
+        if answer.is_leader:
+            self._named = answer.voters
+            if self._missed is None and self._log.get_leader() is None:
+                self._missed = self._log.get_current_term(), now
+        if registration.take_support(support, witness, asked, answer):
+            self._pace.note(now - self._supported, now)
+            self._supported = support.since if registration.length < math.inf else -math.inf
+            self._choose_length()
+
+    @property
+    def _wants_length(self) -> bool:
+        voters = self._voters
+        return _leases.is_replaceable(self._log.node_id, voters) and self._outdated.isdisjoint(voters)
+
+    def _choose_length(self) -> None:
+        self._registration.want(self._pace.length(self._now()) if self._wants_length else math.inf)
+
+    # ------------------------------------------------------------ as the leader
+
+    async def _judge(self) -> None:
+        interval = self._pace.interval
+        while True:
+            pause = interval
+            self._follow_voters()
+            if self._log.is_leader():
+                pause = min([pause, *map(self._look_at, list(self._machine.nodes.values()))])
+            elif self._log.get_leader() is None:
+                pause = interval * _HASTE  # this node may lead in a moment
+            due = self._now() + pause
+            await asyncio.sleep(pause)
+            if self._now() - due > interval:  # this process was paused: first read the heartbeats that wait
+                await asyncio.sleep(interval)
+
+    def _follow_voters(self) -> None:
+        core = self._log.core
+        if core.is_changing:
+            self._settled = -1, math.inf
+        elif self._settled[0] != core.log.configuration_index:
+            self._settled = core.log.configuration_index, self._now()
+
+    def _look_at(self, record: NodeRecord) -> float:
+        """Begin what is due about a node. Return the seconds until something may be."""
+        known, now = record.register, self._now()
+        node_id = known.info.id
+        if known.info.status is NodeStatus.STOPPED:
+            if _leases.held_by(known):
+                if self._witness.is_hold_over(node_id, now):
+                    freed = replace(_leases.expiry(known), revision=known.revision + 1)
+                    self._begin(("judge", node_id), self._keep, freed)
+                elif 3 * self._machine.age_of(record) > known.lease_ms:  # or the directory would forget the node
+                    self._begin(("judge", node_id), self._keep, known)
+            return math.inf
+        left = _leases.length_of(known) - self._witness.silence(known, now)
+        if node_id == self._log.node_id or (left > 0 and not _leases.is_suspected(known)):
+            return left if left > 0 else math.inf
+        self._begin(("judge", node_id), self._end, known)
+        return self._pace.interval * _HASTE
+
+    async def _keep(self, entry: Register) -> None:
+        await self._commit(entry)
+
+    async def _commit(self, entry: Register) -> bool:
+        try:
+            return isinstance(await self._ask(entry, timeout=_leases.length_of(entry)), Registered)
+        except OrbitError as error:
+            _log.debug("a decision about %s is made again: %s", entry.info.id, error)
+            return False
+
+    async def _end(self, known: Register) -> None:
+        """Suspect a life, and end it if the witnesses agree."""
+        node_id = known.info.id
+        if not _leases.is_suspected(known) and not await self._commit(known := _leases.suspicion(known)):
+            return
+        if not await self._is_over(known):
+            return
+        homes, stuck = self._machine.actors, self._witness.stuck(node_id, self._now())
+        held = [actor for actor in stuck if actor in homes and homes[actor].node_id == node_id]
+        if await self._commit(_leases.expiry(known, held)):
+            kept = f", except for {', '.join(map(str, sorted(held)))}, in which it is stuck" if held else ""
+            _log.warning("%s sent no heartbeat for %g s: its actors move%s", node_id, _leases.length_of(known), kept)
+
+    async def _is_over(self, suspected: Register) -> bool:
+        """Ask all witnesses, and return as soon as enough of them have answered."""
+        self._follow_voters()
+        voters, asked, length = self._voters, self._now(), _leases.length_of(suspected)
+        settled = asked - self._settled[1]
+        request = Testify(suspected.info.id, suspected.incarnation, suspected.revision)
+        answers: dict[NodeId, Answer] = {}
+        enough = asyncio.Event()
+
+        async def hear(witness: NodeId) -> None:
+            while True:  # until it has applied the suspicion
+                if (answer := await self._hear(witness, request)) is not None and answer.silence is not None:
+                    break
+                await asyncio.sleep(self._pace.interval * (1 if answer is None else _HASTE / 4))
+            answers[witness] = answer
+            if 2 * len(answers) > len(voters):
+                enough.set()
+
+        hearings = Tasks()
+        for witness in sorted(voters):
+            hearings.spawn(hear(witness), f"hear {witness}")
+        try:
+            async with asyncio.timeout(length):
+                await enough.wait()
+        except builtins.TimeoutError:
+            return False
+        else:
+            return _leases.is_over(length, answers, took=self._now() - asked, voters=voters, settled=settled)
+        finally:
+            await hearings.cancel()

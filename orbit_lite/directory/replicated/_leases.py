@@ -1,0 +1,302 @@
+"""The rules of leases on heartbeats. No I/O: each time is an argument, in seconds of the own monotonic clock.
+
+**The protocol.** Each life of a node asks all voters, its *witnesses*, for support, several times in a lease. It may
+run actors until one lease, less a margin, after it asked for the support that a majority gave. The leader takes no
+special part in that, so a change of the leader costs no healthy node its lease, and a dead leader's lease runs out
+during the election. To end a life, the leader
+
+1. commits a *suspicion*. A witness that has applied it supports that life no more;
+2. asks those witnesses how long ago they last supported it;
+3. commits the *expiry*, once a majority says: a whole lease ago. That entry frees all the node's actors.
+
+**Why no actor runs twice, and no read is stale.** The majority that gave the node's latest support shares a witness
+with the majority of step 3. That witness has counted a whole lease since its answer, and the node counts less, from
+before its question. This needs clocks whose rates differ by at most `CLOCK_DRIFT`, and that run while a process is
+paused; they need not show the same time. A life whose support has had a gap never runs actors again.
+
+- *A pause* of the node ends its lease, because each call reads the clock. A pause of a witness or the leader only
+  delays the expiry: what a majority has testified stays true.
+- *A new leader* finds the suspicion in the log, and continues with step 2.
+- *A witness that restarts* has forgotten whom it supported, so it counts from its start. It may not have applied a
+  suspicion again yet, so it supports nobody until its own registration has been applied.
+- *A wrong suspicion* is harmless. It takes the registration's next revision, and so does the expiry. A node that sees
+  it registers a later revision, after which the log refuses the expiry. Only then do witnesses support it again.
+- *The length* of the lease is part of the registration. A node counts with a shorter one before it proposes it, and
+  with a longer one after it is committed. A suspicion of an earlier revision is refused, so it has the right length.
+- *The voters change* one at a time. Support and testimony name the witness's voters, and count only towards a majority
+  of those. Once a change is committed, no majority names earlier voters any more, and the leader waits a lease.
+- *Earlier releases* apply suspicion and expiry alike, since both are registrations. Their leaders end leases by the
+  clock in the log, so a node always keeps that lease, too, and stops when either ends. They are no witnesses: while one
+  of them votes, nodes register without heartbeats, and only the lease in the log counts.
+
+**A stuck node** reports from a thread which actors block its loop. The expiry names them, and no node runs them until
+the reports end or the node begins a new life.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections import deque
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from orbit_lite.directory._drift import usable
+from orbit_lite.directory.documents import dump
+from orbit_lite.directory.replicated.commands import Register
+from orbit_lite.errors import ParseError
+from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeStatus
+from orbit_lite.model.references import reference_from_json, reference_to_json
+
+__all__ = [
+    "BEATS",
+    "HOLD",
+    "MOST_HELD",
+    "Answer",
+    "Pace",
+    "Renew",
+    "Support",
+    "Testify",
+    "Witness",
+    "expiry",
+    "held_by",
+    "is_expiry",
+    "is_over",
+    "is_replaceable",
+    "is_suspected",
+    "length_of",
+    "plain",
+    "suspicion",
+    "with_length",
+]
+
+#: Heartbeats in the shortest lease.
+BEATS: Final = 5
+#: Seconds after a stuck node's last report in which its actors start nowhere else, and the most actors in a report.
+HOLD: Final = 3.0
+MOST_HELD: Final = 64
+
+#: A lease outlasts this many times the longest delay of the last `_MEMORY` seconds.
+_HEADROOM: Final = 2.5
+_MEMORY: Final = 300.0
+#: Lives of one node that a witness tells apart.
+_LIVES: Final = 4
+
+#: Tags of a registration: the lease in milliseconds; the leader's suspicion; the actors that stay after the expiry.
+_TAGS = _LENGTH, _SUSPECTED, _HELD = "orbit.lease", "orbit.suspected", "orbit.held"
+
+
+# ---------------------------------------------------------------- messages
+
+
+@dataclass(frozen=True, slots=True)
+class Renew:
+    """A life of a node asks for support."""
+
+    node_id: NodeId
+    incarnation: int
+
+
+@dataclass(frozen=True, slots=True)
+class Testify:
+    """The leader asks how long ago a life was last supported. revision: that of the suspicion."""
+
+    node_id: NodeId
+    incarnation: int
+    revision: int
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """silence: seconds since the witness supported the life; None: it refuses. voters: the latest in its log."""
+
+    silence: float | None
+    voters: frozenset[NodeId]
+    is_leader: bool = False
+
+
+# ---------------------------------------------------------------- entries
+
+
+def _tagged(info: NodeInfo, tags: Mapping[str, str]) -> NodeInfo:
+    return replace(info, capabilities=replace(info.capabilities, tags=tags))
+
+
+def plain(info: NodeInfo) -> NodeInfo:
+    """Return the description without the tags of this module."""
+    return _tagged(info, {name: value for name, value in info.capabilities.tags.items() if name not in _TAGS})
+
+
+def with_length(info: NodeInfo, length: float) -> NodeInfo:
+    """Return the description with which a node registers such a lease; inf: it has none on heartbeats."""
+    tags = plain(info).capabilities.tags
+    return _tagged(info, tags if length == math.inf else {**tags, _LENGTH: str(math.ceil(length * 1000))})
+
+
+def length_of(register: Register) -> float:
+    """Return the seconds of the registered lease on heartbeats; inf: there is none."""
+    text = register.info.capabilities.tags.get(_LENGTH, "")
+    return int(text) / 1000 if text.isdecimal() else math.inf
+
+
+def is_suspected(register: Register) -> bool:
+    """Return whether this is a suspicion or an expiry."""
+    return _SUSPECTED in register.info.capabilities.tags
+
+
+def is_expiry(register: Register) -> bool:
+    """Return whether the leader has ended this life."""
+    return is_suspected(register) and register.info.status is NodeStatus.STOPPED
+
+
+def suspicion(register: Register) -> Register:
+    """Return the entry that ends the support of a life. Nodes leave out the revision after each of their own."""
+    info = register.info
+    return replace(
+        register, info=_tagged(info, {**info.capabilities.tags, _SUSPECTED: ""}), revision=register.revision + 1
+    )
+
+
+def expiry(suspected: Register, held: Iterable[AddressableReference] = ()) -> Register:
+    """Return the entry that ends a suspected life, and frees its actors except the held ones."""
+    tags = {name: value for name, value in suspected.info.capabilities.tags.items() if name != _HELD}
+    if actors := [reference_to_json(reference) for reference in sorted(held)]:
+        tags[_HELD] = dump(actors).decode()
+    return replace(suspected, info=replace(_tagged(suspected.info, tags), status=NodeStatus.STOPPED))
+
+
+def held_by(register: Register) -> list[AddressableReference]:
+    """Return the actors that an expiry holds."""
+    try:
+        return [reference_from_json(actor) for actor in json.loads(register.info.capabilities.tags.get(_HELD, "[]"))]
+    except (ParseError, ValueError, TypeError):
+        return []  # a tag of the user's, registered by an earlier release
+
+
+# ---------------------------------------------------------------- the node
+
+
+def is_replaceable(node_id: NodeId, voters: Collection[NodeId]) -> bool:
+    """Return whether the cluster can decide without the node. If not, a short lease would gain nothing."""
+    return 2 * sum(voter != node_id for voter in voters) > len(voters)
+
+
+class Support:
+    """The support of one life. since: when it asked for the latest support that a majority gave."""
+
+    def __init__(self) -> None:
+        self.since = -math.inf
+        self._latest: dict[NodeId, tuple[float, frozenset[NodeId]]] = {}
+
+    def take(self, witness: NodeId, asked: float, answer: Answer) -> bool:
+        """Count an answer to `Renew`. Return whether `since` has advanced."""
+        voters = answer.voters
+        if answer.silence is None or witness not in voters:
+            return False
+        self._latest[witness] = asked, voters
+        times = sorted((at for at, named in self._latest.values() if named == voters), reverse=True)
+        if len(times) <= len(voters) // 2 or times[len(voters) // 2] <= self.since:
+            return False
+        self.since = times[len(voters) // 2]
+        return True
+
+
+class Pace:
+    """Chooses the length of the lease from the delays of its renewals. grace: see `LocalLease`."""
+
+    def __init__(self, shortest: float, longest: float, grace: float) -> None:
+        self.interval = shortest / BEATS
+        self._lengths = [shortest]
+        while self._lengths[-1] < longest:
+            self._lengths.append(min(longest, self._lengths[-1] * 1.25))
+        self._grace = grace
+        self._delays: deque[tuple[float, float]] = deque()  # with their times; each is longer than all after it
+
+    def _bears(self, length: float) -> float:
+        return usable(length, self._grace) - self.interval
+
+    def note(self, gap: float, now: float) -> None:
+        """Note the seconds from asking for one support to getting the next."""
+        delay = gap - self.interval
+        if delay < self._bears(self._lengths[-1]):  # else it was an outage, which no lease would have outlasted
+            while self._delays and self._delays[-1][1] <= delay:
+                self._delays.pop()
+            self._delays.append((now, delay))
+
+    def length(self, now: float) -> float:
+        """Return the seconds of the lease to register."""
+        while self._delays and self._delays[0][0] < now - _MEMORY:
+            self._delays.popleft()
+        needed = _HEADROOM * self._delays[0][1] if self._delays else 0.0
+        return next((length for length in self._lengths if self._bears(length) >= needed), self._lengths[-1])
+
+
+# ---------------------------------------------------------------- the witness
+
+
+class Witness:
+    """What one process remembers of the others. `known` is always the node's registration in the own replica."""
+
+    def __init__(self, now: float) -> None:
+        self._began = now
+        self._heard: dict[NodeId, dict[int, float]] = {}
+        self._forgotten = now  # no life that is missing in `_heard` was supported later
+        self._stuck: dict[NodeId, tuple[float, frozenset[AddressableReference]]] = {}
+
+    def renew(self, request: Renew, known: Register | None, now: float, *, is_current: bool) -> float | None:
+        """Return `Answer.silence`. is_current: the replica has all that was committed before this process began."""
+        if known is not None and (known.incarnation, is_suspected(known)) > (request.incarnation, False):
+            return None
+        lives = self._heard.setdefault(request.node_id, {})
+        lives[request.incarnation] = now
+        if len(lives) > _LIVES:
+            self._forgotten = max(self._forgotten, lives.pop(min(lives, key=lives.__getitem__)))
+        return 0.0 if is_current else None
+
+    def testify(self, request: Testify, known: Register | None, now: float) -> float | None:
+        """Return `Answer.silence`."""
+        if known is None or not is_suspected(known):
+            return None
+        is_same = (known.incarnation, known.revision) == (request.incarnation, request.revision)
+        return self.silence(known, now) if is_same else None
+
+    def silence(self, known: Register, now: float) -> float:
+        """Return the seconds for which this witness has certainly not supported the life."""
+        return now - self._heard.get(known.info.id, {}).get(known.incarnation, self._forgotten)
+
+    def forget(self, node_id: NodeId) -> None:
+        """Forget a node that has left the directory."""
+        self._forgotten = max([self._forgotten, *self._heard.pop(node_id, {}).values()])
+        self._stuck.pop(node_id, None)
+
+    def note_stuck(self, node_id: NodeId, actors: Iterable[AddressableReference], now: float) -> None:
+        """Note that a node's loop is stuck in methods of these actors."""
+        self._stuck[node_id] = now, frozenset(sorted(actors)[:MOST_HELD])
+
+    def stuck(self, node_id: NodeId, now: float) -> frozenset[AddressableReference]:
+        """Return the actors of a report that still counts."""
+        at, actors = self._stuck.get(node_id, (-math.inf, frozenset()))
+        return actors if now - at < HOLD else frozenset()
+
+    def is_hold_over(self, node_id: NodeId, now: float) -> bool:
+        """Return whether the node's reports have ended."""
+        return now - self._began >= HOLD and not self.stuck(node_id, now)
+
+
+# ---------------------------------------------------------------- the leader
+
+
+def is_over(
+    length: float, answers: Mapping[NodeId, Answer], *, took: float, voters: frozenset[NodeId], settled: float
+) -> bool:
+    """Return whether a suspected life's lease had ended when the leader sent `Testify`.
+
+    took: seconds since then. voters: the leader's. settled: seconds for which they had been committed by then.
+    """
+    certain = [
+        witness
+        for witness, answer in answers.items()
+        if witness in voters and answer.voters == voters and (answer.silence or 0.0) - took >= length
+    ]
+    return settled >= length and 2 * len(certain) > len(voters)

@@ -1,0 +1,122 @@
+"""`orbit.lite.Leases`: carries heartbeats, testimony, and the reports of stuck nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from functools import lru_cache
+from typing import Any, Final
+
+from orbit_lite.converters.records import actor_from_text, actor_to_text
+from orbit_lite.directory.replicated._leases import MOST_HELD, Answer, Renew, Testify
+from orbit_lite.directory.replicated.directory import ReplicatedDirectory
+from orbit_lite.errors import ClusterError, NodeNotFound, OrbitError, ParseError, Status, TimeoutError, quote
+from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.raft import RaftConsensus
+from orbit_lite.rpc import CallContext, Channel, ConnectionPool, ServerCall
+from orbit_proto.orbit import lite
+
+__all__ = ["STUCK_PATH", "LeasesService", "Witnesses", "stuck_report"]
+
+_SERVICE: Final = "/orbit.lite.Leases/"
+STUCK_PATH: Final = _SERVICE + "ReportStuck"
+
+_node_id = lru_cache(1_000)(NodeId.parse)
+
+
+def stuck_report(node_id: NodeId, actors: Iterable[AddressableReference]) -> lite.StuckReport:
+    """Return the request for `STUCK_PATH`."""
+    return lite.StuckReport(str(node_id), [actor_to_text(actor) for actor in actors][:MOST_HELD])
+
+
+class LeasesService(lite.LeasesBase):
+    """Serves this node's directory. check_node, check_name: as for `DirectoryPeerService`."""
+
+    def __init__(
+        self,
+        directory: ReplicatedDirectory,
+        log: RaftConsensus,
+        check_node: Callable[[CallContext | None], None],
+        check_name: Callable[[NodeId], None],
+    ) -> None:
+        self._directory = directory
+        self._log = log
+        self._check_node = check_node
+        self._check_name = check_name
+
+    def __guard__(self, call: ServerCall[Any, Any]) -> None:
+        self._check_node(call.context)
+
+    async def renew(self, lease_question: lite.LeaseQuestion) -> lite.LeaseAnswer:
+        """Support a life, or refuse."""
+        self._check_name(node_id := _node_id(lease_question.node_id))
+        return self._answer(lease_question, Renew(node_id, lease_question.incarnation))
+
+    async def testify(self, lease_question: lite.LeaseQuestion) -> lite.LeaseAnswer:
+        """Say how long ago a suspected life was supported."""
+        asked = lease_question
+        return self._answer(asked, Testify(_node_id(asked.node_id), asked.incarnation, asked.revision))
+
+    def _answer(self, asked: lite.LeaseQuestion, request: Renew | Testify) -> lite.LeaseAnswer:
+        log = self._log
+        if (_node_id(asked.witness), asked.founding) != (log.node_id, log.founding):
+            raise ClusterError(f"this is not the caller's {quote(asked.witness)}", code=Status.FAILED_PRECONDITION)
+        answer = self._directory.witness(request)
+        return lite.LeaseAnswer(answer.silence, [str(voter) for voter in answer.voters], answer.is_leader)
+
+    async def report_stuck(self, stuck_report: lite.StuckReport) -> lite.StuckReply:
+        """Hold the actors in which a node is stuck."""
+        self._check_name(node_id := _node_id(stuck_report.node_id))
+        if len(stuck_report.actors) > MOST_HELD:
+            raise ParseError(f"actors: at most {MOST_HELD}, got {len(stuck_report.actors)}")
+        self._directory.note_stuck(node_id, [actor_from_text(actor) for actor in stuck_report.actors])
+        return lite.StuckReply()
+
+
+class Witnesses:
+    """Reaches each witness on a connection of its own, so that no heartbeat waits for other calls.
+
+    addresses: returns those of the members. timeout: seconds for a dial, and for an answer.
+    """
+
+    def __init__(
+        self, pool: ConnectionPool, log: RaftConsensus, addresses: Callable[[], Mapping[NodeId, str]], *, timeout: float
+    ) -> None:
+        self._pool = pool
+        self._log = log
+        self._addresses = addresses
+        self._config = replace(pool.config, connect_timeout=timeout, request_timeout=timeout)
+        self._channels: dict[NodeId, tuple[str, Channel]] = {}
+
+    async def ask(self, witness: NodeId, request: Renew | Testify) -> Answer:
+        """See `AskWitness`."""
+        method, revision = ("Renew", 0) if isinstance(request, Renew) else ("Testify", request.revision)
+        founding, channel = self._log.founding, self._channel(witness)
+        question = lite.LeaseQuestion(str(witness), founding, str(request.node_id), request.incarnation, revision)
+        try:
+            if not channel.is_connected:
+                await channel.connect()  # now: on its own the channel would back off
+            reply = await channel.unary_unary(_SERVICE + method, question, lite.LeaseAnswer)
+        except OrbitError as error:
+            if isinstance(error, TimeoutError) and self._channels.get(witness, ("", None))[1] is channel:
+                self._drop(witness)  # TCP takes minutes to notice that a partition has healed
+            raise
+        return Answer(reply.silence, frozenset(map(_node_id, reply.voters)), reply.is_leader)
+
+    def _channel(self, witness: NodeId) -> Channel:
+        addresses = self._addresses()
+        for moved in [node_id for node_id, (address, _) in self._channels.items() if addresses.get(node_id) != address]:
+            self._drop(moved)
+        if witness not in self._channels:
+            if (address := addresses.get(witness)) is None:
+                raise NodeNotFound(f"no address of {witness} is known")
+            self._channels[witness] = address, self._pool.reserve(address, self._config)
+        return self._channels[witness][1]
+
+    def _drop(self, witness: NodeId) -> None:
+        self._channels.pop(witness)[1].close()
+
+    def close(self) -> None:
+        """Close all connections."""
+        for witness in list(self._channels):
+            self._drop(witness)
