@@ -90,7 +90,7 @@ _Result = TypeVar("_Result")
 #: Retries when the actor's node is shutting down or gone. By default they take a few seconds, in which a
 #: restarting node hands off its actors. Calls that may have run, and calls to durable actors, are retried until their
 #: deadline: the cluster finds a new home when a dead node's lease expires.
-_RETRIES = 5
+_RETRIES = 6
 #: Before the only retry of a call in a transaction.
 _PAUSE = Backoff(0.05, low=0.5, high=1.0)
 #: Arguments above this size count twice while the message that brought them is kept, too.
@@ -130,6 +130,7 @@ class ActorSystem:
         self.config = config or ActorConfig()
         self._invoker = invoker
         self._backoff = backoff
+        self._moved = asyncio.Event()
         self._idempotent = idempotent
         self._tenancy = Tenancy(node_id, directory)
         self._in_flight = InFlight(self.config.call_memory_bytes)
@@ -460,9 +461,16 @@ class ActorSystem:
         if not error.retryable or (is_useless and not is_shed) or now + pause >= call.deadline:
             raise error
         _log.debug("= %s is tried again in %.2f s: %s", call, pause, error)
-        await asyncio.sleep(pause)
+        with contextlib.suppress(builtins.TimeoutError):
+            async with asyncio.timeout(pause):
+                await self._moved.wait()
         self._in_flight.take_back(call)
         return doubt
+
+    def _retry_now(self) -> None:
+        """End the pauses of calls whose node did not answer: a node is gone, so its actors can get new homes."""
+        moved, self._moved = self._moved, asyncio.Event()
+        moved.set()
 
     def _keeps_state(self, call: ActorCall) -> bool | None:
         """Return whether the actor keeps state; None if its type is not known here."""

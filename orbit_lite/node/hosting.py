@@ -83,6 +83,7 @@ class Hosting:
             backoff=pool.policy.failover,
             idempotent=config.retry.idempotent_methods,
         )
+        self.peers.on_gone = self.actors._retry_now  # no part of what users may call
         self._config = config
         self._pool = pool
         self._protection = protection
@@ -114,7 +115,7 @@ class Hosting:
                     self._calls,
                     self._connections,
                     *self._transactions,
-                    ShardsService(actors.node_id, self.ports),
+                    ShardsService(actors.node_id, self.ports, self.routes.is_gone),
                 ],
                 drain=self.drain_calls,
                 share=0.7,

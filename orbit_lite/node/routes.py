@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
@@ -27,6 +28,9 @@ _LINGER = 60.0
 
 class Located(NodeResolver, Homes, Protocol):
     """The part of a `Directory` that every shard has."""
+
+    @property
+    def lease_ends(self) -> float: ...
 
     def members(self) -> Sequence[NodeView]: ...
 
@@ -142,6 +146,14 @@ class Routes:
         if index and (port := self._port(node, index)) is not None and port.is_usable():
             return port.url
         return await self._directory.resolve_node(node)
+
+    def is_gone(self, node_id: NodeId) -> bool | None:
+        """Return whether a node runs no actors any more, as far as is certain here; None: nodes have no leases."""
+        directory = self._directory
+        if directory.lease_ends == math.inf:
+            return None
+        running = (view.node.id for view in directory.members() if view.reachable)
+        return directory.permit() is not None and node_id not in running
 
     def home_for_callers(self, shard: NodeId, endpoint: str) -> tuple[NodeId, str] | None:
         """Return the home that a reply names after this shard has answered at this endpoint; None: it names none.

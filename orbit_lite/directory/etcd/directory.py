@@ -15,6 +15,7 @@ from typing import Any
 from orbit_lite.actors.routing import check_names
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_to_text
+from orbit_lite.directory._stuck import StuckReports
 from orbit_lite.directory.etcd.keys import PARTITIONS, Member, member_key, partition_of
 from orbit_lite.directory.etcd.partitions import Partitions, most_holdings
 from orbit_lite.directory.etcd.ports import Host, Peer, Store
@@ -82,6 +83,7 @@ class EtcdDirectory:
         self._waits: dict[str, str] = {}  # by type
         self._listed: list[NodeView] | None = None
         self._lookups = 0
+        self._stuck = StuckReports()
         self._placing = Questions(self._place)
         self._reading: Questions[str, int] = Questions(lambda _: store.newest(self._view.revision))
         self._tasks = Tasks()
@@ -213,6 +215,16 @@ class EtcdDirectory:
         member = self._cache.get(reference) or self._old_cache.get(reference)
         return member.info.id if member is not None and member.life in self._view.live else None
 
+    def note_stuck(self, node_id: NodeId, actors: Sequence[AddressableReference]) -> None:
+        """Take a node's report that methods of these actors block its loop. While such come, they do not start here."""
+        if self._url(node_id) is not None:
+            self._stuck.note(node_id, actors, asyncio.get_running_loop().time())
+
+    def holder_of(self, reference: AddressableReference) -> NodeId | None:
+        """Return the node that has lost its lease, but is still stuck in a method of the actor."""
+        stuck = self._stuck.nodes(reference, asyncio.get_running_loop().time())
+        return next((node_id for node_id in stuck if self._view.member(node_id) is None), None)
+
     def awaited(self, addressable_type: str) -> str | None:
         """See `Homes`."""
         return self._waits.get(addressable_type) if self.permit() is not None else self._lacks_lease
@@ -245,7 +257,8 @@ class EtcdDirectory:
         try:
             while isinstance(found := self.known_home(reference) or await self._look_up(reference), str):
                 is_cut_off = session.renewed_at is not None and self.permit() is None  # another node may do better
-                if loop.time() - began > session.lease_duration * (PATIENCE if is_cut_off else _LONGEST_WAIT):
+                limit = session.lease_duration * PATIENCE if is_cut_off else self._view.longest_lease * _LONGEST_WAIT
+                if loop.time() - began > limit:
                     raise PlacementUnavailable(f"{quote(str(reference))} has no home yet: {found}")
                 self._waits[name], failures = found, failures + 1
                 await asyncio.sleep(session.pause(failures))
@@ -258,6 +271,8 @@ class EtcdDirectory:
         """Ask the owner of the actor's partition once. Return the actor's home, or why it has none yet."""
         if self.permit() is None:
             return self._lacks_lease
+        if (holder := self.holder_of(reference)) is not None:
+            return f"{holder} is stuck in one of its methods"
         view, holdings = self._view, self.session.holdings
         hosts = view.hosts_of(reference.addressable_type)
         if (pinned := self._placement.place(reference, ())) is not None and pinned not in hosts:

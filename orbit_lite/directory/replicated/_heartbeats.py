@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
 from orbit_lite.background import Tasks, spawn
+from orbit_lite.directory._stuck import HOLD, StuckReports
 from orbit_lite.directory.replicated import _leases
 from orbit_lite.directory.replicated._leases import Answer, Pace, Renew, Testify, Witness
 from orbit_lite.directory.replicated.commands import Register, Registered
@@ -51,7 +52,9 @@ class Heartbeats:
         self._ask = ask
         self._ask_witness = ask_witness
         self._now = asyncio.get_running_loop().time
-        self._witness = Witness(self._now())
+        self._began = self._now()
+        self._witness = Witness(self._began)
+        self._stuck = StuckReports()
         self._jobs: dict[Hashable, asyncio.Task[None]] = {}
         self._outdated: set[NodeId] = set()  # nodes of an earlier release
         self._named: frozenset[NodeId] = frozenset()  # the leader's voters, which this node's log may lack
@@ -110,7 +113,7 @@ class Heartbeats:
     def note_stuck(self, node_id: NodeId, actors: Iterable[AddressableReference]) -> None:
         """Take the report of a node whose loop is stuck."""
         if node_id in self._machine.nodes:
-            self._witness.note_stuck(node_id, actors, self._now())
+            self._stuck.note(node_id, actors, self._now())
 
     def silence(self, record: NodeRecord) -> float | None:
         """Return the seconds since the node's last heartbeat; None if it sends none here."""
@@ -201,7 +204,7 @@ class Heartbeats:
         node_id = known.info.id
         if known.info.status is NodeStatus.STOPPED:
             if _leases.held_by(known):
-                if self._witness.is_hold_over(node_id, now):
+                if now - self._began >= HOLD and not self._stuck.actors(node_id, now):
                     freed = replace(_leases.expiry(known), revision=known.revision + 1)
                     self._begin(("judge", node_id), self._keep, freed)
                 elif 3 * self._machine.age_of(record) > known.lease_ms:  # or the directory would forget the node
@@ -230,7 +233,7 @@ class Heartbeats:
             return
         if not await self._is_over(known):
             return
-        homes, stuck = self._machine.actors, self._witness.stuck(node_id, self._now())
+        homes, stuck = self._machine.actors, self._stuck.actors(node_id, self._now())
         held = [actor for actor in stuck if actor in homes and homes[actor].node_id == node_id]
         if await self._commit(_leases.expiry(known, held)):
             kept = f", except for {', '.join(map(str, sorted(held)))}, in which it is stuck" if held else ""

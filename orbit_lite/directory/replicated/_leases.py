@@ -51,8 +51,6 @@ from orbit_lite.model.references import reference_from_json, reference_to_json
 
 __all__ = [
     "BEATS",
-    "HOLD",
-    "MOST_HELD",
     "Answer",
     "Pace",
     "Renew",
@@ -73,9 +71,6 @@ __all__ = [
 
 #: Heartbeats in the shortest lease.
 BEATS: Final = 5
-#: Seconds after a stuck node's last report in which its actors start nowhere else, and the most actors in a report.
-HOLD: Final = 3.0
-MOST_HELD: Final = 64
 
 #: A lease outlasts this many times the longest delay of the last `_MEMORY` seconds.
 _HEADROOM: Final = 2.5
@@ -239,10 +234,8 @@ class Witness:
     """What one process remembers of the others. `known` is always the node's registration in the own replica."""
 
     def __init__(self, now: float) -> None:
-        self._began = now
         self._heard: dict[NodeId, dict[int, float]] = {}
         self._forgotten = now  # no life that is missing in `_heard` was supported later
-        self._stuck: dict[NodeId, tuple[float, frozenset[AddressableReference]]] = {}
 
     def renew(self, request: Renew, known: Register | None, now: float, *, is_current: bool) -> float | None:
         """Return `Answer.silence`. is_current: the replica has all that was committed before this process began."""
@@ -268,20 +261,6 @@ class Witness:
     def forget(self, node_id: NodeId) -> None:
         """Forget a node that has left the directory."""
         self._forgotten = max([self._forgotten, *self._heard.pop(node_id, {}).values()])
-        self._stuck.pop(node_id, None)
-
-    def note_stuck(self, node_id: NodeId, actors: Iterable[AddressableReference], now: float) -> None:
-        """Note that a node's loop is stuck in methods of these actors."""
-        self._stuck[node_id] = now, frozenset(sorted(actors)[:MOST_HELD])
-
-    def stuck(self, node_id: NodeId, now: float) -> frozenset[AddressableReference]:
-        """Return the actors of a report that still counts."""
-        at, actors = self._stuck.get(node_id, (-math.inf, frozenset()))
-        return actors if now - at < HOLD else frozenset()
-
-    def is_hold_over(self, node_id: NodeId, now: float) -> bool:
-        """Return whether the node's reports have ended."""
-        return now - self._began >= HOLD and not self.stuck(node_id, now)
 
 
 # ---------------------------------------------------------------- the leader

@@ -8,7 +8,8 @@ from functools import lru_cache
 from typing import Any, Final
 
 from orbit_lite.converters.records import actor_from_text, actor_to_text
-from orbit_lite.directory.replicated._leases import MOST_HELD, Answer, Renew, Testify
+from orbit_lite.directory._stuck import MOST_HELD
+from orbit_lite.directory.replicated._leases import Answer, Renew, Testify
 from orbit_lite.directory.replicated.directory import ReplicatedDirectory
 from orbit_lite.errors import ClusterError, NodeNotFound, OrbitError, ParseError, Status, TimeoutError, quote
 from orbit_lite.model import AddressableReference, NodeId
@@ -16,7 +17,7 @@ from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import CallContext, Channel, ConnectionPool, ServerCall
 from orbit_proto.orbit import lite
 
-__all__ = ["STUCK_PATH", "LeasesService", "Witnesses", "stuck_report"]
+__all__ = ["STUCK_PATH", "LeasesService", "StuckService", "Witnesses", "stuck_report"]
 
 _SERVICE: Final = "/orbit.lite.Leases/"
 STUCK_PATH: Final = _SERVICE + "ReportStuck"
@@ -29,8 +30,33 @@ def stuck_report(node_id: NodeId, actors: Iterable[AddressableReference]) -> lit
     return lite.StuckReport(str(node_id), [actor_to_text(actor) for actor in actors][:MOST_HELD])
 
 
-class LeasesService(lite.LeasesBase):
-    """Serves this node's directory. check_node, check_name: as for `DirectoryPeerService`."""
+class StuckService(lite.LeasesBase):
+    """Takes the reports of stuck nodes, and nothing else. check_node, check_name: as for `DirectoryPeerService`."""
+
+    def __init__(
+        self,
+        note: Callable[[NodeId, list[AddressableReference]], None],
+        check_node: Callable[[CallContext | None], None],
+        check_name: Callable[[NodeId], None],
+    ) -> None:
+        self._note = note
+        self._check_node = check_node
+        self._check_name = check_name
+
+    def __guard__(self, call: ServerCall[Any, Any]) -> None:
+        self._check_node(call.context)
+
+    async def report_stuck(self, stuck_report: lite.StuckReport) -> lite.StuckReply:
+        """Hold the actors in which a node is stuck."""
+        self._check_name(node_id := _node_id(stuck_report.node_id))
+        if len(stuck_report.actors) > MOST_HELD:
+            raise ParseError(f"actors: at most {MOST_HELD}, got {len(stuck_report.actors)}")
+        self._note(node_id, [actor_from_text(actor) for actor in stuck_report.actors])
+        return lite.StuckReply()
+
+
+class LeasesService(StuckService):
+    """Serves this node's replicated directory."""
 
     def __init__(
         self,
@@ -39,13 +65,9 @@ class LeasesService(lite.LeasesBase):
         check_node: Callable[[CallContext | None], None],
         check_name: Callable[[NodeId], None],
     ) -> None:
+        super().__init__(directory.note_stuck, check_node, check_name)
         self._directory = directory
         self._log = log
-        self._check_node = check_node
-        self._check_name = check_name
-
-    def __guard__(self, call: ServerCall[Any, Any]) -> None:
-        self._check_node(call.context)
 
     async def renew(self, lease_question: lite.LeaseQuestion) -> lite.LeaseAnswer:
         """Support a life, or refuse."""
@@ -63,14 +85,6 @@ class LeasesService(lite.LeasesBase):
             raise ClusterError(f"this is not the caller's {quote(asked.witness)}", code=Status.FAILED_PRECONDITION)
         answer = self._directory.witness(request)
         return lite.LeaseAnswer(answer.silence, [str(voter) for voter in answer.voters], answer.is_leader)
-
-    async def report_stuck(self, stuck_report: lite.StuckReport) -> lite.StuckReply:
-        """Hold the actors in which a node is stuck."""
-        self._check_name(node_id := _node_id(stuck_report.node_id))
-        if len(stuck_report.actors) > MOST_HELD:
-            raise ParseError(f"actors: at most {MOST_HELD}, got {len(stuck_report.actors)}")
-        self._directory.note_stuck(node_id, [actor_from_text(actor) for actor in stuck_report.actors])
-        return lite.StuckReply()
 
 
 class Witnesses:

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Collection, Hashable
+from dataclasses import replace
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING
@@ -21,6 +22,7 @@ from orbit_lite.errors import (
     ConnectionLost,
     DeadlockError,
     Executed,
+    LeaseExpired,
     LoadShed,
     NetworkError,
     OrbitError,
@@ -28,6 +30,7 @@ from orbit_lite.errors import (
     TimeoutError,
     quote,
 )
+from orbit_lite.node.client._lookout import Lookout
 from orbit_lite.node.client.homes import KnownHomes, Way
 from orbit_lite.rpc import ConnectionPool, Endpoint, PooledChannel, current_deadline
 from orbit_lite.services.actors.peer import INVOKE
@@ -47,6 +50,8 @@ _log = logging.getLogger("orbit_lite.node.client")
 _MEETINGS, _PAUSE = 6, Backoff(growth=2.0)
 #: Minimum seconds before a failed home is called directly again.
 _AWAY = 0.5
+#: Most growth from one pause of a call to the next while a node is away: it finds the actor's new home soon.
+_GROWTH = 1.12
 
 
 class Nodes:
@@ -70,6 +75,7 @@ class Nodes:
         self._patience = patience
         self._ways: dict[Member, Way[ShardedPeer]] = {}
         self._tasks = Tasks()
+        self._lookout = Lookout(pool, self._all, self._tasks)
         self.only: Way[ShardedPeer] | None = None
         #: The service config, and its rules for calls of actors; None = there is none.
         self.config: ServiceConfig | None = None
@@ -123,6 +129,9 @@ class Nodes:
         if self.only is None:
             self._group.eject(way.endpoint, seconds)
 
+    def _all(self) -> list[Way[ShardedPeer]]:
+        return list(filter(None, (self.only, *self._ways.values(), *self.homes.learned.values())))
+
     def _peer(self, channel: PooledChannel) -> ShardedPeer:
         peer = self._make_peer(channel)
         peer.on_new_ports = lambda old: self._tasks.spawn(self._drop(old), f"drop the old ports of {peer.url}")
@@ -132,6 +141,7 @@ class Nodes:
 
     def _add(self, member: Member) -> Way[ShardedPeer]:
         way = self._ways[member] = Way(member.channel.endpoint, self._peer(member.channel))
+        self._lookout.watch(way)
         return way
 
     def _entrance(self, endpoint: Endpoint) -> Way[ShardedPeer] | None:
@@ -155,8 +165,7 @@ class Nodes:
     async def _drop(self, urls: set[str]) -> None:
         """Give calls time to finish, then remove these endpoints from the pool unless a known node has them."""
         await asyncio.sleep(self.pool.config.request_timeout)
-        ways = filter(None, (self.only, *self._ways.values(), *self.homes.learned.values()))
-        for url in urls.difference(*(way.peer.urls for way in ways)):
+        for url in urls.difference(*(way.peer.urls for way in self._all())):
             self.pool.unpin(url)
 
     # ------------------------------------------------------------ homes
@@ -176,6 +185,7 @@ class Nodes:
         for attempt in range(_MEETINGS):
             if await self._is_there(home.endpoint, node_id):
                 home.away_until = 0.0
+                self._lookout.watch(home)
                 return
             await asyncio.sleep(_PAUSE.after(attempt + 1, random.random()))
         self.unlearn(home)
@@ -256,6 +266,8 @@ class Failover:
         rule, backoff = self._rule, self._backoff
         if backoff is None or (rule is not None and (self._pauses >= rule.attempts or error.code not in rule.codes)):
             return False
+        if rule is None and isinstance(error, NetworkError | LeaseExpired):
+            backoff = replace(backoff, growth=min(backoff.growth, _GROWTH))
         pause = backoff.after(self._pauses, random.random())
         if monotonic() + pause >= deadline:
             return False

@@ -13,6 +13,7 @@ from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.directory.etcd.service import DirectoryPeerClient, DirectoryPeerService
 from orbit_lite.directory.etcd.session import PATIENCE
 from orbit_lite.directory.etcd.store import EtcdStore
+from orbit_lite.directory.replicated._service import StuckService
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
 from orbit_lite.etcd import Etcd
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
@@ -22,6 +23,7 @@ from orbit_lite.node.cluster.replicated import DIRECTORY_TAG, directories_of
 from orbit_lite.node.cluster.storage import NO_STORAGE
 from orbit_lite.node.parts import Part
 from orbit_lite.node.readiness import Facts
+from orbit_lite.node.settings.node_config import failover_of
 from orbit_lite.services import Announcement, Contact
 from orbit_lite.services.callers import check_name, check_node
 
@@ -31,6 +33,8 @@ _log = logging.getLogger("orbit_lite.node")
 
 #: Seconds between two attempts to reach the Raft group.
 _RETRY = 0.2
+#: Most members of a cluster in which stuck nodes report.
+_MOST_CONTACTS = 16
 
 
 class EtcdMembership:
@@ -42,19 +46,19 @@ class EtcdMembership:
         self, node: LocalNode, raft: NodeConsensus | None, url: str, identity: Callable[[], str | None]
     ) -> None:
         config = node.config
-        patience = config.lease_duration * PATIENCE
+        lease = failover_of(config)
         self._node = node
         self._identity = identity
-        self._etcd = Etcd(url, timeout=patience)
+        self._etcd = Etcd(url, timeout=lease * PATIENCE)
         self._claim = None if raft is None else _RaftClaim(node, raft, self._etcd.config.url)
         self._was_ready = False
         self.refuse_to_run = node.refuse_to_run
         directory = self.directory = EtcdDirectory(
             EtcdStore(self._etcd, config.cluster_id),
-            partial(DirectoryPeerClient, node.pool, patience),
+            partial(DirectoryPeerClient, node.pool, max(lease, config.lease_duration) * PATIENCE),
             self,
             incarnation=node.incarnation,
-            lease_duration=config.lease_duration,
+            lease_duration=lease,
             placement=Placement(config.placement),
         )
         self.set_seeds(config.seed_nodes)
@@ -62,7 +66,10 @@ class EtcdMembership:
             Part("etcd", close=self._etcd.close),
             Part(
                 "directory",
-                services=[DirectoryPeerService(directory.partitions, check_node, check_name)],
+                services=[
+                    DirectoryPeerService(directory.partitions, check_node, check_name),
+                    StuckService(directory.note_stuck, check_node, check_name),
+                ],
                 start=self._start,
                 drain=self._leave,
                 close=self._close,
@@ -91,8 +98,10 @@ class EtcdMembership:
         self.directory.session.announce()
 
     def stuck_contacts(self) -> Sequence[str]:
-        """See `Membership`. This directory takes no reports."""
-        return ()
+        """See `Membership`. Each member must get the report itself, so a large cluster gets none."""
+        members = self.directory.session.view.live.copy().values()
+        others = [member.info.url for member in members if member.info.id != self._node.node_id]
+        return others if len(others) < _MOST_CONTACTS else ()
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
         """Replace the seeds, whose addresses count for nodes that do not register."""

@@ -19,7 +19,7 @@ from orbit_lite.records.postgres.schema import NOW_MS
 
 __all__ = ["SchemaLease"]
 
-#: The row's lifetime as a share of a node's lease. It ends during the wait of a cold start, and so delays none.
+#: The row's lifetime as a share of `lease_duration`.
 _TTL: Final = 2 / 3
 #: So many renewals by strangers prove another cluster. One may come from a member that has just left.
 _PROOF: Final = 2

@@ -52,7 +52,7 @@ class _Unset(float):
 
 
 #: Seconds after which a cluster replaces a silent node, unless a setting says otherwise.
-_FAILOVER, _FAILOVER_ON_ETCD = 2.0, 3.0
+_FAILOVER, _FAILOVER_ON_ETCD = 2.0, 4.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,9 +144,10 @@ class NodeConfig(Config):
     """Time between two announcements to one node."""
 
     failover_timeout: float | None = seconds(None, 1.0, 3600.0, none="auto", key="cluster.failover_timeout")
-    """With Raft or etcd: the silence after which a node's actors move to other nodes. A pause of more than half of it
-    may end the node's actors. With Raft, a node that sees delays takes up to four times as long, within
-    `lease_duration`. None = 2 s with Raft and 3 s with etcd, or `lease_duration` if you set that."""
+    """The lease of a node with Raft or etcd. A shorter one means a quicker failover, but shorter pauses of a node end
+    its actors. With Raft, a silent node's actors move after this time; a node that sees delays takes up to four times
+    as long, within `lease_duration`. With etcd they move after 1.7 times this. None = 2 s with Raft and 4 s with etcd,
+    or `lease_duration` if you set that."""
 
     lease_duration: float = seconds(_Unset(15.0), 0.2, 86_400.0, key="cluster.lease_duration")
     """How long the cluster trusts a node that it does not hear from, where `failover_timeout` does not apply: without

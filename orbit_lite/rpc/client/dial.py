@@ -53,6 +53,8 @@ class Dialer:
         self.endpoint = endpoint
         #: The open connections, each with the function that cancels its `before_close`.
         self.connections: dict[Connection, Callable[[], object]] = {}
+        #: See `Connection`.
+        self.on_quiet: Callable[[], None] | None = None
         self._config = config
         self._credentials = credentials
         self._keep_alive = config.keep_alive_interval
@@ -112,6 +114,7 @@ class Dialer:
             on_start=self._started,
             on_leave=partial(self._left, on_leave),
             on_end=self._ended,
+            on_quiet=self.on_quiet,
         )
 
     def _started(self, connection: Connection) -> None:

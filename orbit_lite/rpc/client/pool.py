@@ -89,6 +89,8 @@ class ConnectionPool:
         self.zone = zone
         #: The balancers that use this pool. The pool reports their metrics, and closes them when it closes.
         self.groups: set[Group] = set()
+        #: Called with the URL of an endpoint that has left calls without a word for a second.
+        self.on_quiet: Callable[[str], None] = lambda _: None
         self._breaker = breaker or BreakerConfig()
         self._interceptors = tuple(interceptors)
         self.tracing = tracing
@@ -192,6 +194,7 @@ class ConnectionPool:
                 interceptors=self._interceptors,
                 tracing=self.tracing,
             )
+            known.dialer.on_quiet = lambda: self.on_quiet(endpoint.url)
         return known
 
     def let_go(self, known: PoolEndpoint) -> None:

@@ -70,6 +70,7 @@ class Connection(asyncio.BufferedProtocol):
         "_news",
         "_on_end",
         "_on_leave",
+        "_on_quiet",
         "_on_start",
         "_places",
         "_refusal",
@@ -112,6 +113,7 @@ class Connection(asyncio.BufferedProtocol):
         on_start: Callable[[Connection], None] | None = None,
         on_leave: Callable[[Connection], None] | None = None,
         on_end: Callable[[Connection], None] | None = None,
+        on_quiet: Callable[[], None] | None = None,
         keep_alive: KeepAlive | None = None,
         memory: HeaderMemory | None = None,
         load: Load | None = None,
@@ -119,6 +121,7 @@ class Connection(asyncio.BufferedProtocol):
         """shortcut: gets each run of requests before `accept`, and returns those that it has left alone.
 
         on_leave: called once when no more streams can be opened. on_end: called when the transport is closed.
+        on_quiet: called when calls have waited so long for the peer that it gets a PING.
 
         keep_alive, memory: shared with other connections of the same settings. By default each connection has its own
         keep-alive, and all clients of a process share one memory."""
@@ -146,6 +149,7 @@ class Connection(asyncio.BufferedProtocol):
         self._shortcut = shortcut
         self._on_start = on_start
         self._on_end = on_end
+        self._on_quiet = on_quiet
         self._on_leave = on_leave
         self._transport: asyncio.Transport | None = None
         self._buffer = read_buffer(self.loop)
@@ -621,6 +625,8 @@ class Connection(asyncio.BufferedProtocol):
         self.has_answered, self.was_pinged = False, True
         self.h2.ping(b"orbitlit")
         self.outbox.flush()
+        if self._on_quiet is not None and self.streams:
+            self._on_quiet()
 
     def doubt(self) -> None:
         """Send new calls elsewhere, since the peer is silent. Open calls may still succeed."""

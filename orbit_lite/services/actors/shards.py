@@ -17,7 +17,7 @@ from typing import Any, Final
 from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError, ParseError, quote
 from orbit_lite.model import NodeId, NodeResolver
-from orbit_lite.model.shards import MAX_SHARDS, read_ports, shard_id, shard_tags
+from orbit_lite.model.shards import MAX_SHARDS, node_of, read_ports, shard_id, shard_tags
 from orbit_lite.rpc import ConnectionPool, Endpoint, Internal, ServerCall
 from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.services.actors.service import for_caller
@@ -35,15 +35,23 @@ _INDEXES: Final[Mapping[object, int]] = {str(index): index for index in range(1,
 
 
 class ShardsService(lite.ShardsBase):
-    """Says which shard answers. ports: the ports of the node's shards, from shard 1 on."""
+    """Says which shard answers. ports: the ports of the node's shards, from shard 1 on.
 
-    def __init__(self, shard: NodeId, ports: Sequence[int]) -> None:
+    is_gone: returns whether the cluster has replaced a node; None if this one cannot tell about any.
+    """
+
+    def __init__(
+        self, shard: NodeId, ports: Sequence[int], is_gone: Callable[[NodeId], bool | None] = lambda _: None
+    ) -> None:
         self._shard = shard
         self._ports = ports
+        self._is_gone = is_gone
 
     async def describe(self, describe_shard_request: lite.DescribeShardRequest) -> lite.ShardDescription:
         """Return the shard's id and the ports of all."""
-        return lite.ShardDescription(str(self._shard), shard_tags(self._ports))
+        about = describe_shard_request.about
+        is_gone = self._is_gone(node_of(NodeId.parse(about) if about else self._shard))
+        return lite.ShardDescription(str(self._shard), shard_tags(self._ports), is_gone is not None, bool(is_gone))
 
 
 class Probes:

@@ -1297,7 +1297,9 @@ class RebalanceProgress(orbit_lite.codec.Message):
 
 @dataclass(eq=False, repr=False)
 class DescribeShardRequest(orbit_lite.codec.Message):
-    pass
+    """about: the id of another node, which does not answer the caller."""
+
+    about: str = betterproto.string_field(1)
 
 
 @dataclass(eq=False, repr=False)
@@ -1312,6 +1314,16 @@ class ShardDescription(orbit_lite.codec.Message):
     )
     """
     As in the node's capabilities: "orbit-lite.shard-ports" lists the ports from shard 1 on, separated by commas.
+    """
+
+    has_leases: bool = betterproto.bool_field(3)
+    """
+    The node's cluster moves the actors of silent nodes, and the node can say which those are.
+    """
+
+    is_gone: bool = betterproto.bool_field(4)
+    """
+    The cluster runs the actors of the node `about` elsewhere. Calls that wait for that node wait in vain.
     """
 
 

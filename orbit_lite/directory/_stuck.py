@@ -1,0 +1,35 @@
+"""Remembers the actors in whose methods other nodes are stuck. No I/O: times are seconds of the own monotonic clock."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from orbit_lite.model import AddressableReference, NodeId
+
+__all__ = ["HOLD", "MOST_HELD", "StuckReports"]
+
+#: Seconds after a stuck node's last report in which its actors start nowhere else, and the most actors in a report.
+HOLD: Final = 3.0
+MOST_HELD: Final = 64
+
+
+class StuckReports:
+    """The latest report of each node."""
+
+    def __init__(self) -> None:
+        self._reports: dict[NodeId, tuple[float, frozenset[AddressableReference]]] = {}
+
+    def note(self, node_id: NodeId, actors: Iterable[AddressableReference], now: float) -> None:
+        """Note that a node's loop is stuck in methods of these actors."""
+        self._reports = {other: report for other, report in self._reports.items() if self.actors(other, now)}
+        self._reports[node_id] = now, frozenset(sorted(actors)[:MOST_HELD])
+
+    def actors(self, node_id: NodeId, now: float) -> frozenset[AddressableReference]:
+        """Return the actors of the node's report, if it still counts."""
+        report = self._reports.get(node_id)
+        return report[1] if report is not None and now - report[0] < HOLD else frozenset()
+
+    def nodes(self, actor: AddressableReference, now: float) -> list[NodeId]:
+        """Return the nodes that are stuck in the actor."""
+        return [node_id for node_id in self._reports if actor in self.actors(node_id, now)]
