@@ -266,7 +266,7 @@ class Failover:
         rule, backoff = self._rule, self._backoff
         if backoff is None or (rule is not None and (self._pauses >= rule.attempts or error.code not in rule.codes)):
             return False
-        if rule is None and isinstance(error, NetworkError | LeaseExpired):
+        if rule is None and isinstance(error, ConnectError | ConnectionLost | LeaseExpired):
             backoff = replace(backoff, growth=min(backoff.growth, _GROWTH))
         pause = backoff.after(self._pauses, random.random())
         if monotonic() + pause >= deadline:
