@@ -33,12 +33,8 @@ __all__ = [
 
 #: Fields that changes of transactions mostly lack.
 _RARE: Final = frozenset({"answers", "repeated", "later", "cancelled"})
-#: The fields of an entry that hold messages.
-_INNER: Final[Mapping[type, tuple[str, ...]]] = {
-    lite.RecordsEntry: ("commits", "updates", "move", "part"),
-    lite.RecordsCommit: ("changes", "nested"),
-    lite.RecordChange: ("later",),
-}
+#: The fields that hold messages, at any depth of an entry.
+_INNER: Final = frozenset({"commits", "updates", "move", "part", "changes", "nested", "later"})
 _KINDS: Final[Mapping[type[Key], str]] = {StringKey: "s", Int32Key: "i", Int64Key: "l", NoKey: "n"}
 
 
@@ -100,10 +96,9 @@ def check_fields(message: object) -> None:
     present = vars(message)  # reading an absent list or message creates it
     if present.get("_unknown_fields"):
         raise ParseError(f"a {type(message).__name__} has fields that this version does not know: upgrade this node")
-    for name in _INNER.get(type(message), ()):
-        if name in present:
-            for inner in value if type(value := present[name]) is list else (value,):
-                check_fields(inner)
+    for name in _INNER.intersection(present):
+        for inner in value if type(value := present[name]) is list else (value,):
+            check_fields(inner)
 
 
 def change_from_proto(proto: lite.RecordChange) -> Change:

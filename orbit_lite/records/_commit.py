@@ -92,17 +92,18 @@ class Commit:
         single state that is larger.
         """
         if not self.data:
-            if self.is_single and (size := len(self.changes[0].state or b"")) > room:
-                raise SerializationError(f"the state has {size:,} bytes, and max_entry_bytes allows at most {room:,}")
             data = self._write()
-            if len(data) > room and any(change.answers or change.repeated for change in self.changes):
-                self.changes = [
-                    replace(change, answers=_shortened(change.answers), repeated=_shortened(change.repeated))
-                    for change in self.changes
-                ]
-                data = self._write()
-            self.data = data
+            self.data = self._write() if len(data) > room and self._shorten(room) else data
         return self.data
+
+    def _shorten(self, room: int) -> bool:
+        """Replace the long answers. Return whether there are any answers."""
+        if self.is_single and (size := len(self.changes[0].state or b"")) > room:
+            raise SerializationError(f"the state has {size:,} bytes, and max_entry_bytes allows at most {room:,}")
+        answered = [(at, change) for at, change in enumerate(self.changes) if change.answers or change.repeated]
+        for at, change in answered:
+            self.changes[at] = replace(change, answers=_shortened(change.answers), repeated=_shortened(change.repeated))
+        return bool(answered)
 
     def _write(self) -> bytes:
         changes = [change_to_proto(change, actor) for change, actor in zip(self.changes, self.actors, strict=True)]

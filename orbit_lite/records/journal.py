@@ -333,6 +333,8 @@ class Journal:
         Of a commit that is too large, the next part goes into the entry. It leaves half of the room to others.
         """
         data = commit.encode(self._room)
+        if len(data) <= self._room and not commit.set.nested:  # for speed
+            return data
         if self._version < 2 and self._needs_version_2(commit):
             self._upgrading = self._upgrading or spawn(self._upgrade(), "version of the records")
             return None
