@@ -22,8 +22,10 @@ PROJECT = nox.project.load_toml("pyproject.toml")
 PYTHONS = nox.project.python_versions(PROJECT)
 PYPY_UNAVAILABLE = 3  # exit status of scripts/pypy.py when it finds no PyPy
 NO_TESTS = 5  # exit status of pytest when it collects none
-#: The markers of the sessions `tests` and `slow`. Each test without `crash` or `upgrade` belongs to one of them.
+#: The markers of the sessions `tests` and `slow`. Each test without a session of its own belongs to one of them.
 QUICK, SLOW = (f"({kind}) and not crash and not upgrade" for kind in ("smoke or not slow", "slow and not smoke"))
+RELEASED = ("tests/release/test_surface.py", "tests/compat")
+NOT_RELEASED = [f"--ignore={name}" for name in RELEASED]
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 #: What can differ on PyPy: generated code, buffers, asyncio, weak references, SQLite; and a node, to see the whole run.
 PYPY = ("actors", "records", "codec", "http2", "rpc", "storage", "services/actors/test_service.py", "node/test_node.py")
@@ -99,7 +101,7 @@ def types(session: nox.Session) -> None:
 def tests(session: nox.Session) -> None:
     """Run the quick tests on the installed package; `-- tests/rpc` runs all of a folder, slow ones too."""
     session.install(".[testing,generate]", *groups("test", "peers"))
-    run_in_workers(session, session.posargs or ["-m", QUICK])
+    run_in_workers(session, session.posargs or ["-m", QUICK, *NOT_RELEASED])
 
 
 @nox.session
@@ -107,7 +109,7 @@ def slow(session: nox.Session) -> None:
     """Run the tests that `tests` leaves out: all pages, other implementations, etcd, PostgreSQL, and the long ones."""
     session.install(".[testing,generate]", *groups("test", "peers", "types"))
     install_grpc_js(session)
-    run_in_workers(session, ["-m", SLOW, *session.posargs])
+    run_in_workers(session, ["-m", SLOW, *NOT_RELEASED, *session.posargs])
 
 
 def run_in_workers(session: nox.Session, arguments: list[str]) -> None:
@@ -200,8 +202,8 @@ def wheel(session: nox.Session) -> None:
 @nox.session
 def released(session: nox.Session) -> None:
     """Check that the programs of every release still work, and that every new public name has a page."""
-    session.install(".[testing]", *groups("test"))
-    session.run("pytest", "tests/release/test_surface.py", "tests/compat", *session.posargs)
+    session.install(".[testing,generate]", *groups("test", "peers"))
+    session.run("pytest", *RELEASED, *session.posargs)
 
 
 @nox.session
