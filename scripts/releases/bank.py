@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 from collections import Counter
 from dataclasses import dataclass, field
@@ -61,6 +62,20 @@ class Account:
 
     async def show(self) -> Book:
         return self.state
+
+
+@dataclass
+class Pages:
+    text: str = ""
+
+
+@actor("Archive")
+class Archive:
+    state: Pages
+
+    async def add(self, size: int) -> int:
+        self.state.text += os.urandom(size // 2).hex()
+        return len(self.state.text)
 
 
 async def transfer(caller: OrbitClient, source: str, target: str, amount: Decimal) -> str:

@@ -12,6 +12,7 @@ import logging
 import os
 import sys
 import threading
+from itertools import cycle
 from typing import Any
 
 from orbit_lite import OrbitClient, OrbitError, OrbitNode, actor
@@ -71,18 +72,19 @@ async def serve() -> None:
 
 async def load(name: str, urls: str) -> None:
     """Count `name` through actors on all nodes. Each proposal must count once, however often it is retried."""
-    async with OrbitClient(urls.split(","), request_timeout=10.0) as client:
+    nodes = cycle(urls.split(","))
 
-        async def proposal(number: int) -> None:
-            async with asyncio.timeout(PATIENCE):
-                while True:
-                    try:
+    async def proposal(number: int) -> None:
+        async with asyncio.timeout(PATIENCE):
+            while True:
+                try:  # a new client each time: that of f0ac31c waits a second for a node that is down
+                    async with OrbitClient(next(nodes), request_timeout=10.0) as client:
                         return expect(await client.actor("Teller", number).invoke("count", name, name, number), number)
-                    except OrbitError as error:
-                        print(error, file=sys.stderr)
-                        await asyncio.sleep(0.1)
+                except OrbitError as error:
+                    print(error, file=sys.stderr)
+                    await asyncio.sleep(0.02)
 
-        await repeat(proposal)
+    await repeat(proposal)
 
 
 if __name__ == "__main__":

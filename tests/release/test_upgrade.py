@@ -18,6 +18,7 @@ from orbit_lite import OrbitClient, OrbitError
 from orbit_lite.rpc import Channel
 from orbit_lite.services import HealthClient, ServingStatus
 from releases import RELEASES, environment, python
+from releases.bank import Archive
 
 pytestmark = [pytest.mark.upgrade, pytest.mark.timeout(1200)]
 
@@ -121,9 +122,16 @@ class Cluster:
         """Let the clients check all that was acknowledged to them, and check the logs."""
         for process in self.clients.values():
             process.stdin.close()
-        for name, process in self.clients.items():
+        while self.clients:
+            name, process = self.clients.popitem()
             assert await asyncio.to_thread(process.wait, PATIENCE) == 0, f"client {name} has failed"
         assert [found[0] for name in self.ports for found in ALARMING.finditer(self.log(name))] == []
+
+    async def logged(self, text, *names):
+        async def is_there():
+            return all(text in self.log(name) for name in names)
+
+        await self.until(f"{names} log {text!r}", is_there)
 
     def log(self, name):
         return (self.folder / f"{name}.log").read_text()
@@ -145,16 +153,19 @@ def serve(cluster, name, code, *options):
 
 
 async def roll(cluster, old, options, has_raft):
-    """Upgrade all nodes. Roll one back in between, and another one at the end."""
-    steps = [("n3", NEW), ("n2", NEW), ("n3", old), ("n1", NEW), ("n3", NEW), ("n1", old), ("n1", NEW)]
-    for number, (name, code) in enumerate(steps):
+    """Upgrade all nodes under load, and roll one back in between. Roll n1 back at the end, and leave it so."""
+    await cluster.progress(kinds=5)
+    for number, (name, code) in enumerate(
+        [("n3", NEW), ("n2", NEW), ("n3", old), ("n1", NEW), ("n3", NEW), ("n1", old)]
+    ):
         await cluster.stop(name)
         await cluster.progress(kinds=5, calls=3)
         serve(cluster, name, code, *options[name])
         await cluster.ready(name)
+        other = old if code is NEW else NEW  # the command line of the other version
         if has_raft and number in (0, 2):  # first a new node leads old ones, then an old node leads a new one
-            await cluster.command(NEW if code else old, "raft", "transfer", name)
-        await cluster.command(NEW if code else old, "rebalance")
+            await cluster.command(other, "raft", "transfer", name)
+        await cluster.command(other, "rebalance")
         await cluster.progress(kinds=5)
     await cluster.finish()
 
@@ -178,8 +189,30 @@ async def test_a_cluster_with_raft_and_certificates(commit, code_of, cluster):
     await cluster.until("all nodes vote", all_vote)
     await cluster.command(old, "cert", "export", "client.pem")
     cluster.start_clients(old, "releases.bank", "client.pem")
-    await cluster.progress(kinds=5)
     await roll(cluster, old, options, has_raft=True)
+
+    # A commit above max_entry_bytes has a new format. It waits for the last old member, and ends the way back.
+    async with OrbitClient(
+        cluster.url("n2"), cluster_file=cluster.folder / "client.pem", request_timeout=PATIENCE
+    ) as client:
+
+        async def add(size):
+            return [await client.actor(Archive, key).add(size) for key in range(3)]
+
+        async def restart(code):
+            await cluster.stop("n1")
+            serve(cluster, "n1", code, *options["n1"])
+
+        with pytest.raises(OrbitError, match=r"needs a newer release on all members: .*default:n1"):
+            await client.transact(add, 700_000)
+        await restart(NEW)
+        await cluster.ready("n1")
+        assert await client.transact(add, 700_000) == [700_000] * 3
+        await restart(old)
+        await cluster.logged("'actors.v2', which this node does not have", "n1")
+        await restart(NEW)
+        await cluster.ready("n1")
+        assert await add(0) == [700_000] * 3
 
 
 @pytest.mark.parametrize("commit", RELEASES[1:])
@@ -191,7 +224,6 @@ async def test_a_cluster_on_etcd_and_postgresql(commit, code_of, etcd_url, datab
     for name in cluster.ports:
         await cluster.ready(name)
     cluster.start_clients(old, "releases.bank")
-    await cluster.progress(kinds=5)
     await roll(cluster, old, options, has_raft=False)
 
 
@@ -237,17 +269,11 @@ async def test_a_cluster_with_raft_of_the_first_release(code_of, cluster):
         joins = {"ORBIT_RAFT_JOIN": "true"} if name == "n3" and code == old else {}
         await start_ledger(cluster, name, code, ORBIT_RAFT="true", ORBIT_DATA_DIR=name, **joins, **SHORT_LOG)
 
-    async def restart(name, code):
+    async def restart(name, code, missed=3):
         await cluster.stop(name)
-        await cluster.progress(kinds=1, calls=30)
+        await cluster.progress(kinds=1, calls=missed)
         await start(name, code)
         await cluster.progress(kinds=1)
-
-    async def logged(text):
-        async def is_there():
-            return all(text in cluster.log(name) for name in cluster.ports)
-
-        await cluster.until(f"all nodes log {text!r}", is_there)
 
     await asyncio.gather(*(start(name, old) for name in cluster.ports))
     await cluster.command(old, "raft", "add", "n3", cluster.url("n3"))
@@ -255,14 +281,14 @@ async def test_a_cluster_with_raft_of_the_first_release(code_of, cluster):
     await cluster.progress(kinds=1)
 
     await restart("n3", NEW)
-    await cluster.command(old, "raft", "transfer", "n3")  # so n2 gets the snapshot of a new node
-    await restart("n2", old)
+    await cluster.command(old, "raft", "transfer", "n3")
+    await restart("n2", old, missed=30)  # so many that it gets the snapshot of the new node
     await restart("n2", NEW)
     await restart("n3", old)  # with the log and the snapshot that the new version has written
     await restart("n1", NEW)
     await restart("n3", NEW)
-    await logged("cannot go back")
-    await logged("is a member of cluster")
+    await cluster.logged("all members are upgraded", *cluster.ports)
+    await cluster.logged("is a member of cluster", *cluster.ports)
     for name in cluster.ports:  # now they name their stores with lives
         await restart(name, NEW)
     await cluster.finish()
