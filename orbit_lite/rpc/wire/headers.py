@@ -171,11 +171,12 @@ def trailer_headers(reply: StatusReply) -> Headers:
     if reply is OK_REPLY or reply == OK_REPLY:
         return OK_TRAILERS
     headers = [("grpc-status", str(int(reply.status)))]
-    if reply.message:
-        headers.append(("grpc-message", _cut(encode_message(reply.message))))
+    if message := _cut(encode_message(reply.message)):
+        headers.append(("grpc-message", message))
     if reply.details:
         try:
-            value = Metadata([("details-bin", encode_details(*reply[:3]))]).encode()[0][1]
+            details = encode_details(reply.status, decode_message(message), reply.details)  # they repeat the message
+            value = Metadata([("details-bin", details)]).encode()[0][1]
         except OrbitError:
             value = ""
         if 0 < len(value) <= DETAILS_LIMIT:

@@ -230,3 +230,9 @@ def test_trailers_are_written_whatever_the_handler_gave() -> None:
 def test_details_too_large_for_trailers_are_left_out() -> None:
     headers = trailer_headers(StatusReply(Status.ABORTED, "why", (StatusDetail("t/x", b"x" * 20_000),)))
     assert [name for name, _ in headers] == ["grpc-status", "grpc-message"]
+
+
+@pytest.mark.parametrize("message", ["x" * 20_000, "☺" * 5_000], ids=["ascii", "escaped"])
+def test_a_long_message_does_not_push_the_details_out(message: str) -> None:
+    details = (StatusDetail("t/x", b"x" * 1_000),)
+    assert read_outcome(block(trailer_headers(StatusReply(Status.ABORTED, message, details)))).details == details
