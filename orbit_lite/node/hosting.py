@@ -155,6 +155,10 @@ class Hosting:
         cut = await self._connections.drain(limit)
         return DrainResult(max(0, running - cut), cut)
 
+    async def finish_transactions(self, limit: float) -> None:
+        """After `drain_calls`, give the open transactions of clients `limit` seconds to end."""
+        await self._coordination._wait_drained(limit)
+
     async def _close_calls(self) -> None:
         await self._connections.drain(0.0)
 

@@ -422,7 +422,10 @@ class OrbitNode(ActorAccess):
 
     async def _drain_server(self, limit: float) -> DrainResult | None:
         self.health.close()  # ends Watch streams, which would never end by themselves
-        return None if self.server is None else await self.server.drain(limit)
+        # A server that drains takes no requests of Raft either, and then no commit of this node would be confirmed.
+        deadline = time.monotonic() + limit
+        await self._hosting.finish_transactions(limit)
+        return None if self.server is None else await self.server.drain(max(0.0, deadline - time.monotonic()))
 
     async def stop(self) -> None:
         """Stop now, and cancel running work. To stop gracefully, call `drain` first. A second call has no effect."""

@@ -150,6 +150,11 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         for client in self._clients.values():
             self._let_go(client)
 
+    async def _wait_drained(self, timeout: float) -> None:
+        """After `drain`, wait until the clients' open attempts have ended, for `timeout` seconds at most."""
+        if self._clients:
+            await asyncio.wait([client.may_leave for client in self._clients.values()], timeout=timeout)
+
     def _let_go(self, client: _Client) -> None:
         if self._is_draining and not client.runs and not client.may_leave.done():
             client.may_leave.set_result(None)
@@ -172,6 +177,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
                     await self._end(client, number)
         finally:
             del self._clients[name]
+            client.may_leave.cancel()
             for run in client.runs.values():
                 await run.abandon()
 
