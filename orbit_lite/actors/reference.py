@@ -241,6 +241,8 @@ class ActorContext(ActorAccess):
             name: replaces the actor's recorded call of the same name; see `cancel`. By default a new name.
         """
         recorder = self._recorder()
+        if not isinstance(method, str):
+            raise TypeError("later takes the name of a method and its arguments, as in later('credit', 100)")
         if to is None or isinstance(to, ActorRef):
             target, actor_type = self.reference if to is None else to.reference, None
         elif isinstance(to, Proxy):
@@ -259,7 +261,7 @@ class ActorContext(ActorAccess):
             arguments = arguments_for(called if actor_type is hosted else called.typed(), args)
         rule = rule_of(every)
         due = first_time(recorder.now(), seconds_of(after, "after"), at, rule)
-        call = LaterCall(check_name(name) or recorder.new_name(), target, method, arguments, due, rule)
+        call = LaterCall(check_name(name or recorder.new_name()), target, method, arguments, due, rule)
         recorder.later(call)
         return call.name
 

@@ -104,6 +104,7 @@ async def test_typed_values_and_their_json_form_arrive_as_the_annotated_type(sho
         (lambda it: it.later("add", Line(object())), "line"),
         (lambda it: it.later("ad", TEA, to=it.actor("Bill", "b")), "did you mean add"),
         (lambda it: it.later("add", 5, to=it.actor(Elsewhere)), "line"),
+        (lambda it: it.later(Bill.lines), "the name of a method"),
         (lambda it: it.later("each"), "returns a stream"),
         (lambda it: it.later("lines", to=it.actor("Bill", 7)), "keys of Bill are string"),
         (lambda it: it.later("any", to=it.actor("Unknown", "k" * 2000)), "at most 1024"),
@@ -146,3 +147,9 @@ async def test_every_duration_takes_seconds_a_timedelta_or_text(shop, duration):
     assert now() - began == pytest.approx(90)
     with pytest.raises(ConfigurationError, match="timeout='soon'"):
         shop.actor(Bill, "b", timeout="soon")
+
+
+@virtual_time
+async def test_a_call_whose_name_is_none_gets_a_new_one(shop):
+    assert await shop.plan(lambda it: [it.later("lines", after=60, name=None) for _ in range(2)]) == ""
+    assert len(await shop.bill.planned()) == 2
