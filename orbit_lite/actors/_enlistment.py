@@ -1,4 +1,4 @@
-"""A transaction that a durable actor's method runs: the actor's own state takes part.
+"""A transaction that a durable actor's method or hook runs: the actor's own state takes part.
 
 The method keeps its turn, so no other transaction can have the actor until the method ends. If the transaction must
 yield, the method usually runs again from its beginning, see `DurableCell.run`. The tasks of a method run their
@@ -62,7 +62,7 @@ async def transact_in(
 
     def may_retry(attempts: int) -> bool:
         nonlocal must_yield
-        if last is None or last.calls_own_actor or turn.has_returned:
+        if last is None or last.calls_own_actor or turn.has_returned or mailbox.runs_hook:
             return True
         if call.has_counted:
             must_yield = mailbox.depth > 0 and attempts >= _LAST_ATTEMPTS
@@ -90,7 +90,8 @@ async def _enlist(turn: Turn, run: LocalRun, *, is_task: bool) -> Enlistment | N
     if turn.has_failed or turn.flaw:
         raise TransactionAborted("the method that began the transaction has failed", retryable=False)
     mailbox = turns.cell.mailbox
-    if turn.has_returned or mailbox.current is not turn.call or mailbox.holder or turns.enlistment is not None:
+    has_actor = turns.is_alive() if mailbox.runs_hook else mailbox.current is turn.call
+    if turn.has_returned or not has_actor or mailbox.holder or turns.enlistment is not None:
         return None
     turn.call.since = run.since
     return Enlistment(turn, run, is_task=is_task)

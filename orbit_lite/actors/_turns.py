@@ -205,7 +205,7 @@ class Turns:
         if not self.is_alive() or (cell.epoch and not cell.may_run()):
             return False
         if cell.mailbox.state in _ENDING:
-            return bool(self.running)  # `on_deactivate` may wait for the task, and saves its change
+            return bool(self.running) and self.enlistment is None  # `on_deactivate` saves the change
         if cell.mailbox.holder is not None or self.enlistment is not None or (self.running and self.state.is_changed()):
             return False
         self._is_touched = self.is_shared = True

@@ -449,6 +449,8 @@ class DurableCell(Cell):
         try:
             try:
                 await work()
+                turn.has_returned = True
+                await turns.finish_transactions(turn)
             finally:
                 current_turn.reset(token)
             if self.life is not None:

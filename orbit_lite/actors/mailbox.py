@@ -157,6 +157,11 @@ class Mailbox(Generic[_Call]):
         """Whether the actor is active and has nothing to do."""
         return self.state is IDLE
 
+    @property
+    def runs_hook(self) -> bool:
+        """Whether the actor is being activated or deactivated."""
+        return self.state in (MailboxState.ACTIVATING, MailboxState.RETIRING)
+
     def admit(self, call: _Call) -> bool:
         """Take a call. Return True if it has its turn, and `finish` must follow; False if it waits.
 
@@ -210,7 +215,7 @@ class Mailbox(Generic[_Call]):
         A new attempt of the same transaction also counts, if this node missed the end of the previous one.
         """
         holder = self.holder
-        if holder is None or not self._waiting:
+        if holder is None or not self._waiting or self.runs_hook:  # it would have to wait for the hook anyway
             return False
         return any(
             call.transaction is not None and call.transaction.age <= holder.age and call.transaction != holder
@@ -280,14 +285,14 @@ class Mailbox(Generic[_Call]):
         return None
 
     def lock(self, transaction: TransactionContext) -> None:
-        """Lock the actor for a transaction that the running method has begun; the method itself continues."""
-        if self.state is not BUSY or self.holder is not None:
+        """Lock the actor for a transaction that the running method or hook has begun, which itself continues."""
+        if not (self.state is BUSY or self.runs_hook) or self.holder is not None:
             raise self._illegal("lock")
         self.holder = transaction
 
     def unlock(self) -> _Call | None:
         """Release the transaction's lock. Return the call whose turn it is; None: a call runs, or none waits."""
-        if self.holder is None or self.state not in (MailboxState.LOCKED, BUSY):
+        if self.holder is None or not (self.state in (MailboxState.LOCKED, BUSY) or self.runs_hook):
             raise self._illegal("unlock")
         self.holder = None
         self._joining = 0
@@ -313,13 +318,14 @@ class Mailbox(Generic[_Call]):
         if self.state is not MailboxState.RETIRING:
             raise self._illegal("retired")
         self.state = MailboxState.NEW if self._waiting else MailboxState.CLOSED
+        self.holder, self._joining = None, 0  # the hook may have failed during its commit
         return self.state is MailboxState.NEW
 
     def close(self) -> list[_Call]:
         """Close after a failed activation. Return the calls that waited, in their order."""
         if self.state is not MailboxState.ACTIVATING:
             raise self._illegal("close")
-        self.state = MailboxState.CLOSED
+        self.state, self.holder = MailboxState.CLOSED, None
         calls = list(self._waiting)
         self._waiting.clear()
         self._bytes = 0

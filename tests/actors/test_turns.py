@@ -4,6 +4,7 @@ import asyncio
 import copy
 import dataclasses
 import json
+import time
 from collections import Counter, defaultdict, deque
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
@@ -268,6 +269,73 @@ async def test_nor_is_it_made_again_if_its_receiver_has_no_state(bank):
     await bank.run(subscribe)
     await asyncio.sleep(86_400)
     assert await bank.cents("shop") == [10]
+
+
+# ---------------------------------------------------------------- transactions in hooks
+
+
+@actor("Hooked")
+class Hooked(Account):
+    async def on_activate(self):
+        await self._hook("on_activate")
+
+    async def on_deactivate(self):
+        await self._hook("on_deactivate")
+
+    async def _hook(self, name):
+        if (script := self._scripts.pop(name, None)) is not None:
+            await script(self)
+
+
+async def after_hook(bank, hook, script):
+    """Let the hook run the script once. Return what its actor and bob have saved."""
+    bank.register(Hooked, scripts={hook: script})
+    hooked = bank.actor(Hooked, "shop")
+    with suppress(InvocationFailed):
+        await hooked.get()
+    (bob,) = await bank.cents("bob")
+    return (await hooked.get()).cents, bob
+
+
+@pytest.mark.parametrize("hook", ["on_activate", "on_deactivate"])
+@virtual_time
+async def test_the_transactions_of_a_hook_include_the_actors_state(bank, hook):
+    async def pay(me):
+        await me._pay("bob", 1)
+        await asyncio.gather(me._pay("closed", 100), me._pay("bob", 10), return_exceptions=True)
+        raise InvocationFailed.because("no")
+
+    assert await after_hook(bank, hook, pay) == (-11, 11)
+
+
+@pytest.mark.parametrize("hook", ["on_activate", "on_deactivate"])
+@virtual_time
+async def test_a_hook_that_fails_while_its_transaction_commits_leaves_no_lock(bank, hook, caplog):
+    async def pay(me):
+        async def both():
+            me.state.cents -= 1
+            await bank.actor(Account, "bob").add(1)
+            failed.set()
+
+        failed = asyncio.Event()
+        tasks.append(asyncio.create_task(me.context.transact(both)))
+        await failed.wait()
+        raise InvocationFailed.because("no")
+
+    tasks = []
+    assert await after_hook(bank, hook, pay) == (-1, 1)
+    await tasks[0]
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+@virtual_time
+async def test_an_older_transaction_waits_for_that_of_the_activation(bank):
+    async def pay(me):
+        await asyncio.to_thread(time.sleep, 0.002)  # the age of a transaction is in real milliseconds
+        await me._pay("bob", 1)
+
+    bank.register(Hooked, scripts={"on_activate": pay})
+    assert await bank.transact(bank.actor(Hooked, "shop").add, 0) == -1
 
 
 # ---------------------------------------------------------------- streams and read-only methods
