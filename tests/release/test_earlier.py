@@ -24,8 +24,6 @@ from releases.writing import CLIENTS, SESSIONS, Database
 
 #: The releases with durable actors, certificates, PostgreSQL and etcd.
 LATER = RELEASES[1:]
-#: Messages of f0ac31c that have other names or fields now.
-RENEWED = {"EndpointStats", "GetStatusResponse", "MethodStats", "RaftSample", "TransportStats"}
 
 
 def restored(backup):
@@ -139,8 +137,6 @@ def test_messages_of_a_release_mean_the_same(commit):
     assert len(examples) > 50
     for example in examples:
         package, _, name = example["message"].rpartition(".")
-        if commit == "f0ac31c" and name in RENEWED:
-            continue
         cls = getattr(importlib.import_module(f"orbit_proto.{package}"), name)
         assert to_json(decode(cls, bytes.fromhex(example["bytes"]))) == example["says"], name
         assert encode(from_json(cls, example["says"])).hex() == example["bytes"], name

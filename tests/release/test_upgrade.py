@@ -266,7 +266,7 @@ async def test_a_cluster_with_raft_of_the_first_release(code_of, cluster):
     old = code_of(RELEASES[0])
 
     async def start(name, code):
-        joins = {"ORBIT_RAFT_JOIN": "true"} if name == "n3" and code == old else {}
+        joins = {"ORBIT_RAFT_JOIN": "true"} if name == "n3" else {}
         await start_ledger(cluster, name, code, ORBIT_RAFT="true", ORBIT_DATA_DIR=name, **joins, **SHORT_LOG)
 
     async def restart(name, code, missed=3):
@@ -280,7 +280,10 @@ async def test_a_cluster_with_raft_of_the_first_release(code_of, cluster):
     cluster.start_clients(old, "releases.ledger")
     await cluster.progress(kinds=1)
 
+    newcomer = cluster.spawn("n4", NEW, "releases.ledger", ORBIT_GRPC_PORT="0", ORBIT_RAFT_JOIN=cluster.url("n1"))
     await restart("n3", NEW)
+    await cluster.logged("upgrade its cluster first", "n4")
+    newcomer.kill()
     await cluster.command(old, "raft", "transfer", "n3")
     await restart("n2", old, missed=30)  # so many that it gets the snapshot of the new node
     await restart("n2", NEW)
@@ -294,6 +297,7 @@ async def test_a_cluster_with_raft_of_the_first_release(code_of, cluster):
     await cluster.finish()
 
     await cluster.stop("n1")
-    too_late = cluster.spawn("late", old, "releases.ledger", ORBIT_NODE_ID="n1", ORBIT_RAFT="true", ORBIT_DATA_DIR="n1")
+    settings = {"ORBIT_NODE_ID": "n1", "ORBIT_GRPC_PORT": "0", "ORBIT_RAFT": "true", "ORBIT_DATA_DIR": "n1"}
+    too_late = cluster.spawn("late", old, "releases.ledger", **settings)
     assert await asyncio.to_thread(too_late.wait, PATIENCE) == 1
     assert "use a newer one" in cluster.log("late")
