@@ -209,7 +209,7 @@ def released(session: nox.Session) -> None:
 @nox.session
 def upgrade(session: nox.Session) -> None:
     """Upgrade real clusters of every release node by node under load, and roll nodes back. Needs git's history."""
-    session.install(".[testing]", *groups("test"))
+    session.install(".[testing]", *groups("test", "releases"))
     session.run("pytest", "-m", "upgrade", "tests/release/test_upgrade.py", *session.posargs)
 
 
