@@ -187,6 +187,8 @@ class Connection:
             raise ConfigurationError(f"state: cannot read the password: {error}") from error
         target, patience = (address.hostaddr and address.hostaddr[position]) or host, address.connect_timeout
         if target.startswith("/"):
+            if not hasattr(socket, "AF_UNIX"):  # Windows
+                raise ConfigurationError("state: this system has no Unix sockets: name the database's host")
             sock = self._socket = socket.socket(socket.AF_UNIX)
             sock.settimeout(patience or _CONNECT)
             sock.connect(f"{target}/.s.PGSQL.{port}")
