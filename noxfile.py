@@ -22,8 +22,10 @@ PROJECT = nox.project.load_toml("pyproject.toml")
 PYTHONS = nox.project.python_versions(PROJECT)
 PYPY_UNAVAILABLE = 3  # exit status of scripts/pypy.py when it finds no PyPy
 NO_TESTS = 5  # exit status of pytest when it collects none
-#: The markers of the sessions `tests` and `slow`. Each test without a session of its own belongs to one of them.
-QUICK, SLOW = (f"({kind}) and not crash and not upgrade" for kind in ("smoke or not slow", "slow and not smoke"))
+#: Markers with a session of their own.
+OWN = "crash or released or upgrade"
+#: The markers of the sessions `tests` and `slow`. Each test without a marker in OWN belongs to one of them.
+QUICK, SLOW = (f"({kind}) and not ({OWN})" for kind in ("smoke or not slow", "slow and not smoke"))
 RELEASED = ("tests/release/test_surface.py", "tests/compat")
 NOT_RELEASED = [f"--ignore={name}" for name in RELEASED]
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
@@ -204,6 +206,7 @@ def released(session: nox.Session) -> None:
     """Check that the programs of every release still work, and that every new public name has a page."""
     session.install(".[testing,generate]", *groups("test", "peers"))
     session.run("pytest", *RELEASED, *session.posargs)
+    session.run("pytest", "-n", "2", "-m", "released", "tests/docs/test_pages.py")
 
 
 @nox.session

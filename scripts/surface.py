@@ -5,7 +5,7 @@
 
 A record in tests/release/surface/ has one fact a line: `KIND SUBJECT`, or `KIND SUBJECT: DETAIL`. It leaves out what
 other records have. The check tries each fact on the package. exceptions.toml beside the records says which facts do not
-hold, and why. Behaviour is the subject of tests/compat.
+hold, and why. `record` also keeps the programs of the docs, in tests/release/programs/.
 """
 
 from __future__ import annotations
@@ -385,10 +385,14 @@ def undescribed(facts: set[Fact], released: set[Fact], pages: list[str]) -> list
     return sorted(missing)
 
 
-def read_pages(root: Path) -> list[str]:
+def page_files(root: Path) -> list[Path]:
     """Return the pages for users."""
     files = [root / "README.md", *(root / "docs").rglob("*.md")]
-    return [file.read_text(encoding="utf-8") for file in files if "contributing" not in file.relative_to(root).parts]
+    return [file for file in files if "contributing" not in file.relative_to(root).parts]
+
+
+def read_pages(root: Path) -> list[str]:
+    return [file.read_text(encoding="utf-8") for file in page_files(root)]
 
 
 def read_records(folder: Path) -> set[Fact]:
@@ -412,6 +416,19 @@ def check(folder: Path, pages: list[str]) -> list[str]:
     ]
 
 
+def keep_programs(root: Path, folder: Path) -> None:
+    """Copy the blocks of each page that has a program, for tests/docs, except those that need the source."""
+    for page in page_files(root):
+        parts = re.findall(
+            r"^```.*?^```$|^<!-- [^\n]* -->$", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL
+        )
+        if any(part.startswith("```python") for part in parts):
+            kept = (part for part in parts if not re.search(r"^```text$|pip install|\./scripts/", part, re.MULTILINE))
+            folder.mkdir(parents=True, exist_ok=True)
+            name = "-".join(page.relative_to(root).parts).removeprefix("docs-")
+            (folder / name).write_text("\n\n".join(kept) + "\n", encoding="utf-8")
+
+
 def main(arguments: list[str]) -> int:
     match arguments:
         case ["check"]:
@@ -421,6 +438,7 @@ def main(arguments: list[str]) -> int:
         case ["record", name] if not (file := RECORDS / f"{name}.txt").exists():
             new = offered(read_pages(Path.cwd())) - read_records(RECORDS)
             file.write_text("".join(f"{fact}\n" for fact in sorted(new)), encoding="utf-8")
+            keep_programs(Path.cwd(), RECORDS.parent / "programs" / name)
             print(f"{file}: {len(new)} new facts")
             return 0
         case ["record", name]:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import count
 from typing import Any, Protocol
 
-from orbit_lite._compat import warn
+from orbit_lite._compat import warn, warn_about
 from orbit_lite._compat.results import give_values
 from orbit_lite.actors import ActorConfig, ActorRegistry, ActorSystem, parse_arguments, render_arguments
 from orbit_lite.actors.arguments import render_json
@@ -126,3 +127,10 @@ def actor(access: Any, addressable_type: str | None, key: object) -> Any:
         raise TypeError("actor() needs an actor's class, or the name of its type")
     warn("actor(addressable_type=)", "pass the type by position")
     return access.actor(addressable_type, key)
+
+
+def ignore_annotation(function: object, name: str, problem: str) -> None:
+    """Report an annotation that is ignored, as all used to be. The log has it, too, since Python hides the warning."""
+    advice = f"{problem}. Until you correct it, values pass as plain JSON"
+    warn_about(function, f"The unusable annotation of {name!r}", advice)
+    logging.getLogger("orbit_lite.actors").warning("the annotation of %r is ignored: %s", name, advice)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Any
 
 from orbit_lite._compat.reports import calls_of
@@ -33,6 +34,10 @@ async def with_old_fields(document: Any, cluster: Any) -> Any:
         calls = [method for method in calls_of(status.samples) if "/" not in method.method]
         node |= {"actors": status.active_actors, "served": sum(method.calls for method in calls)}
         node["errors"] = sum(method.errors for method in calls)
+        if busiest := max(calls, key=attrgetter("calls"), default=None):
+            node["latency_ms"] = {
+                name: round(getattr(busiest, name) * 1000, 3) for name in ("p50", "p90", "p99", "max")
+            }
         books: dict[str, object] = {
             "applied": raft.applied,
             "total": None,

@@ -6,9 +6,10 @@ import dis
 import inspect
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from types import FunctionType
+from types import FunctionType, SimpleNamespace
 from typing import Any, TypeVar, get_args, get_type_hints
 
+from orbit_lite import _compat
 from orbit_lite.actors.forms import Form, form_of
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, SerializationError, Status, quote
 from orbit_lite.model import Json
@@ -89,33 +90,40 @@ class Method:
         gives_many, is_read_only = inspect.isasyncgenfunction(function), hasattr(function, _READ_ONLY)
         return cls(owner, name, function, shown, least, most, gives_many, is_read_only, _may_wait(function))
 
-    def typed(self) -> Method:
+    def typed(self, *, is_lenient: bool = False) -> Method:
         """Return the method with the forms that its annotations ask for.
 
         Raises ConfigurationError for an annotation with an undefined name, or whose values JSON cannot carry.
+        is_lenient: such an annotation warns instead, and lets all JSON values pass.
         """
-        what = f"actor {self.owner}: {self.name}"
-        try:
-            # Json is a recursive alias: its name must resolve in every module.
-            hints = get_type_hints(self.function, {"Json": Any}, inspect.unwrap(self.function).__globals__)
-        except NameError as error:
-            problem = f"{what}: {error}; its annotations must exist at run time, at the top level of the module"
-            raise ConfigurationError(problem) from error
         parameters = list(inspect.signature(self.function).parameters.values())[1:]
-        returned = hints.get("return", Any)
-        if self.gives_many:
-            returned = (*get_args(returned), Any)[0]
-        try:
-            takes = [
-                (parameter.name, form_of(hints.get(parameter.name, Any)))
-                for parameter in parameters
-                if parameter.kind not in (inspect.Parameter.KEYWORD_ONLY, inspect.Parameter.VAR_KEYWORD)
-            ]
-            result = form_of(returned)
-        except ConfigurationError as error:
-            raise ConfigurationError(f"{what}: {error.message}") from error
+        takes = [
+            (parameter.name, self._form_of(parameter.name, is_lenient))
+            for parameter in parameters
+            if parameter.kind not in (inspect.Parameter.KEYWORD_ONLY, inspect.Parameter.VAR_KEYWORD)
+        ]
+        result = self._form_of("return", is_lenient)
         is_plain = result is None or result.plain is not None
         return replace(self, takes=tuple(takes), result=None if is_plain else result, fitting=set())
+
+    def _form_of(self, name: str, is_lenient: bool) -> Form | None:
+        """Return the form for the annotation of a parameter, or of "return"."""
+        function = inspect.unwrap(self.function)
+        try:
+            annotation = {name: inspect.get_annotations(self.function).get(name, Any)}
+            one = SimpleNamespace(__annotations__=annotation, __type_params__=getattr(function, "__type_params__", ()))
+            # Json is a recursive alias: its name must resolve in every module.
+            hint = get_type_hints(one, {"Json": Any}, function.__globals__)[name]
+            return form_of((*get_args(hint), Any)[0] if name == "return" and self.gives_many else hint)
+        except (NameError, AttributeError, TypeError, SyntaxError) as error:
+            problem = f"{error}; its annotations must exist at run time, at the top level of the module"
+        except ConfigurationError as error:
+            problem = error.message
+        problem = f"actor {self.owner}: {self.name}: {problem}"
+        if not is_lenient:
+            raise ConfigurationError(problem)
+        _compat.load("actors").ignore_annotation(function, name, problem)
+        return None
 
     def refuse_form(self) -> InvocationFailed:
         """Return the error for a call that used `invoke` instead of `stream`, or the other way round."""

@@ -75,7 +75,7 @@ class ActorType:
         except TypeError as error:
             hint = f"say what its instances need: register({self.cls.__name__}, name=value)"
             raise ConfigurationError(f"actor {self.name}: {error}; {hint}") from error
-        methods = {name: method.typed() for name, method in self.methods.items()}
+        methods = {name: method.typed(is_lenient=True) for name, method in self.methods.items()}
         make = partial(self.cls, **given) if given else self.cls
         if (state := state_type(self.cls, self.upgrades, given)) is None:
             return replace(self, methods=methods, make=make)

@@ -1,6 +1,7 @@
 """Actors, their systems and their streams, as f0ac31c had them."""
 
 import asyncio
+import datetime
 
 import pytest
 
@@ -58,6 +59,19 @@ async def test_calls_may_have_no_time_limit(deprecated):
     async with OrbitNode(port=0, actor_system=config, actors=[Patient]) as node, OrbitClient(node.url) as client:
         assert await client.actor("Patient", "a").invoke("add", 1) == {"count": 1}
         assert await node.actor("Patient", "a").invoke("add", 1) == {"count": 2}
+
+
+async def test_an_annotation_that_cannot_be_used_lets_json_pass_and_the_others_still_count(deprecated, caplog):
+    @actor("Loose")
+    class Loose:
+        async def put(self, row: "OnlyForTypeCheckers", number: complex, day: datetime.date):  # noqa: F821
+            return [row, number, day.year]
+
+    with deprecated("name 'OnlyForTypeCheckers' is not defined", "annotation of 'number'"):
+        node = OrbitNode(port=0, actors=[Loose])
+    assert "the annotation of 'row' is ignored: actor Loose: put" in caplog.text
+    async with node:
+        assert await node.actor("Loose", "a").invoke("put", {"a": 1}, 2, "2026-01-31") == [{"a": 1}, 2, 2026]
 
 
 class Hosts:

@@ -191,3 +191,4 @@ def test_the_demo_has_its_old_options_and_fields(tmp_path, capsys):
     ].items()
     assert (document["conserved"], document["durable"], document["succession"]) == (True, True, None)
     assert (document["nodes"][0]["actors"], document["replicas"][0]["node"]) == (3, "node-1")
+    assert document["nodes"][0]["latency_ms"]["p50"] > 0

@@ -34,6 +34,7 @@ import re
 import subprocess
 import sys
 import textwrap
+import warnings
 from collections.abc import Iterator
 from importlib.util import find_spec
 from pathlib import Path
@@ -48,6 +49,8 @@ from orbit_lite.cli.main import cli
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+#: The blocks from the pages of each release.
+RELEASED = sorted((ROOT / "tests/release/programs").glob("*/*.md"))
 
 #: What is left out where a library is missing, as on PyPy.
 NEEDS = {
@@ -72,6 +75,18 @@ _EVENT = re.compile(
     ids=lambda page: str(page.relative_to(ROOT)),
 )
 def test_a_page_can_be_followed(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
+    follow(page, reader, request)
+
+
+@pytest.mark.released
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("page", RELEASED, ids=lambda page: f"{page.parent.name}/{page.name}")
+def test_the_programs_of_a_release_still_run(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
+    warnings.filterwarnings("ignore", ".* is deprecated: ", DeprecationWarning)
+    follow(page, reader, request)
+
+
+def follow(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
     text = page.read_text(encoding="utf-8")
     for part in sorted((*_BLOCK.finditer(text), *_EVENT.finditer(text)), key=re.Match.start):
         if part.re is _EVENT:

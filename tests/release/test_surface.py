@@ -125,3 +125,16 @@ def test_the_check_fails_for_a_broken_fact_and_for_an_exception_that_is_not_need
         "name orbit_lite.Channel\n  holds. Take it out of exceptions.toml.",
     ]
     assert surface.main(["check"]) == 1
+
+
+def test_a_record_has_what_is_new_and_the_programs_of_the_pages_and_never_changes(monkeypatch, tmp_path):
+    records = tmp_path / "surface"
+    records.mkdir()
+    (records / "1.txt").write_text("name orbit_lite.Old\n")
+    (tmp_path / "README.md").write_text("Words.\n\n```sh\npip install .\n```\n\n```python\nprint(1)\n```\n")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(surface, "RECORDS", records)
+    monkeypatch.setattr(surface, "offered", lambda pages: {Fact("name", "orbit_lite.Old"), Fact("setting", "a", "off")})
+    assert [surface.main(["record", "2"]) for _ in range(2)] == [0, 2]
+    assert (records / "2.txt").read_text() == "setting a: off\n"
+    assert (tmp_path / "programs/2/README.md").read_text() == "```python\nprint(1)\n```\n"
