@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict, deque
+from collections.abc import Callable
+from copy import deepcopy
 from functools import cache
 from typing import Any, NoReturn
 
 from orbit_lite.errors import CommitRefused
 
-__all__ = ["freeze", "refuse_change"]
+__all__ = ["freeze", "refuse_change", "thaw"]
 
 _CONTAINERS = (list, dict, set, deque, bytearray)
 #: The methods by which they change.
@@ -37,16 +39,40 @@ def freeze(value: Any) -> Any:
         return tuple.__new__(cls, map(freeze, value))
     if isinstance(value, _CONTAINERS):
         return _freeze_container(value)
-    if not any(hasattr(cls, mark) for mark in ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_validator__")):
-        return value
-    slots = [name for base in cls.__mro__ for name in vars(base).get("__slots__", ()) if not name.startswith("__")]
+    if _has_fields(cls):
+        _convert_fields(value, freeze)
+        object.__setattr__(value, "__class__", _frozen_class(cls))
+    return value
+
+
+def thaw(value: Any) -> Any:
+    """Replace the frozen parts of a value by ordinary copies, and return it. All its mutable parts stay the same."""
+    cls: Any = type(value)
+    if value.__class__ is not cls:
+        return deepcopy(value)
+    if isinstance(value, tuple):
+        return tuple.__new__(cls, map(thaw, value))
+    if isinstance(value, list | deque | dict):
+        for key, item in list(value.items() if isinstance(value, dict) else enumerate(value)):
+            if (thawed := thaw(item)) is not item:
+                value[key] = thawed
+    elif _has_fields(cls):
+        _convert_fields(value, thaw)
+    return value
+
+
+def _has_fields(cls: type) -> bool:
+    return any(hasattr(cls, mark) for mark in ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_validator__"))
+
+
+def _convert_fields(value: Any, convert: Callable[[Any], Any]) -> None:
+    bases = type(value).__mro__
+    slots = [name for base in bases for name in vars(base).get("__slots__", ()) if not name.startswith("__")]
     for name in (*getattr(value, "__dict__", ()), *slots):
         try:
-            object.__setattr__(value, name, freeze(object.__getattribute__(value, name)))
+            object.__setattr__(value, name, convert(object.__getattribute__(value, name)))
         except AttributeError:
             continue  # an empty slot
-    object.__setattr__(value, "__class__", _frozen_class(cls))
-    return value
 
 
 def _freeze_container(value: Any) -> Any:

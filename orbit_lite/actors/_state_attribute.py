@@ -78,5 +78,8 @@ class StateAttribute:
 
 
 def _turns_of(instance: Any) -> Turns | None:
-    recorder = getattr(getattr(instance, "context", None), "recorder", None)
+    try:
+        recorder = object.__getattribute__(instance, "context").recorder  # its `__getattr__` may ask for the state
+    except AttributeError:
+        return None
     return recorder if isinstance(recorder, Turns) else None

@@ -238,6 +238,8 @@ class Turns:
         self._is_touched, self.is_shared = False, self.enlistment is not None
         if not self.is_alive():
             return
+        if self._frozen is not None:
+            self.state.thaw()
         try:
             state = self.state.written()
         except OrbitError as error:

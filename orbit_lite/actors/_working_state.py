@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, NamedTuple, Protocol
 
+from orbit_lite.actors._frozen import thaw
 from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.durable import DurableLife
 from orbit_lite.actors.held import held_state
@@ -106,6 +108,12 @@ class WorkingState:
             return self._type.dump(state)
         except OrbitError:
             return None
+
+    def thaw(self) -> None:
+        """Replace the parts of frozen copies that a task has put into the state."""
+        with suppress(RecursionError):  # `written` refuses a state that contains itself
+            if (state := self.value) is not (thawed := thaw(state)):
+                self._attribute.set(self._cell.instance, thawed)
 
     def saved_copy(self) -> Any:
         """Return the last committed state as an object that belongs to nobody."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, TransactionAborted, actor, read_only
-from orbit_lite.actors._frozen import freeze
+from orbit_lite.actors._frozen import freeze, thaw
 from orbit_lite.actors.held import PREPARE
 from orbit_lite.errors import CommitRefused
 from orbit_lite.testing import MemoryNode, virtual_time
@@ -56,6 +56,9 @@ class Account:
             raise InvocationFailed.because("the account is closed")
         self.state.cents += cents
         return self.state.cents
+
+    async def put(self, state: Balance) -> None:
+        self.state = state
 
     @read_only
     async def get(self) -> Balance:
@@ -491,6 +494,52 @@ async def test_a_task_that_cannot_save_reads_the_saved_state_and_is_refused_at_i
     assert await bank.cents("alice") == [5]
 
 
+@pytest.mark.parametrize("whole", [True, False])
+@virtual_time
+async def test_a_task_may_send_and_later_save_what_it_has_read_of_the_saved_state(bank, whole):
+    async def note(me):
+        me.state.notes.append("x")
+
+    async def work(me):
+        seen = me.state
+        await me.context.actor(Account, "bob").put(seen)
+        await asyncio.sleep(5)
+        if whole:
+            me.state = seen
+        else:
+            me.state = Balance(0, seen.notes)
+
+    await bank.run(note)
+    task = await bank.leave(work)
+    with suppress(InvocationFailed):
+        await bank.run(fail)
+    await bank.run(note)
+    await task
+    await bank.run(note)
+    assert await bank.actor(Account, "bob").get() == Balance(0, ["x"])
+    assert await bank.alice.get() == Balance(0, ["x", "x"])
+
+
+@actor("Facade")
+class Facade:
+    state: Balance
+
+    def __init__(self):
+        self.state = Balance(7)
+
+    def __getattr__(self, name):
+        return getattr(self.state, name)
+
+    async def get(self) -> int:
+        return self.cents
+
+
+@virtual_time
+async def test_a_class_may_look_up_its_missing_attributes_in_its_state(bank):
+    bank.register(Facade)
+    assert [await bank.actor(Facade, key).get() for key in "ab"] == [7, 7]
+
+
 @virtual_time
 async def test_the_tasks_of_a_method_that_raised_change_nothing(bank):
     tasks = []
@@ -586,10 +635,12 @@ def test_a_frozen_copy_reads_like_the_state_and_only_its_copies_change(change):
     assert (frozen.recent.maxlen, frozen.counts["b"], json.dumps(frozen.by_name)) == (2, 0, '{"a": [1]}')
     assert dataclasses.asdict(frozen.rows[0]) == {"cents": 1, "notes": []}
     assert dataclasses.replace(frozen.rows[0], cents=2) == Balance(2)
-    thawed, expected = copy.deepcopy(frozen), shelf()
-    change(thawed)
-    change(expected)
-    assert thawed == expected
+    change(expected := shelf())
+    holder = dataclasses.replace(frozen, rows=(*frozen.rows,), by_name={**frozen.by_name})
+    assert thaw([holder])[0] is holder
+    for thawed in (copy.deepcopy(frozen), holder):
+        change(thawed)
+        assert thawed == expected
 
 
 @pytest.mark.parametrize("kind", ["reads", "errors", "transaction"])

@@ -33,7 +33,7 @@ def of_class(annotation: Any, cls: type, parts: Sequence[tuple[Field, Converter]
     has_room = any("__dict__" in vars(base) for base in cls.__mro__)
 
     def dump(value: Any, run: Run) -> Any:
-        if type(value) is not cls:
+        if type(value) is not cls and (run.use is STATE or value.__class__ is not cls):  # frozen copies may travel
             raise misfit(annotation, value)
         written = {}
         try:

@@ -45,7 +45,7 @@ def refers_to(annotation: Any, cls: Any) -> bool:
 def _is_instance(value: object, cls: Any) -> bool:
     """Return whether the value is of this model, perhaps with other type arguments, and of no subclass."""
     one, other = (
-        getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind for kind in (type(value), cls)
+        getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind for kind in (value.__class__, cls)
     )
     return one is other
 
