@@ -89,7 +89,7 @@ def members(cls: type, without: Iterable[type] = ()) -> set[str]:
         found |= {*vars(base), *inspect.get_annotations(base)}
         if inspect.isfunction(init := inspect.unwrap(vars(base).get("__init__", len))):
             for load, store in pairwise(step for step in dis.get_instructions(init) if step.opname != "EXTENDED_ARG"):
-                owner = load.argval[-1] if "LOAD_FAST_" in load.opname and type(load.argval) is tuple else load.argval
+                owner = load.argval[-1] if "LOAD_FAST" in load.opname and type(load.argval) is tuple else load.argval
                 if store.opname == "STORE_ATTR" and owner == "self":
                     found.add(store.argval)
     if issubclass(cls, enum.Enum):
