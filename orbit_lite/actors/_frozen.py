@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict, deque
 from collections.abc import Callable
 from copy import deepcopy
 from functools import cache
 from typing import Any, NoReturn
 
+from orbit_lite.actors.calls import current_call
 from orbit_lite.errors import CommitRefused
 
 __all__ = ["freeze", "refuse_change", "thaw"]
+
+_log = logging.getLogger("orbit_lite.actors")
 
 _CONTAINERS = (list, dict, set, deque, bytearray)
 #: The methods by which they change.
@@ -23,7 +27,8 @@ _CHANGING = (
 
 
 def refuse_change(*_: object, **__: object) -> NoReturn:
-    """Raise the error for a change that cannot be saved."""
+    """Raise the error for a change that cannot be saved. Log it, too: it may end a task that nobody awaits."""
+    _log.warning("a task of %s gets CommitRefused: it cannot change the actor now", current_call.get() or "a method")
     raise CommitRefused(
         "this task cannot change the actor now: its method or transaction has failed or only reads, another call or a "
         "transaction has the state, or the actor was deactivated. Await the task in its method, or let it call the "

@@ -494,6 +494,15 @@ async def test_a_task_that_cannot_save_reads_the_saved_state_and_is_refused_at_i
     assert await bank.cents("alice") == [5]
 
 
+@virtual_time
+async def test_a_refusal_is_logged_since_nobody_may_await_the_task(bank, caplog):
+    task = await bank.leave(add_ten)
+    with suppress(InvocationFailed):
+        await bank.run(fail)
+    assert isinstance(task.exception(), CommitRefused)
+    assert "a task of Account:alice.run" in caplog.text
+
+
 @pytest.mark.parametrize("whole", [True, False])
 @virtual_time
 async def test_a_task_may_send_and_later_save_what_it_has_read_of_the_saved_state(bank, whole):
