@@ -43,7 +43,7 @@ def test_what_is_optional_may_be_none() -> None:
         ({"connect_timeout": None}, "connect_timeout=None"),
         ({"request_timeout": float("nan")}, "request_timeout=nan"),
         ({"request_timeout": float("inf")}, "request_timeout=inf"),
-        ({"request_timeout": "30 seconds"}, "request_timeout='30 seconds'"),
+        ({"request_timeout": "30 miles"}, "request_timeout='30 miles'"),
         ({"keep_alive_interval": 9.9}, "keep_alive_interval=9.9: must be from 10 to "),
         ({"keep_alive_timeout": 0.0}, "keep_alive_timeout=0.0"),
         ({"max_message_size": 0}, "max_message_size=0"),
