@@ -13,9 +13,10 @@ import inspect
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Mapping
+from importlib.machinery import ModuleSpec
 from inspect import Parameter, Signature
 from operator import attrgetter
-from types import FrameType
+from types import FrameType, ModuleType
 from typing import Any, TypeVar
 
 from orbit_lite._compat import table
@@ -67,6 +68,8 @@ def restore(name: str) -> None:
     if names := table.NAMES.get(package):
         vars(module)["__all__"] += names
         vars(module)["__getattr__"] = functools.partial(_old_name, name, names)
+    for old in table.MODULES.get(package, "").split():
+        _MODULES.add(f"{name}.{old}")
     for owner, member, path, place in entries(table.MOVED):
         setattr(owner, member, _moved(path, place))
     for owner, member, path, advice in entries(table.PROPERTIES):
@@ -84,6 +87,46 @@ def _old_name(module: str, names: Mapping[str, str], name: str) -> object:
     if name in sys._getframe(1).f_code.co_names:  # `import *` and tools ask for all names, and need not use this one
         warn(f"{module}.{name}", names[name])
     return getattr(load(module.rpartition(".")[2]), name)
+
+
+class _Modules:
+    """Lets old module paths give the names of their packages. Python asks it only for modules that have no file."""
+
+    def __init__(self) -> None:
+        self._gone: set[str] = set()
+
+    def add(self, path: str) -> None:
+        if path in sys.modules:
+            self._forward(sys.modules[path])
+            return
+        self._gone.add(path)
+        if self not in sys.meta_path:
+            sys.meta_path.append(self)
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        return ModuleSpec(name, self) if name in self._gone else None  # type: ignore[arg-type]  # a Loader by its methods
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        vars(module)["__all__"] = sys.modules[module.__name__.rpartition(".")[0]].__all__
+        self._forward(module)
+
+    def _forward(self, module: ModuleType) -> None:
+        package = sys.modules[module.__name__.rpartition(".")[0]]
+
+        def find(name: str) -> object:
+            if name not in package.__all__:
+                raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+            if name in sys._getframe(1).f_code.co_names:
+                warn(f"{module.__name__}.{name}", f"import it from {package.__name__}")
+            return getattr(package, name)
+
+        vars(module)["__getattr__"] = find
+
+
+_MODULES = _Modules()
 
 
 def _moved(old: str, place: str) -> property:

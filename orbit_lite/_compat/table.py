@@ -32,9 +32,25 @@ NAMES = {
     "storage": {"write_backup": "use begin_backup(store, out)()"},
 }
 
+#: Modules that used to have some of their package's names, and are gone or no longer have them.
+MODULES = {
+    "actors": "config placement ports",
+    "directory": "cache machine membership replicated static",
+    "http2": "config sending",
+    "node": "client config drain",
+    "raft": "config core errors membership messages progress status",
+    "rpc": "blocking channel client config deadline details errors failures metadata pool pool_endpoint pooled_channel "
+    "retry server serving status workers",
+    "services": "admin admin_reports connection peers raft raft_admin raft_transport sender stream stream_config "
+    "transactions",
+    "simulation": "config",
+    "storage": "backup",
+}
+
 #: Attributes, and where their values are now.
 MOVED = {
     "node": {"NodeConfig.actors": "actor_system"},
+    "pool": {"ConnectionPool.metadata": "credentials.metadata"},
     "raft": {
         "RaftConsensus.entries_written": "metrics.entries_written",
         "RaftConsensus.write_seconds": "metrics.wal_fsync.total",
@@ -47,7 +63,6 @@ MOVED = {
         "Channel.peer_name": "endpoint.url",
         "Channel.request_headers": "target.request_headers",
         "Channel.wait_for_ready": "target.wait_for_ready",
-        "ConnectionPool.metadata": "credentials.metadata",
         # A server's guard used to get the path as `call.method`.
         **{
             f"Method.{name}": f"path.{name}"
@@ -189,6 +204,7 @@ CALLS: dict[str, dict[str, tuple[str, IsOld]]] = {
             lambda given, named: type(_argument(given, named, 1, "part")) is not str,
         ),
     },
+    "pool": {"ConnectionPool.__init__": ("connection_pool", _names("channel_factory"))},
     "raft": {
         "RaftConsensus.__init__": ("raft_consensus", _is_old_consensus),
         "RaftConsensus.remember_peer": ("remember_peer", _names("store_id")),
@@ -196,7 +212,6 @@ CALLS: dict[str, dict[str, tuple[str, IsOld]]] = {
         "RaftMetrics.__init__": ("raft_metrics", lambda given, _: len(given) > 5 and not isinstance(given[5], int)),
     },
     "rpc": {
-        "ConnectionPool.__init__": ("connection_pool", _names("channel_factory")),
         "Method.__eq__": ("method_equals", lambda given, _: isinstance(given[1], str)),
     },
     "services": {

@@ -1,11 +1,15 @@
 """Old forms cost a program nothing unless it uses them, and each has a test."""
 
+import importlib
 import re
 import subprocess
 import sys
 import tomllib
 from pathlib import Path
 
+import pytest
+
+import orbit_lite.rpc
 from orbit_lite._compat import table
 
 HERE = Path(__file__).parent
@@ -38,6 +42,15 @@ def test_a_new_program_gets_no_warning_and_loads_no_old_code(tmp_path):
     assert (outcome.stdout, outcome.stderr) == ("orbit_lite._compat orbit_lite._compat.table\n", "")
 
 
+def test_restoring_old_forms_imports_nothing():
+    program = (
+        "import sys; from orbit_lite import _compat; restore = _compat.restore\n"
+        "def watched(name): before = set(sys.modules); restore(name); assert set(sys.modules) == before, name\n"
+        "_compat.restore = watched; import orbit_lite.node, orbit_lite.testing.simulation"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
 def test_an_old_program_gets_one_warning_with_its_line_and_the_new_way(tmp_path):
     (tmp_path / "old.py").write_text("import sys\nfrom orbit_lite.raft import Sample\n")
     outcome = subprocess.run([sys.executable, "-W", "always", "old.py"], cwd=tmp_path, capture_output=True, text=True)
@@ -45,6 +58,24 @@ def test_an_old_program_gets_one_warning_with_its_line_and_the_new_way(tmp_path)
         f"{tmp_path / 'old.py'}:2: DeprecationWarning: orbit_lite.raft.Sample is deprecated: import it from "
         "orbit_lite.telemetry"
     ]
+
+
+def test_modules_that_have_moved_give_the_names_of_their_package(deprecated):
+    with deprecated("orbit_lite.rpc.retry.RetryPolicy is deprecated: import it from orbit_lite.rpc"):
+        from orbit_lite.directory.static import StaticNodeResolver
+        from orbit_lite.node.client import OrbitClient
+        from orbit_lite.rpc.retry import RetryPolicy
+    assert (OrbitClient, RetryPolicy) == (orbit_lite.OrbitClient, orbit_lite.rpc.RetryPolicy)
+    assert StaticNodeResolver({}).hosts_of("Any") == ()
+    for package, names in table.MODULES.items():
+        path = f"orbit_lite.{'testing.' * (package == 'simulation')}{package}"
+        offered = importlib.import_module(path).__all__
+        for module in (importlib.import_module(f"{path}.{name}") for name in names.split()):
+            assert all(hasattr(module, name) for name in offered)
+    with pytest.raises(ImportError):
+        from orbit_lite.rpc.retry import Nonsense  # noqa: F401
+    with pytest.raises(ModuleNotFoundError):
+        importlib.import_module("orbit_lite.rpc.nonsense")
 
 
 def test_each_old_name_is_in_a_test():

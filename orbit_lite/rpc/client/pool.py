@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Protocol, Self, TypeVar, cast
 from weakref import WeakSet
 
+from orbit_lite import _compat
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc.client.channel import Channel
@@ -321,3 +322,6 @@ class ConnectionPool:
             f"<ConnectionPool {state}{len(stats.endpoints)} endpoints, {stats.total_connections} connections, "
             f"{stats.total_requests} requests, {stats.total_errors} errors>"
         )
+
+
+_compat.restore(__name__)
