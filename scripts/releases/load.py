@@ -19,7 +19,7 @@ async def repeat(*steps: Callable[[int], Awaitable[None]]) -> None:
         for number in count(1):
             await step(number)
             print(step.__name__, flush=True)
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.1)
             if closed.done():
                 return
 

@@ -61,9 +61,12 @@ class Database:
 
 async def keep_books(node: Any) -> None:
     from releases.bank import Account, transfer  # noqa: PLC0415  # release f0ac31c cannot import it
+    from releases.kinds import Collector  # noqa: PLC0415
 
     node.register(Account)
+    node.register(Collector)
     await node.start()
+    await node.actor(Collector, "all").collect()
     await node.actor(Account, "alice").book(Decimal("100.50"))
     await node.transact(transfer, node, "alice", "bob", Decimal("40.25"), id="rent")
     await node.actor(Account, "alice").promise("carol", "7", 3600.0)

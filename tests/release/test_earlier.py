@@ -20,6 +20,7 @@ from orbit_lite.storage import import_snapshot
 from record_version import SCHEMA
 from releases import EARLIER, RELEASES, bank, ledger
 from releases.bank import DAY, Account, Book
+from releases.kinds import Collector, example
 from releases.writing import CLIENTS, SESSIONS, Database
 
 #: The releases with durable actors, certificates, PostgreSQL and etcd.
@@ -75,10 +76,11 @@ async def check_accounts(caller):
         await asyncio.sleep(0.02)
     assert await account("carol").book(Decimal(1)) == 8
     assert await account("bob").promises() == 1
+    assert repr(await caller.actor(Collector, "all").show()) == repr(example())  # which also tells 1 from 1.0
 
 
 def bank_node(folder, **settings):
-    node = OrbitNode(node_id="one", port=0, data_dir=folder, actors=[Account], **settings)
+    node = OrbitNode(node_id="one", port=0, data_dir=folder, actors=[Account, Collector], **settings)
     node.two_phase.add("database", Database())
     return node
 
@@ -109,7 +111,7 @@ async def test_actors_go_on_from_the_backup_and_the_keys_of_a_release(commit, fi
 async def test_actors_go_on_in_the_postgresql_schema_of_a_release(commit, postgres):
     schema = f"test_{uuid.uuid4().hex}"
     postgres.sql((EARLIER / commit / "postgres.sql").read_text(encoding="utf-8").replace(SCHEMA, schema))
-    async with OrbitNode(port=0, state=f"{postgres.url}?schema={schema}", actors=[Account]) as node:
+    async with OrbitNode(port=0, state=f"{postgres.url}?schema={schema}", actors=[Account, Collector]) as node:
         await check_accounts(node)
 
 
