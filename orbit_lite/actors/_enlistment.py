@@ -117,13 +117,15 @@ class Enlistment:
         # Changes are attributed to the side that used the state last: inside the transaction, or the rest of the turn.
         self._is_inside = True
         self._seen: Savepoint | None = self._before
-        self._changed_inside = self._changed_outside = False
+        self._changed_inside = self._used_outside = False
         run.enlist(self, self._cell.lock_for(run.attempt))
         self._turns.enlistment = self
         self._turns.wake()
 
     def note_access(self, *, is_inside: bool) -> None:
         """Note that code inside or outside the transaction is about to use the state."""
+        if not self._is_running:  # `transact` has raised, and the log has not decided yet
+            self._used_outside = True
         if is_inside is not self._is_inside:
             self._attribute_changes()
             self._is_inside = is_inside
@@ -132,7 +134,7 @@ class Enlistment:
         seen, self._seen = self._seen, self._state.try_savepoint()
         if self._seen is None or self._seen != seen:
             self._changed_inside |= self._is_inside
-            self._changed_outside |= not self._is_inside
+            self._used_outside |= not self._is_inside
 
     def before_call(self, reference: AddressableReference) -> None:
         """See Enlisted."""
@@ -142,6 +144,8 @@ class Enlistment:
 
     def written(self, *, is_commit: bool) -> Held:
         """See Enlisted."""
+        if not self._is_locked:  # else no rollback would take back what the actor proposes
+            raise TransactionAborted("the actor that began the transaction lost its lock", retryable=True)
         held = self._cell.propose(self.turn, is_commit=is_commit)
         self._counts = is_commit or self._turns.life.has_changed
         self._is_proposed = True
@@ -172,9 +176,9 @@ class Enlistment:
             self._attribute_changes()
             if self._changed_inside:
                 self._state.return_to(self._before)
-                if self._changed_outside:
+                if self._used_outside:
                     self.turn.flaw = (
-                        "one of its tasks changed the state while another one ran a transaction that was rolled back: "
+                        "it used the state beside a transaction of its own that was rolled back: "
                         "await the transaction first"
                     )
         turns.enlistment = None

@@ -155,6 +155,8 @@ class Turns:
         """End a turn. If it has failed, so has the transaction that a task of it still runs."""
         self.running.remove(turn)
         turn.instance, turn.has_failed, turn.aborted = None, has_failed, ()
+        if turn.scope is not None and turn.call.transaction is not None:  # now, since its reply may have to wait
+            turn.scope.end_method(has_returned=not has_failed)
         if self.enlistment is not None and self.enlistment.turn is turn:
             self.enlistment.abort()
         if self._waiting is not None:

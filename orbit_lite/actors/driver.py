@@ -557,6 +557,7 @@ class ActorSystem:
             finally:
                 scope.end_method(has_returned=has_returned)
                 current_scope.reset(token)
+                self.transactions.release_late(transaction)
         except asyncio.CancelledError:
             if isinstance(run, RemoteRun):  # no reply tells the coordinator of the lock
                 self.transactions.locks.ask_now(transaction)

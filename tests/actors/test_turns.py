@@ -16,7 +16,7 @@ from orbit_lite import ActorContext, InvocationFailed, TransactionAborted, actor
 from orbit_lite.actors._frozen import freeze, thaw
 from orbit_lite.actors.held import PREPARE
 from orbit_lite.errors import CommitRefused
-from orbit_lite.testing import MemoryNode, virtual_time
+from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
 
 @dataclass
@@ -224,6 +224,65 @@ async def test_a_task_of_a_transaction_that_was_rolled_back_cannot_change_the_st
 
     await bank.run(method)
     assert await bank.cents("alice") == [0]
+
+
+@virtual_time
+async def test_a_method_whose_transaction_has_lost_its_lock_saves_nothing(bank):
+    async def method(me):
+        async def function():
+            await add_ten(me)
+            await me.context.outcome("order")
+
+        with suppress(TransactionAborted):
+            await me.context.transact(function, id="order")
+        await fail(me)
+
+    with pytest.raises(InvocationFailed):
+        await bank.run(method)
+    assert await bank.alice.add(1) == 1
+
+
+def test_a_method_shows_nothing_of_a_cancelled_transaction_whose_commit_is_refused():
+    denials = []
+
+    async def method(me):
+        async def function():
+            await add_ten(me)
+            denials.append(asyncio.create_task(me.context.outcome("order")))
+            await asyncio.sleep(1e-6)  # its entry now precedes the commit, and is not applied yet
+            asyncio.current_task().cancel()
+
+        with suppress(asyncio.CancelledError):
+            await me.context.transact(function, id="order")
+        return me.state.cents
+
+    async def call():
+        with pytest.raises(InvocationFailed, match="await the transaction first"):
+            await cluster.actor(Account, "alice").run("method")
+        return await cluster.actor(Account, "alice").add(1)
+
+    cluster = MemoryCluster()
+    cluster.register(Account, scripts={"method": method})
+    assert cluster.play(call()) == 1
+    assert not denials[0].result().is_committed
+
+
+@virtual_time
+async def test_the_tasks_of_a_method_leave_its_transaction_while_its_reply_waits_for_an_earlier_commit(bank):
+    tasks = []
+
+    async def method(me):
+        tasks.append(asyncio.create_task(me.context.actor(Account, "bob").add(10)))
+
+    async def function():
+        await bank.run(method)
+        await asyncio.sleep(1)
+        raise KeyError
+
+    await bank.alice.get()
+    await asyncio.gather(bank.alice.add(1), bank.transact(function), return_exceptions=True)
+    await tasks[0]
+    assert await bank.cents("alice", "bob") == [1, 10]
 
 
 @virtual_time

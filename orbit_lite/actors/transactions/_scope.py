@@ -85,7 +85,9 @@ class Scope:
             self.run.spoil(f"its function returned before {count} of its calls had: await all of them")
 
     def end_method(self, *, has_returned: bool) -> None:
-        """Note the end of a method that the transaction has called."""
+        """Note the end of a method that the transaction has called. A second call has no effect."""
+        if self._is_released or self._ending:
+            return
         self._is_released, self._ending = has_returned, "" if has_returned else "failed"
         if self.nested:
             self.run.spoil("a method ended before its nested transaction had: await it")

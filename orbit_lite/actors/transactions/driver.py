@@ -169,6 +169,11 @@ class Transactions:
             if len(self._aborted) > _MOST_ABORTED:
                 del self._aborted[next(iter(self._aborted))]
 
+    def release_late(self, attempt: TransactionContext) -> None:
+        """Release what a call has locked after the message of its attempt's end had overtaken it."""
+        if attempt in self._aborted:
+            self.locks.roll_back(attempt)
+
     def join(self, attempt: TransactionContext) -> Joined:
         """Return the attempt for the calls that an actor makes within it."""
         if attempt.coordinator == self.node_id:
@@ -199,6 +204,7 @@ class Transactions:
 
     def release(self, attempt: TransactionContext) -> bool:
         """Release the attempt's locks on the actors of this node; see `Locks.roll_back`."""
+        self.forget(attempt, is_aborted=True)
         return self.locks.roll_back(attempt)
 
     async def roll_back(self, homes: Collection[NodeId], attempt: TransactionContext) -> bool:

@@ -80,7 +80,7 @@ class _Client:
     def __init__(self) -> None:
         self.runs: dict[int, CoordinatedRun] = {}
         self._ends: dict[int, float] = {}  # when each attempt expires unless the client sends a request
-        self._undone: dict[int, None] = {}  # the last attempts whose RollBack overtook their beginning
+        self._undone: dict[int, None] = {}  # the last attempts whose end overtook their beginning
         self.may_leave: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def check(self, number: int) -> None:
@@ -93,7 +93,7 @@ class _Client:
             raise OverloadedError(f"{_MOST_RUNS} transactions of the client go on")
 
     def forbid(self, number: int) -> None:
-        """Let no attempt of this number begin, because the client has undone it."""
+        """Let no attempt of this number begin, because the client has ended it."""
         self._undone[number] = None
         if len(self._undone) > _MOST_RUNS:
             del self._undone[next(iter(self._undone))]
@@ -266,7 +266,9 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
 
     async def _end(self, client: _Client, number: int) -> None:
         """Forget an attempt, and roll it back if it is still open."""
-        if (run := client.runs.pop(number, None)) is not None:
+        if (run := client.runs.pop(number, None)) is None:  # its first request may still be on its way
+            client.forbid(number)
+        else:
             await run.abandon()
             self._let_go(client)
 
@@ -285,13 +287,11 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         state = fields(roll_back_request)
         with _telling_aborts():
             client, number = self._client(state), uint64(state, "number")
-            if (run := client.runs.get(number)) is None:  # its first request may still be on its way
-                client.forbid(number)
-            else:
-                try:
+            try:
+                if (run := client.runs.get(number)) is not None:
                     await run.roll_back()
-                finally:
-                    await self._end(client, number)
+            finally:
+                await self._end(client, number)
         return lite.RollBackResponse()
 
     async def settle(self, settle_request: lite.SettleRequest) -> lite.TransactionOutcome:

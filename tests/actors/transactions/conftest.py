@@ -260,7 +260,7 @@ class Network:
 
     async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
         async def release(system: ActorSystem) -> bool:
-            return system.transactions.locks.roll_back(attempt)
+            return system.transactions.release(attempt)
 
         return await self._carry(home, release)
 

@@ -16,9 +16,10 @@ import pytest
 
 from orbit_lite.actors import ActorContext, ActorSystem, actor
 from orbit_lite.actors.proxy import proxy_to
+from orbit_lite.actors.transactions.driver import LocalRun
 from orbit_lite.backoff import FAILOVER, Backoff
 from orbit_lite.errors import ConnectError, DrainingError, InvocationFailed, StateUnavailable
-from orbit_lite.model import AddressableReference, Json
+from orbit_lite.model import AddressableReference, InvocationRequest, Json
 
 if TYPE_CHECKING:
     from tests.actors.transactions.conftest import Cluster as World
@@ -206,6 +207,17 @@ async def test_a_method_that_gives_many_values_is_refused(cluster: Cluster) -> N
 
     with pytest.raises(InvocationFailed, match="returns a stream, which transactions do not support"):
         await node.run_transaction(read, [])
+
+
+async def test_a_call_that_its_roll_back_has_overtaken_leaves_no_lock(cluster: Cluster) -> None:
+    world = cluster(Account)
+    home, reference = world.home_of("Account", "alice"), AddressableReference.of("Account", "alice")
+    run = await world.systems[world.client].transactions.begin(None)
+    assert isinstance(run, LocalRun)
+    home.transactions.release(run.attempt)
+    await home.handle(InvocationRequest(reference, "add", "[1]", transaction=run.attempt), source=None)
+    assert not world.locked
+    assert await home.ref("Account", "alice").invoke("get") == 0
 
 
 async def test_a_dead_coordinator_leaves_no_lock(cluster: Cluster) -> None:

@@ -340,3 +340,12 @@ async def test_a_client_has_so_many_transactions_at_a_time(bank: Bank, monkeypat
             await stub.begin(lite.BeginRequest(client, number, f"order-{number}"))
         with pytest.raises(OverloadedError):
             await stub.begin(lite.BeginRequest(client, 2, "order-2"))
+
+
+async def test_an_attempt_whose_commit_has_overtaken_its_beginning_does_not_begin(bank: Bank) -> None:
+    async with AsyncExitStack() as stack:
+        stub, client = await attending(Homes.urls[NodeId("node-1")], stack)
+        with pytest.raises(TransactionAborted):
+            await stub.commit(lite.CommitRequest(client, 1, "null"))
+        with pytest.raises(TransactionAborted):
+            await stub.begin(lite.BeginRequest(client, 1, "order"))
