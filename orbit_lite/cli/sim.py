@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from types import FrameType
 from typing import TYPE_CHECKING
@@ -28,7 +28,7 @@ _PROGRESS_INTERVAL = 1.0  # seconds
 
 
 @click.command(short_help="Run simulated clusters with injected faults.")
-@click.option("--actors", is_flag=True, help="Simulate a bank of durable actors on top of a simulated log.")
+@click.option("--actors", is_flag=True, help="Simulate durable actors on top of a simulated log.")
 @click.option("--directory", is_flag=True, help="Simulate the directory on etcd.")
 @click.option("--fleet", type=WholeNumber(2, 10_000), help="Measure the directory on etcd with this many nodes.")
 @click.option("--seeds", type=WholeNumber(1), default=100, show_default=True, help="Number of runs.")
@@ -60,12 +60,13 @@ def sim(
 
     With --actors, customers of a bank move money between actors, in transactions, by recorded calls and to a database,
     while nodes crash, pause or are partitioned. No money may appear or disappear, and no call may count twice.
+    Odd seeds run random programs instead, whose changes must be saved or rolled back as the guarantees say.
 
     With --directory, nodes find actors while they fail, and while etcd is down, wiped or restored. No actor may run on
     two nodes. --fleet 1000 takes a large cluster through failures and an upgrade, and prints what each costs.
     """
     from orbit_lite.testing.simulation import RULES, SimulationConfig, Summary, explain, run_seed, run_seeds
-    from orbit_lite.testing.simulation.actors import BANK_FAULTS, BANK_RULES, run_bank
+    from orbit_lite.testing.simulation.actors._seeds import ACTOR_EFFECTS, ACTOR_RULES, run_actors
     from orbit_lite.testing.simulation.directory import DIRECTORY_FAULTS, DIRECTORY_RULES, run_directory
 
     if actors and (directory or fleet):
@@ -73,8 +74,9 @@ def sim(
     if fleet is not None:
         return _measure(fleet, first_seed, as_json=as_json)
     config = SimulationConfig(steps=steps)
-    run, rules = (run_bank, BANK_RULES) if actors else (run_seed, RULES)
-    summary, began = Summary(expected=tuple(BANK_FAULTS)) if actors else Summary(), time.monotonic()
+    run: Callable[..., Report]
+    run, rules = (run_actors, ACTOR_RULES) if actors else (run_seed, RULES)
+    summary, began = Summary(expected=ACTOR_EFFECTS) if actors else Summary(), time.monotonic()
     if directory:
         run, rules, summary = run_directory, DIRECTORY_RULES, Summary(expected=tuple(DIRECTORY_FAULTS))
     shown = began

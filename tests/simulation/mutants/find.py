@@ -18,12 +18,12 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 TABLE = Path(__file__).with_name("mutants.toml")
-MOST_SEEDS = 5_000  # the rarest mutant needs about 1,700
+MOST_SEEDS = 10_000  # the rarest mutant needs about 1,700, and the bank gets every second seed
 
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """name: which rule is gone. source: where it is written. nodes: 0 for 3 and 5 in turns. actors: of the bank."""
+    """name: which rule is gone. source: where it is written. nodes: 0 for 3 and 5 in turns. actors: for --actors."""
 
     name: str
     source: str

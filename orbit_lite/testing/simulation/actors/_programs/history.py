@@ -27,7 +27,8 @@ class Transact:
     """One call of `transact`.
 
     outer: the function that it is nested in. keys: the actors that it may lock. barred: the ids of which `outcome` has
-    said meanwhile that they have not committed. end: when it returned or raised.
+    said meanwhile that they have not committed. end: when it returned or raised. has_yielded: it raised, and its method
+    may run again.
     """
 
     step: Step
@@ -38,6 +39,7 @@ class Transact:
     keys: set[str] = field(default_factory=set)
     barred: set[str] = field(default_factory=set)
     end: float | None = None
+    has_yielded: bool = False
 
 
 @dataclass(eq=False, slots=True)
@@ -100,8 +102,11 @@ class Place:
     def transaction(self) -> tuple[Run | None, str]:
         """Return the function that owns a call from here, and why that call must not count."""
         run, turn = self.function, self.turn
-        if run is None and turn is not None and (run := turn.call.run) is not None and turn.is_over:
-            return (run, "it began after its method had raised") if turn.has_raised else (None, "")
+        if run is None and turn is not None and (run := turn.call.run) is not None:
+            if turn.is_over:
+                return (run, "it began after its method had raised") if turn.has_raised else (None, "")
+            if run.is_over:  # a nested function has cancelled the call, and the method does not know yet
+                run = run.attempt
         if run is None:
             return None, ""
         return run, "it began after its function had ended" if run.is_over or run.attempt.is_over else ""
@@ -278,12 +283,17 @@ class History:
         if (turn := place.turn) is not None and not turn.is_over:
             turn.transacts.append(transact)
             transact.keys.add(turn.call.step.key)
+            if self.is_calm and turn.call.step.kind == "call":  # then its method runs again only to retry a transaction
+                for earlier in (earlier for other in turn.call.turns for earlier in other.transacts):
+                    if earlier.step is step and earlier.has_yielded:
+                        transact.barred = earlier.barred
         self._note(_name_of(place), f"calls transact {step.id or ''}")
         try:
             with self._within(place.function):
                 yield transact
         except BaseException as error:
             self._note(_name_of(place), f"gets {type(error).__name__} from transact: {error}")
+            transact.has_yielded = outer is None and isinstance(error, TransactionAborted) and error.retryable
             if outer is not None and not veto and not outer.attempt.is_over:
                 outer.attempt.unit.forbid("a nested transaction raised")
             if outer is not None or not isinstance(error, asyncio.CancelledError | TransactionInDoubt):

@@ -42,6 +42,8 @@ PROGRAM_EFFECTS = (
 )
 #: Share of the runs with faults.
 _FAULTY = 0.4
+#: Actions that are no faults.
+_HARMLESS = ("program", "moves")
 #: Programs of a run. They come in bursts, so that they meet each other.
 _PROGRAMS, _BURST = 60, 3
 #: Seconds in which a lock must end after its transaction. Nodes ask about a lock only later.
@@ -80,7 +82,7 @@ class _ProgramSimulation(ClusterSimulation):
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:
         super().__init__(seed, nodes, plan, traced=traced)
         self._history = History(self.world, self._broken.append)
-        self._history.is_calm = plan.calm and all(action.kind == "program" for action in plan.actions or ())
+        self._history.is_calm = plan.calm and all(action.kind in _HARMLESS for action in plan.actions or ())
         self._stage = Stage(self._history)
         self._registry = ActorRegistry()
         self._registry.register(Performer, stage=self._stage)
@@ -103,11 +105,13 @@ class _ProgramSimulation(ClusterSimulation):
 
     def _draw_actions(self) -> Iterator[Action]:
         random = self.world.stream("programs")
-        spread = random.choice((0.005, 0.03, 0.2))
+        spread, moves = random.choice((0.005, 0.03, 0.2)), random.choice((0.0, 0.5))
         for _ in range(_PROGRAMS // _BURST):
             time, ids = random.uniform(1.0, TROUBLE - 1.0), random.random()
             for _ in range(_BURST):
                 yield Action(time + spread * random.random(), "program", (random.random(), random.random(), ids))
+            if random.random() < moves:
+                yield Action(time + spread * random.random(), "moves", (random.random(), 0.0, random.random() / 3))
         if not self.plan.calm:
             yield from draw_weighted(self.world.stream("faults"), FAULTS, (1.0, 2.0, 4.0), 1.0, TROUBLE)
 

@@ -133,9 +133,7 @@ class _Drawing:
             case "call" | "read" | "later" | "stream":
                 step = self._call(kind, scope)
             case "transact":
-                name = random.choice(scope.ids) if scope.ids and random.random() < 0.4 else None
-                inner = replace(scope, ids=tuple(other for other in scope.ids if other != name), is_transaction=True)
-                step = Step(kind, self.body(inner), id=name, seconds=self._seconds() if random.random() < 0.1 else 0.0)
+                step = self._transact(scope)
             case "gather" | "task_group":
                 step = Step(kind, self._branches(scope), count=random.choice((0, 0, 1, 2)))
             case "forget":
@@ -148,6 +146,16 @@ class _Drawing:
             case "catch" | "shield":
                 step = Step(kind, self.body(scope))
         return step
+
+    def _transact(self, scope: _Scope) -> Step:
+        random = self._random
+        name = random.choice(scope.ids) if scope.ids and random.random() < 0.4 else None
+        inner = replace(scope, ids=tuple(other for other in scope.ids if other != name), is_transaction=True)
+        step = Step("transact", self.body(inner), id=name, seconds=self._seconds() if random.random() < 0.1 else 0.0)
+        if name is None or "outcome" not in self._weights or random.random() < 0.6:
+            return step
+        question = Step("forget", (Step("sleep", seconds=self._seconds()), Step("outcome", id=name)))
+        return Step("sequence", (question, step))
 
     def _call(self, kind: str, scope: _Scope) -> Step:
         random = self._random

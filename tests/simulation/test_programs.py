@@ -1,0 +1,62 @@
+"""Random programs on a cluster in virtual time: no guarantee is broken, and the oracle notices when one is."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from orbit_lite.actors.durable_cell import DurableCell
+from orbit_lite.testing.simulation import explain, run_seeds
+from orbit_lite.testing.simulation.actors._programs.oracle import Change, Unit, broken_rules
+from orbit_lite.testing.simulation.actors._programs.run import PROGRAM_EFFECTS, run_programs
+from orbit_lite.testing.simulation.actors._seeds import run_actors
+
+
+def test_programs_break_no_rule_with_and_without_faults():
+    seen, calm = Counter(), set()
+    for report in run_seeds(range(1, 24, 2), run=run_actors):
+        assert not report.problem, f"orbit-lite sim --actors --seeds 1 --first-seed {report.seed}: {report.problem}"
+        seen.update(report.coverage)
+        calm.add(report.plan.calm)
+    assert calm == {True, False}
+    assert [effect for effect in PROGRAM_EFFECTS if not seen[effect]] == []
+
+
+def test_one_seed_is_one_run():
+    first, second, other = run_programs(3), run_programs(3, traced=True), run_programs(5)
+    assert (first.digest, first.steps, first.time) == (second.digest, second.steps, second.time)
+    assert first.digest != other.digest
+
+
+def test_a_broken_rule_shrinks_to_the_programs_that_break_it(monkeypatch):
+    """Each rule is taken out once by `nox -s mutation`; this one shows that the checks bite at all."""
+
+    async def let_go(*_):
+        """Do not wait for the log."""
+
+    monkeypatch.setattr(DurableCell, "_hold", let_go)
+    shortest = explain(run_programs(5), run=run_programs, attempts=40)
+    assert shortest.rule == "visibility"
+    assert len(shortest.actions) <= 3
+    assert any(" sequence [" in line for line in shortest.trace)
+
+
+@pytest.mark.parametrize(
+    ("is_confirmed", "veto", "saved", "rules"),
+    [
+        (True, "", {3, 4}, []),
+        (True, "", set(), ["completeness", "completeness"]),
+        (False, "it raised", set(), []),
+        (False, "it raised", {3}, ["rollback"]),
+        (True, "it raised", set(), ["rollback", "rollback", "completeness", "completeness"]),
+        (False, "", set(), []),
+        (False, "", {3, 4}, []),
+        (False, "", {4}, ["completeness"]),
+    ],
+)
+def test_a_transaction_is_saved_whole_or_not_at_all_as_its_caller_was_told(is_confirmed, veto, saved, rules):
+    function = Unit(1, "function", veto=veto, is_confirmed=is_confirmed)
+    method = Unit(2, "method", function, is_confirmed=True)
+    changes = [Change(3, [function], [function]), Change(4, [method], [method])]
+    assert [rule for rule, _ in broken_rules([function, method], changes, saved)] == rules
