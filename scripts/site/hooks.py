@@ -55,4 +55,4 @@ def members(package: str) -> str:
 def on_page_markdown(markdown: str, **_: object) -> str:
     """Show the names of files above their blocks, and let links out of docs/ lead to the pages made here."""
     markdown = _FENCE.sub(lambda match: f"```{match[1]}" + f' title="{match[2]}"' * ("." in match[2]), markdown)
-    return markdown.replace("](../../CHANGELOG.md)", "](../CHANGELOG.md)")
+    return markdown.replace("](../../CHANGELOG.md", "](../CHANGELOG.md")

@@ -22,6 +22,7 @@ CONTRACTS: dict[str, dict[str, Any]] = {
 # Packages that decide. Every file of them is pure, except the shells: they wait, read clocks and draw randomness.
 CORES = {"actors", "codec", "converters", "directory", "errors", "http2", "model", "raft", "rpc", "transactions"}
 SHELLS = {
+    "orbit_lite.actors._frozen",
     "orbit_lite.actors._enlistment",
     "orbit_lite.actors._fairness",
     "orbit_lite.actors._home_loop",
