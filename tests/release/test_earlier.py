@@ -18,9 +18,9 @@ from orbit_lite.node import NodeConfig
 from orbit_lite.raft import Configuration, Member
 from orbit_lite.storage import import_snapshot
 from record_version import SCHEMA
-from releases import EARLIER, RELEASES, bank, ledger
+from releases import EARLIER, RELEASES, bank, kinds, ledger
 from releases.bank import DAY, Account, Book
-from releases.kinds import Collector, example
+from releases.kinds import Collector
 from releases.writing import CLIENTS, SESSIONS, Database
 
 #: The releases with durable actors, certificates, PostgreSQL and etcd.
@@ -76,7 +76,7 @@ async def check_accounts(caller):
         await asyncio.sleep(0.02)
     assert await account("carol").book(Decimal(1)) == 8
     assert await account("bob").promises() == 1
-    assert repr(await caller.actor(Collector, "all").show()) == repr(example())  # which also tells 1 from 1.0
+    assert repr(await caller.actor(Collector, "all").show()) == repr(kinds.example())  # tells 1 from 1.0
 
 
 def bank_node(folder, **settings):
