@@ -24,7 +24,7 @@ __all__ = ["Enlistment", "transact_in"]
 
 _Result = TypeVar("_Result")
 
-#: Attempts while calls wait for the actor, if the method cannot run again because it has taken effect.
+#: Attempts while calls wait for the actor, if the method has taken effect, or may not hear of its task's error.
 _LAST_ATTEMPTS = 4
 
 
@@ -64,10 +64,10 @@ async def transact_in(
         nonlocal must_yield
         if last is None or last.calls_own_actor or turn.has_returned or mailbox.runs_hook:
             return True
-        if call.has_counted:
+        if call.has_counted or (is_task and not mailbox.has_waiting_transactions):
             must_yield = mailbox.depth > 0 and attempts >= _LAST_ATTEMPTS
         else:
-            must_yield = mailbox.depth > 0 or not is_task
+            must_yield = True
         return not must_yield
 
     settle = None if id is None else partial(transactions.settle, id)

@@ -209,6 +209,11 @@ class Mailbox(Generic[_Call]):
         return any(call.transaction is None for call in self._waiting)
 
     @property
+    def has_waiting_transactions(self) -> bool:
+        """Whether any waiting call is inside a transaction."""
+        return any(call.transaction is not None for call in self._waiting)
+
+    @property
     def is_wanted(self) -> bool:
         """Whether an older transaction waits for the holder to end.
 

@@ -286,6 +286,26 @@ async def test_the_tasks_of_a_method_leave_its_transaction_while_its_reply_waits
 
 
 @virtual_time
+async def test_a_tasks_transaction_is_retried_although_an_ordinary_call_waits_for_its_actor(bank):
+    async def older():
+        await bank.actor(Account, "carol").add(1)
+        await asyncio.sleep(2)
+        await bank.actor(Account, "bob").add(1)
+
+    async def younger():
+        await bank.actor(Account, "bob").add(10)
+        await bank.actor(Account, "carol").add(10)
+
+    async def batch(me):
+        await asyncio.sleep(1)
+        time.sleep(0.002)  # noqa: ASYNC251  # the age of a transaction is in real milliseconds
+        return [repr(told) for told in await asyncio.gather(me.context.transact(younger), return_exceptions=True)]
+
+    assert await asyncio.gather(bank.transact(older), bank.run(batch), bank.alice.add(0)) == [None, ["None"], 0]
+    assert await bank.cents("bob", "carol") == [11, 11]
+
+
+@virtual_time
 async def test_a_transaction_that_runs_out_of_time_does_not_make_its_method_run_again(bank):
     runs = []
 
