@@ -24,6 +24,7 @@ class Proposals:
         self._term = 0  # the last applied entry's term
         self._waiting: dict[int, list[tuple[int, asyncio.Future[bytes]]]] = {}
         self._recent: dict[int, tuple[int, bytes | OrbitError]] = {}
+        self._end: OrbitError | None = None  # why nothing is applied any more
 
     def __len__(self) -> int:
         return sum(map(len, self._waiting.values())) if self._waiting else 0
@@ -31,7 +32,9 @@ class Proposals:
     def wait(self, term: int, index: int, *, applied: int) -> asyncio.Future[bytes]:
         """Return a future for the result of the entry at index, if it has that term. applied: the last such index."""
         result: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        if index > applied:
+        if index > applied and self._end is not None:
+            result.set_exception(self._end)
+        elif index > applied:
             self._waiting.setdefault(index, []).append((term, result))
         elif (known := self._recent.get(index)) is not None:
             _settle(result, term, index, *known)
@@ -81,7 +84,8 @@ class Proposals:
                     result.set_exception(ProposalLost(f"entry {skipped} arrived in a snapshot, without its result"))
 
     def fail_all(self, error: OrbitError) -> None:
-        """Fail all callers, because nothing will be applied any more."""
+        """Fail all callers, later ones too, because nothing will be applied any more."""
+        self._end = error
         waiting, self._waiting = self._waiting, {}
         for results in waiting.values():
             for _, result in results:

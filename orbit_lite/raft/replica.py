@@ -70,6 +70,7 @@ class Replica:
         self._wake = wake
         self._is_over = False
         self._reads: list[tuple[int, asyncio.Future[None]]] = []
+        self._given_up: OrbitError | None = None
         self._wanted: SnapshotMeta | None = None  # the snapshot to restore next
         self._restoring: asyncio.Task[None] | None = None
         self._replacing: SnapshotMeta | None = None  # a leader's snapshot that is taking the place of ours
@@ -143,6 +144,8 @@ class Replica:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if index <= self.machines.index:
             done.set_result(None)
+        elif self._given_up is not None:
+            done.set_exception(self._given_up)
         else:
             self._reads.append((index, done))
         return done
@@ -160,7 +163,8 @@ class Replica:
         self._reads = waiting
 
     def give_up(self, error: OrbitError) -> None:
-        """Fail all callers that wait for an entry."""
+        """Fail all callers that wait for an entry, later ones too."""
+        self._given_up = error
         reads, self._reads = self._reads, []
         for _, applied in reads:
             if not applied.done():

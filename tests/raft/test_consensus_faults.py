@@ -789,3 +789,18 @@ async def test_a_node_that_failed_counts_as_one_without_a_leader(lab: Lab) -> No
 
 def test_a_node_that_was_not_started_has_no_metrics() -> None:
     assert not RaftConsensus(NAMES[0], NAMES, store=MemoryLogStore()).samples()
+
+
+def test_a_caller_that_learns_its_index_just_as_the_node_fails_gets_the_failure_at_once() -> None:
+    async def main() -> None:
+        node = RaftConsensus(NAMES[0], NAMES[:1], CONFIG, store=MemoryLogStore())
+        await MemoryNetwork().start(node)
+        await node.read()
+        driver, index = node._running(), node.applied_index + 1
+        node.fail(StoreFailed("the disk is full"))
+        for late in (driver.replica.until(index), driver.proposals.wait(1, index, applied=index - 1)):
+            assert late.done()
+            assert late.exception() is node.failure
+        await node.stop()
+
+    run(main())
