@@ -1,4 +1,4 @@
-"""A transaction that a durable actor's method runs: the actor's own state takes part.
+"""A transaction that a durable actor's method or hook runs: the actor's own state takes part.
 
 The method keeps its turn, so no other transaction can have the actor until the method ends. If the transaction must
 yield, the method usually runs again from its beginning, see `DurableCell.run`. The tasks of a method run their
@@ -24,7 +24,7 @@ __all__ = ["Enlistment", "transact_in"]
 
 _Result = TypeVar("_Result")
 
-#: Attempts while calls wait for the actor, if the method cannot run again because it has taken effect.
+#: Attempts while calls wait for the actor, if the method has taken effect, or may not hear of its task's error.
 _LAST_ATTEMPTS = 4
 
 
@@ -62,12 +62,12 @@ async def transact_in(
 
     def may_retry(attempts: int) -> bool:
         nonlocal must_yield
-        if last is None or last.calls_own_actor or turn.has_returned:
+        if last is None or last.calls_own_actor or turn.has_returned or mailbox.runs_hook:
             return True
-        if call.has_counted:
+        if call.has_counted or (is_task and not mailbox.has_waiting_transactions):
             must_yield = mailbox.depth > 0 and attempts >= _LAST_ATTEMPTS
         else:
-            must_yield = mailbox.depth > 0 or not is_task
+            must_yield = True
         return not must_yield
 
     settle = None if id is None else partial(transactions.settle, id)
@@ -90,7 +90,8 @@ async def _enlist(turn: Turn, run: LocalRun, *, is_task: bool) -> Enlistment | N
     if turn.has_failed or turn.flaw:
         raise TransactionAborted("the method that began the transaction has failed", retryable=False)
     mailbox = turns.cell.mailbox
-    if turn.has_returned or mailbox.current is not turn.call or mailbox.holder or turns.enlistment is not None:
+    has_actor = turns.is_alive() if mailbox.runs_hook else mailbox.current is turn.call
+    if turn.has_returned or not has_actor or mailbox.holder or turns.enlistment is not None:
         return None
     turn.call.since = run.since
     return Enlistment(turn, run, is_task=is_task)
@@ -116,13 +117,15 @@ class Enlistment:
         # Changes are attributed to the side that used the state last: inside the transaction, or the rest of the turn.
         self._is_inside = True
         self._seen: Savepoint | None = self._before
-        self._changed_inside = self._changed_outside = False
+        self._changed_inside = self._used_outside = False
         run.enlist(self, self._cell.lock_for(run.attempt))
         self._turns.enlistment = self
         self._turns.wake()
 
     def note_access(self, *, is_inside: bool) -> None:
         """Note that code inside or outside the transaction is about to use the state."""
+        if not self._is_running:  # `transact` has raised, and the log has not decided yet
+            self._used_outside = True
         if is_inside is not self._is_inside:
             self._attribute_changes()
             self._is_inside = is_inside
@@ -131,7 +134,7 @@ class Enlistment:
         seen, self._seen = self._seen, self._state.try_savepoint()
         if self._seen is None or self._seen != seen:
             self._changed_inside |= self._is_inside
-            self._changed_outside |= not self._is_inside
+            self._used_outside |= not self._is_inside
 
     def before_call(self, reference: AddressableReference) -> None:
         """See Enlisted."""
@@ -141,6 +144,8 @@ class Enlistment:
 
     def written(self, *, is_commit: bool) -> Held:
         """See Enlisted."""
+        if not self._is_locked:  # else no rollback would take back what the actor proposes
+            raise TransactionAborted("the actor that began the transaction lost its lock", retryable=True)
         held = self._cell.propose(self.turn, is_commit=is_commit)
         self._counts = is_commit or self._turns.life.has_changed
         self._is_proposed = True
@@ -171,9 +176,9 @@ class Enlistment:
             self._attribute_changes()
             if self._changed_inside:
                 self._state.return_to(self._before)
-                if self._changed_outside:
+                if self._used_outside:
                     self.turn.flaw = (
-                        "one of its tasks changed the state while another one ran a transaction that was rolled back: "
+                        "it used the state beside a transaction of its own that was rolled back: "
                         "await the transaction first"
                     )
         turns.enlistment = None

@@ -156,6 +156,8 @@ class Turns:
         """End a turn. If it has failed, so has the transaction that a task of it still runs."""
         self.running.remove(turn)
         turn.instance, turn.has_failed, turn.aborted = None, has_failed, ()
+        if turn.scope is not None and turn.call.transaction is not None:  # now, since its reply may have to wait
+            turn.scope.end_method(has_returned=not has_failed)
         if self.enlistment is not None and self.enlistment.turn is turn:
             self.enlistment.abort()
         if self._waiting is not None:
@@ -208,7 +210,7 @@ class Turns:
         if self._has_threads():
             return False
         if cell.mailbox.state in _ENDING:
-            return bool(self.running)  # `on_deactivate` may wait for the task, and saves its change
+            return bool(self.running) and self.enlistment is None  # `on_deactivate` saves the change
         if cell.mailbox.holder is not None or self.enlistment is not None or (self.running and self.state.is_changed()):
             return False
         self._is_touched = self.is_shared = True
@@ -245,6 +247,8 @@ class Turns:
         self._is_touched, self.is_shared = False, self.enlistment is not None
         if not self.is_alive():
             return
+        if self._frozen is not None:
+            self.state.thaw()
         try:
             state = self.state.written()
         except OrbitError as error:

@@ -4,6 +4,7 @@ import asyncio
 import copy
 import dataclasses
 import json
+import time
 from collections import Counter, defaultdict, deque
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
@@ -12,10 +13,10 @@ from dataclasses import dataclass, field
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, TransactionAborted, actor, read_only
-from orbit_lite.actors._frozen import freeze
+from orbit_lite.actors._frozen import freeze, thaw
 from orbit_lite.actors.held import PREPARE
 from orbit_lite.errors import CommitRefused
-from orbit_lite.testing import MemoryNode, virtual_time
+from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
 
 @dataclass
@@ -55,6 +56,9 @@ class Account:
             raise InvocationFailed.because("the account is closed")
         self.state.cents += cents
         return self.state.cents
+
+    async def put(self, state: Balance) -> None:
+        self.state = state
 
     @read_only
     async def get(self) -> Balance:
@@ -223,6 +227,85 @@ async def test_a_task_of_a_transaction_that_was_rolled_back_cannot_change_the_st
 
 
 @virtual_time
+async def test_a_method_whose_transaction_has_lost_its_lock_saves_nothing(bank):
+    async def method(me):
+        async def function():
+            await add_ten(me)
+            await me.context.outcome("order")
+
+        with suppress(TransactionAborted):
+            await me.context.transact(function, id="order")
+        await fail(me)
+
+    with pytest.raises(InvocationFailed):
+        await bank.run(method)
+    assert await bank.alice.add(1) == 1
+
+
+def test_a_method_shows_nothing_of_a_cancelled_transaction_whose_commit_is_refused():
+    denials = []
+
+    async def method(me):
+        async def function():
+            await add_ten(me)
+            denials.append(asyncio.create_task(me.context.outcome("order")))
+            await asyncio.sleep(1e-6)  # its entry now precedes the commit, and is not applied yet
+            asyncio.current_task().cancel()
+
+        with suppress(asyncio.CancelledError):
+            await me.context.transact(function, id="order")
+        return me.state.cents
+
+    async def call():
+        with pytest.raises(InvocationFailed, match="await the transaction first"):
+            await cluster.actor(Account, "alice").run("method")
+        return await cluster.actor(Account, "alice").add(1)
+
+    cluster = MemoryCluster()
+    cluster.register(Account, scripts={"method": method})
+    assert cluster.play(call()) == 1
+    assert not denials[0].result().is_committed
+
+
+@virtual_time
+async def test_the_tasks_of_a_method_leave_its_transaction_while_its_reply_waits_for_an_earlier_commit(bank):
+    tasks = []
+
+    async def method(me):
+        tasks.append(asyncio.create_task(me.context.actor(Account, "bob").add(10)))
+
+    async def function():
+        await bank.run(method)
+        await asyncio.sleep(1)
+        raise KeyError
+
+    await bank.alice.get()
+    await asyncio.gather(bank.alice.add(1), bank.transact(function), return_exceptions=True)
+    await tasks[0]
+    assert await bank.cents("alice", "bob") == [1, 10]
+
+
+@virtual_time
+async def test_a_tasks_transaction_is_retried_although_an_ordinary_call_waits_for_its_actor(bank):
+    async def older():
+        await bank.actor(Account, "carol").add(1)
+        await asyncio.sleep(2)
+        await bank.actor(Account, "bob").add(1)
+
+    async def younger():
+        await bank.actor(Account, "bob").add(10)
+        await bank.actor(Account, "carol").add(10)
+
+    async def batch(me):
+        await asyncio.sleep(1)
+        time.sleep(0.002)  # noqa: ASYNC251  # the age of a transaction is in real milliseconds
+        return [repr(told) for told in await asyncio.gather(me.context.transact(younger), return_exceptions=True)]
+
+    assert await asyncio.gather(bank.transact(older), bank.run(batch), bank.alice.add(0)) == [None, ["None"], 0]
+    assert await bank.cents("bob", "carol") == [11, 11]
+
+
+@virtual_time
 async def test_a_transaction_that_runs_out_of_time_does_not_make_its_method_run_again(bank):
     runs = []
 
@@ -268,6 +351,73 @@ async def test_nor_is_it_made_again_if_its_receiver_has_no_state(bank):
     await bank.run(subscribe)
     await asyncio.sleep(86_400)
     assert await bank.cents("shop") == [10]
+
+
+# ---------------------------------------------------------------- transactions in hooks
+
+
+@actor("Hooked")
+class Hooked(Account):
+    async def on_activate(self):
+        await self._hook("on_activate")
+
+    async def on_deactivate(self):
+        await self._hook("on_deactivate")
+
+    async def _hook(self, name):
+        if (script := self._scripts.pop(name, None)) is not None:
+            await script(self)
+
+
+async def after_hook(bank, hook, script):
+    """Let the hook run the script once. Return what its actor and bob have saved."""
+    bank.register(Hooked, scripts={hook: script})
+    hooked = bank.actor(Hooked, "shop")
+    with suppress(InvocationFailed):
+        await hooked.get()
+    (bob,) = await bank.cents("bob")
+    return (await hooked.get()).cents, bob
+
+
+@pytest.mark.parametrize("hook", ["on_activate", "on_deactivate"])
+@virtual_time
+async def test_the_transactions_of_a_hook_include_the_actors_state(bank, hook):
+    async def pay(me):
+        await me._pay("bob", 1)
+        await asyncio.gather(me._pay("closed", 100), me._pay("bob", 10), return_exceptions=True)
+        raise InvocationFailed.because("no")
+
+    assert await after_hook(bank, hook, pay) == (-11, 11)
+
+
+@pytest.mark.parametrize("hook", ["on_activate", "on_deactivate"])
+@virtual_time
+async def test_a_hook_that_fails_while_its_transaction_commits_leaves_no_lock(bank, hook, caplog):
+    async def pay(me):
+        async def both():
+            me.state.cents -= 1
+            await bank.actor(Account, "bob").add(1)
+            failed.set()
+
+        failed = asyncio.Event()
+        tasks.append(asyncio.create_task(me.context.transact(both)))
+        await failed.wait()
+        raise InvocationFailed.because("no")
+
+    tasks = []
+    assert await after_hook(bank, hook, pay) == (-1, 1)
+    await tasks[0]
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+@virtual_time
+async def test_an_older_transaction_waits_for_that_of_the_activation(bank):
+    async def pay(me):
+        await asyncio.to_thread(time.sleep, 0.002)  # the age of a transaction is in real milliseconds
+        await me._pay("bob", 1)
+
+    bank.register(Hooked, scripts={"on_activate": pay})
+    assert await bank.transact(bank.actor(Hooked, "shop").add, 0) == -1
 
 
 # ---------------------------------------------------------------- streams and read-only methods
@@ -424,6 +574,61 @@ async def test_a_task_that_cannot_save_reads_the_saved_state_and_is_refused_at_i
 
 
 @virtual_time
+async def test_a_refusal_is_logged_since_nobody_may_await_the_task(bank, caplog):
+    task = await bank.leave(add_ten)
+    with suppress(InvocationFailed):
+        await bank.run(fail)
+    assert isinstance(task.exception(), CommitRefused)
+    assert "a task of Account:alice.run" in caplog.text
+
+
+@pytest.mark.parametrize("whole", [True, False])
+@virtual_time
+async def test_a_task_may_send_and_later_save_what_it_has_read_of_the_saved_state(bank, whole):
+    async def note(me):
+        me.state.notes.append("x")
+
+    async def work(me):
+        seen = me.state
+        await me.context.actor(Account, "bob").put(seen)
+        await asyncio.sleep(5)
+        if whole:
+            me.state = seen
+        else:
+            me.state = Balance(0, seen.notes)
+
+    await bank.run(note)
+    task = await bank.leave(work)
+    with suppress(InvocationFailed):
+        await bank.run(fail)
+    await bank.run(note)
+    await task
+    await bank.run(note)
+    assert await bank.actor(Account, "bob").get() == Balance(0, ["x"])
+    assert await bank.alice.get() == Balance(0, ["x", "x"])
+
+
+@actor("Facade")
+class Facade:
+    state: Balance
+
+    def __init__(self):
+        self.state = Balance(7)
+
+    def __getattr__(self, name):
+        return getattr(self.state, name)
+
+    async def get(self) -> int:
+        return self.cents
+
+
+@virtual_time
+async def test_a_class_may_look_up_its_missing_attributes_in_its_state(bank):
+    bank.register(Facade)
+    assert [await bank.actor(Facade, key).get() for key in "ab"] == [7, 7]
+
+
+@virtual_time
 async def test_the_tasks_of_a_method_that_raised_change_nothing(bank):
     tasks = []
 
@@ -518,10 +723,12 @@ def test_a_frozen_copy_reads_like_the_state_and_only_its_copies_change(change):
     assert (frozen.recent.maxlen, frozen.counts["b"], json.dumps(frozen.by_name)) == (2, 0, '{"a": [1]}')
     assert dataclasses.asdict(frozen.rows[0]) == {"cents": 1, "notes": []}
     assert dataclasses.replace(frozen.rows[0], cents=2) == Balance(2)
-    thawed, expected = copy.deepcopy(frozen), shelf()
-    change(thawed)
-    change(expected)
-    assert thawed == expected
+    change(expected := shelf())
+    holder = dataclasses.replace(frozen, rows=(*frozen.rows,), by_name={**frozen.by_name})
+    assert thaw([holder])[0] is holder
+    for thawed in (copy.deepcopy(frozen), holder):
+        change(thawed)
+        assert thawed == expected
 
 
 @pytest.mark.parametrize("kind", ["reads", "errors", "transaction"])

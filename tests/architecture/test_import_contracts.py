@@ -23,6 +23,7 @@ CONTRACTS: dict[str, dict[str, Any]] = {
 CORES = {"actors", "codec", "converters", "directory", "errors", "http2", "model", "raft", "rpc", "transactions"}
 SHELLS = {
     "orbit_lite.actors._blocking",
+    "orbit_lite.actors._frozen",
     "orbit_lite.actors._enlistment",
     "orbit_lite.actors._fairness",
     "orbit_lite.actors._home_loop",

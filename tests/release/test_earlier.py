@@ -18,14 +18,13 @@ from orbit_lite.node import NodeConfig
 from orbit_lite.raft import Configuration, Member
 from orbit_lite.storage import import_snapshot
 from record_version import SCHEMA
-from releases import EARLIER, RELEASES, bank, ledger
+from releases import EARLIER, RELEASES, bank, kinds, ledger
 from releases.bank import DAY, Account, Book
+from releases.kinds import Collector
 from releases.writing import CLIENTS, SESSIONS, Database
 
 #: The releases with durable actors, certificates, PostgreSQL and etcd.
 LATER = RELEASES[1:]
-#: Messages of f0ac31c that have other names or fields now.
-RENEWED = {"EndpointStats", "GetStatusResponse", "MethodStats", "RaftSample", "TransportStats"}
 
 
 def restored(backup):
@@ -77,10 +76,11 @@ async def check_accounts(caller):
         await asyncio.sleep(0.02)
     assert await account("carol").book(Decimal(1)) == 8
     assert await account("bob").promises() == 1
+    assert repr(await caller.actor(Collector, "all").show()) == repr(kinds.example())  # tells 1 from 1.0
 
 
 def bank_node(folder, **settings):
-    node = OrbitNode(node_id="one", port=0, data_dir=folder, actors=[Account], **settings)
+    node = OrbitNode(node_id="one", port=0, data_dir=folder, actors=[Account, Collector], **settings)
     node.two_phase.add("database", Database())
     return node
 
@@ -111,7 +111,7 @@ async def test_actors_go_on_from_the_backup_and_the_keys_of_a_release(commit, fi
 async def test_actors_go_on_in_the_postgresql_schema_of_a_release(commit, postgres):
     schema = f"test_{uuid.uuid4().hex}"
     postgres.sql((EARLIER / commit / "postgres.sql").read_text(encoding="utf-8").replace(SCHEMA, schema))
-    async with OrbitNode(port=0, state=f"{postgres.url}?schema={schema}", actors=[Account]) as node:
+    async with OrbitNode(port=0, state=f"{postgres.url}?schema={schema}", actors=[Account, Collector]) as node:
         await check_accounts(node)
 
 
@@ -139,8 +139,6 @@ def test_messages_of_a_release_mean_the_same(commit):
     assert len(examples) > 50
     for example in examples:
         package, _, name = example["message"].rpartition(".")
-        if commit == "f0ac31c" and name in RENEWED:
-            continue
         cls = getattr(importlib.import_module(f"orbit_proto.{package}"), name)
         assert to_json(decode(cls, bytes.fromhex(example["bytes"]))) == example["says"], name
         assert encode(from_json(cls, example["says"])).hex() == example["bytes"], name

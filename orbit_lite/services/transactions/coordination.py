@@ -80,7 +80,7 @@ class _Client:
     def __init__(self) -> None:
         self.runs: dict[int, CoordinatedRun] = {}
         self._ends: dict[int, float] = {}  # when each attempt expires unless the client sends a request
-        self._undone: dict[int, None] = {}  # the last attempts whose RollBack overtook their beginning
+        self._undone: dict[int, None] = {}  # the last attempts whose end overtook their beginning
         self.may_leave: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def check(self, number: int) -> None:
@@ -93,7 +93,7 @@ class _Client:
             raise OverloadedError(f"{_MOST_RUNS} transactions of the client go on")
 
     def forbid(self, number: int) -> None:
-        """Let no attempt of this number begin, because the client has undone it."""
+        """Let no attempt of this number begin, because the client has ended it."""
         self._undone[number] = None
         if len(self._undone) > _MOST_RUNS:
             del self._undone[next(iter(self._undone))]
@@ -150,6 +150,11 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         for client in self._clients.values():
             self._let_go(client)
 
+    async def _wait_drained(self, timeout: float) -> None:
+        """After `drain`, wait until the clients' open attempts have ended, for `timeout` seconds at most."""
+        if self._clients:
+            await asyncio.wait([client.may_leave for client in self._clients.values()], timeout=timeout)
+
     def _let_go(self, client: _Client) -> None:
         if self._is_draining and not client.runs and not client.may_leave.done():
             client.may_leave.set_result(None)
@@ -172,6 +177,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
                     await self._end(client, number)
         finally:
             del self._clients[name]
+            client.may_leave.cancel()
             for run in client.runs.values():
                 await run.abandon()
 
@@ -260,7 +266,9 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
 
     async def _end(self, client: _Client, number: int) -> None:
         """Forget an attempt, and roll it back if it is still open."""
-        if (run := client.runs.pop(number, None)) is not None:
+        if (run := client.runs.pop(number, None)) is None:  # its first request may still be on its way
+            client.forbid(number)
+        else:
             await run.abandon()
             self._let_go(client)
 
@@ -279,13 +287,11 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         state = fields(roll_back_request)
         with _telling_aborts():
             client, number = self._client(state), uint64(state, "number")
-            if (run := client.runs.get(number)) is None:  # its first request may still be on its way
-                client.forbid(number)
-            else:
-                try:
+            try:
+                if (run := client.runs.get(number)) is not None:
                     await run.roll_back()
-                finally:
-                    await self._end(client, number)
+            finally:
+                await self._end(client, number)
         return lite.RollBackResponse()
 
     async def settle(self, settle_request: lite.SettleRequest) -> lite.TransactionOutcome:
