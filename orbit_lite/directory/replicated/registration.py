@@ -190,6 +190,8 @@ class Registration:
                 self._supported_from = now
             self.length = length
         if length != self._proposed:
+            if max(length, self._proposed) < math.inf:
+                _log.info("the lease of %s follows the delays that it sees, and is now %.1f s", info.id, length)
             self._proposed = length
             self._revise()
         self._logged_until = min(self._logged_until, now + usable(self._logged_length, self._grace))

@@ -11,7 +11,7 @@ import logging
 import random
 from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError, quote
@@ -42,6 +42,7 @@ class Lookout:
         self._tasks = tasks
         self._ids: WeakKeyDictionary[ShardedPeer, str] = WeakKeyDictionary()  # of the nodes that have a lease
         self._watched: set[_Way] = set()
+        self._gone: WeakSet[ShardedPeer] = WeakSet()
         pool.on_quiet = self._quiet
 
     def watch(self, way: _Way) -> None:
@@ -65,6 +66,7 @@ class Lookout:
 
     async def _probe(self, way: _Way) -> None:
         if (answer := await self._describe(way, _LONGEST)) is not None:
+            self._gone.discard(way.peer)
             self._ids.pop(way.peer, None)
             if answer.has_leases:
                 self._ids[way.peer] = answer.shard_id
@@ -72,12 +74,13 @@ class Lookout:
     async def _watch(self, way: _Way) -> None:
         probe = self._tasks.spawn(self._probe(way), f"probe {way.endpoint}")
         while not (await asyncio.wait([probe], timeout=_ASK_AGAIN))[0]:
-            others = [other for other in self._ways() if other not in self._watched]
-            if (node_id := self._ids.get(way.peer)) is None or not others:
+            others = [other for other in self._ways() if other not in self._watched and other.peer not in self._gone]
+            if (node_id := self._ids.get(way.peer)) is None or way.peer in self._gone or not others:
                 continue
             answer = await self._describe(random.choice(others), _ANSWER, node_id)
             if answer is not None and answer.is_gone and not probe.done():
                 _log.warning("%s at %s is silent, and its cluster has replaced it", quote(node_id), way.endpoint)
+                self._gone.add(way.peer)
                 for url in way.peer.urls:
                     self._pool.give_up(url, f"{quote(node_id)} is gone")
                 return

@@ -21,8 +21,8 @@ from orbit_lite.errors import (
     ConnectError,
     ConnectionLost,
     DeadlockError,
+    DrainingError,
     Executed,
-    LeaseExpired,
     LoadShed,
     NetworkError,
     OrbitError,
@@ -266,7 +266,7 @@ class Failover:
         rule, backoff = self._rule, self._backoff
         if backoff is None or (rule is not None and (self._pauses >= rule.attempts or error.code not in rule.codes)):
             return False
-        if rule is None and isinstance(error, ConnectError | ConnectionLost | LeaseExpired):
+        if rule is None and not isinstance(error, LoadShed | DrainingError):
             backoff = replace(backoff, growth=min(backoff.growth, _GROWTH))
         pause = backoff.after(self._pauses, random.random())
         if monotonic() + pause >= deadline:

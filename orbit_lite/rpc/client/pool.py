@@ -90,7 +90,7 @@ class ConnectionPool:
         self.zone = zone
         #: The balancers that use this pool. The pool reports their metrics, and closes them when it closes.
         self.groups: set[Group] = set()
-        #: Called with the URL of an endpoint that has left calls without a word for a second.
+        #: Called with the URL of an endpoint when a call waits for a connection, or has heard nothing for a second.
         self.on_quiet: Callable[[str], None] = lambda _: None
         self._breaker = breaker or BreakerConfig()
         self._interceptors = tuple(interceptors)

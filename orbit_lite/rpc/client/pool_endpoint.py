@@ -70,6 +70,10 @@ class Observer(Protocol):
         """Note that a connection takes no more calls."""
 
 
+#: Seconds that a call waits for a connection to a peer that was given up. If it is frozen, a dial takes much longer.
+_GONE_PATIENCE = 0.2
+
+
 class PoolEndpoint:
     """The connections to one endpoint and their counters, which outlive the connections."""
 
@@ -105,6 +109,7 @@ class PoolEndpoint:
         self._line: dict[Waiter[Connection], asyncio.Future[None]] = {}
         self._dialling: set[asyncio.Task[None]] = set()
         self._last_failure = "cannot connect"
+        self._gone = ""  # why the peer was given up; empty once it is reached again
         self._is_closed = False
         self.dialer = Dialer(endpoint, config, credentials)
         self.target = Target(endpoint, config, credentials, interceptors=interceptors, tracing=tracing)
@@ -158,6 +163,10 @@ class PoolEndpoint:
         granted = self._line[waiter] = asyncio.get_running_loop().create_future()
         try:
             self.carry_out()
+            if self.dialer.on_quiet is not None:
+                self.dialer.on_quiet()
+            if self._gone and not (await asyncio.wait([granted], timeout=_GONE_PATIENCE))[0]:
+                raise ConnectError(self._gone or self._last_failure, peer=self.endpoint.url)
             await granted
             if waiter.slot is None:
                 raise self._closed_error()
@@ -255,6 +264,7 @@ class PoolEndpoint:
             log.exception("defect while dialling %s", self.endpoint.url, extra={"peer": self.endpoint.url})
             self._dial_has_failed(f"cannot connect: {type(error).__name__}", error)
         else:
+            self._gone = ""
             self.assignment.opened(connection, monotonic(), random.random())
             log.info("connected to %s", self.endpoint.url, extra={"peer": self.endpoint.url})
         self.carry_out()
@@ -280,7 +290,8 @@ class PoolEndpoint:
         self.carry_out()
 
     def refuse_waiting(self, reason: str) -> None:
-        """Fail the calls that wait for a connection."""
+        """Fail the calls that wait for a connection. Until there is one again, others wait only for a moment."""
+        self._gone = reason
         for waiter in self.assignment.abandon():
             _settle(self._line[waiter], ConnectError(reason, peer=self.endpoint.url))
 
