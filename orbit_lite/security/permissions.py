@@ -33,8 +33,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.RaftPeer", _VOTERS, "PreVote TransferVote InstallSnapshot TimeoutNow"),
         ("orbit.lite.RaftPeer", _MEMBERS, "Identify FetchState ReadIndex Propose"),
         ("orbit.lite.RaftMembership", _MEMBERS, "Join"),
-        ("orbit.lite.Leases", _MEMBERS, "Renew ReportStuck"),
-        ("orbit.lite.Leases", _VOTERS, "Testify"),
+        ("orbit.lite.Leases", _MEMBERS, "Renew Testify ReportStuck"),
         # Certificates. A new machine presents the secret of an invitation.
         ("orbit.lite.Enrolment", ANYONE, "Introduce Enrol"),
         ("orbit.lite.Enrolment", frozenset(Role), "Renew"),

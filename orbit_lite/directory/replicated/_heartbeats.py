@@ -59,7 +59,7 @@ class Heartbeats:
         self._outdated: set[NodeId] = set()  # nodes of an earlier release
         self._named: frozenset[NodeId] = frozenset()  # the leader's voters, which this node's log may lack
         self._supported = -math.inf  # `Support.since` of any life, while a lease depended on it
-        self._missed: tuple[int, float] | None = None  # a term and a time at which there was a leader, but none here
+        self._missed: tuple[NodeId, float] | None = None  # a leader that Raft does not hear here, and since when
         self._settled: tuple[int, float] = -1, math.inf  # a configuration's index, and since when it is committed
 
     async def run(self) -> None:
@@ -122,8 +122,13 @@ class Heartbeats:
 
     def follow(self, change: Change) -> None:
         """Handle a change of the directory's machine."""
-        if isinstance(change, NodeChange) and change.record is None:
-            self._witness.forget(change.node_id)
+        match change:
+            case NodeChange(_, node_id, None):
+                self._witness.forget(node_id)
+            case NodeChange(_, node_id, NodeRecord(register)):  # a sign of life: do not suspect it again at once
+                self._witness.renew(Renew(node_id, register.incarnation), register, self._now(), is_current=False)
+            case _:
+                pass
 
     # ------------------------------------------------------------ as a node
 
@@ -132,7 +137,9 @@ class Heartbeats:
         while True:
             began = self._now()
             is_needed = registration.length < math.inf or _leases.is_replaceable(self._log.node_id, self._voters)
-            if is_needed and registration.failure is None and not self._is_cut_off():
+            if (leader := self._unheard_leader()) is not None:
+                self._begin(leader, self._probe, leader)
+            elif is_needed and registration.failure is None:
                 for witness in sorted(self._voters | self._named):
                     self._begin(witness, self._renew, witness)
             self._choose_length()
@@ -143,26 +150,33 @@ class Heartbeats:
         is_late = now - self._registration.support.since > 1.5 * self._pace.interval
         return is_late and self._wants_length and (self._registration.has_lease or self._log.get_leader() is not None)
 
-    def _is_cut_off(self) -> bool:
-        """Return whether there is a leader whose messages do not arrive. This node's actors could save nothing then."""
-        log, missed = self._log, self._missed
-        if missed is None or log.get_leader() is not None or log.get_current_term() != missed[0]:
+    def _unheard_leader(self) -> NodeId | None:
+        """Return a leader that answers, but whose own messages do not arrive. Actors could save nothing here then."""
+        if self._log.get_leader() is not None:
             self._missed = None
-            return False
-        return self._now() - missed[1] > self._pace.interval
+        if self._missed is None or self._now() - self._missed[1] <= self._pace.interval:
+            return None
+        return self._missed[0]
+
+    async def _probe(self, leader: NodeId) -> None:
+        """Ask whether it still leads, without asking for support."""
+        self._note_leader(leader, await self._hear(leader, Testify(self._log.node_id, 0, 0)))
+
+    def _note_leader(self, witness: NodeId, answer: Answer | None) -> None:
+        if answer is not None and answer.is_leader:
+            self._named = answer.voters
+            if self._missed is None and self._log.get_leader() is None:
+                self._missed = witness, self._now()
+        elif self._missed is not None and self._missed[0] == witness:
+            self._missed = None
 
     async def _renew(self, witness: NodeId) -> None:
         registration = self._registration
         support, asked = registration.support, self._now()
         answer = await self._hear(witness, Renew(self._log.node_id, registration.incarnation))
-        if answer is None:
-            return
-        now = self._now()
-        if answer.is_leader:
-            self._named = answer.voters
-            if self._missed is None and self._log.get_leader() is None:
-                self._missed = self._log.get_current_term(), now
-        if registration.take_support(support, witness, asked, answer):
+        self._note_leader(witness, answer)
+        if answer is not None and registration.take_support(support, witness, asked, answer):
+            now = self._now()
             self._pace.note(now - self._supported, now)
             self._supported = support.since if registration.length < math.inf else -math.inf
             self._choose_length()

@@ -21,6 +21,7 @@ paused; they need not show the same time. A life whose support has had a gap nev
   suspicion again yet, so it supports nobody until its own registration has been applied.
 - *A wrong suspicion* is harmless. It takes the registration's next revision, and so does the expiry. A node that sees
   it registers a later revision, after which the log refuses the expiry. Only then do witnesses support it again.
+  A life that has no lease yet takes a new revision each time, so no late verdict fits the one that gives it a lease.
 - *The length* of the lease is part of the registration. A node counts with a shorter one before it proposes it, and
   with a longer one after it is committed. A suspicion of an earlier revision is refused, so it has the right length.
 - *The voters change* one at a time. Support and testimony name the witness's voters, and count only towards a majority

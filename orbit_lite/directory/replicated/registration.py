@@ -91,6 +91,7 @@ class Registration:
         self._request_timeout = min(request_timeout, lease_duration * _RENEWAL)
         self.lease = LocalLease(lease_duration, grace, self._lease_lost)
         self._renew = asyncio.Event()
+        self._is_supported = asyncio.Event()
         self._registering = asyncio.Lock()
 
     # ------------------------------------------------------------ saying what this node is
@@ -153,6 +154,8 @@ class Registration:
             wait = self.lease.vacant_from - asyncio.get_running_loop().time()
             if wait > 0 and info.status is not NodeStatus.STOPPED:
                 await asyncio.sleep(wait)
+            if self.has_begun.is_set() and not self.has_lease and info.status is not NodeStatus.STOPPED:
+                await self._await_support()
             asked = asyncio.get_running_loop().time()
             register = self._prepare(info := self.info or info, asked)
             reply = await self._ask(register, timeout=self._request_timeout)
@@ -175,6 +178,14 @@ class Registration:
                 case _:
                     raise ClusterError(f"{info.id} cannot be registered: {reply}")
 
+    async def _await_support(self) -> None:
+        """Give a new life a moment to find support. Without it, the life begins with the long lease in the log."""
+        if self._wanted < math.inf and not self._can_rely_on(self._wanted):
+            self._is_supported.clear()
+            with contextlib.suppress(builtins.TimeoutError):
+                async with asyncio.timeout(self._wanted / 4):
+                    await self._is_supported.wait()
+
     def _prepare(self, info: NodeInfo, now: float) -> Register:
         """Return the next registration. It may take effect at any time, so count with whatever it shortens."""
         if (known := self._suspicion()) is not None:
@@ -194,6 +205,8 @@ class Registration:
                 _log.info("the lease of %s follows the delays that it sees, and is now %.1f s", info.id, length)
             self._proposed = length
             self._revise()
+        elif length < math.inf and not self.has_lease:
+            self._revise()  # the log may have forgotten this life, and would take a late verdict on its last revision
         self._logged_until = min(self._logged_until, now + usable(self._logged_length, self._grace))
         register = Register(
             with_length(info, length), self.incarnation, self._revision, int(self._logged_length * 1000)
@@ -260,6 +273,7 @@ class Registration:
             return False
         if until <= now:
             self._supported_from = now
+        self._is_supported.set()
         self._move_end()
         return True
 

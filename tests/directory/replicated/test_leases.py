@@ -1,0 +1,293 @@
+"""Leases on heartbeats: the rules, and the directory over real consensus in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import random
+from collections.abc import AsyncIterator
+from functools import partial
+
+import pytest
+
+from orbit_lite.directory import DirectoryMachine, ReplicatedDirectory
+from orbit_lite.directory._stuck import HOLD
+from orbit_lite.directory.replicated import _leases
+from orbit_lite.directory.replicated._leases import Answer, Pace, Renew, Support, Witness
+from orbit_lite.directory.replicated.commands import Register, encode_command
+from orbit_lite.errors import ConnectError, OrbitError, Status
+from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
+from orbit_lite.raft import RaftConsensus
+from orbit_lite.storage import MemoryLogStore
+from orbit_lite.testing.clock import VirtualTimeLoop, virtual_time
+from orbit_lite.testing.network import MemoryNetwork
+
+A, B, C = NAMES = tuple(NodeId(name) for name in "abc")
+VOTERS = frozenset(NAMES)
+ACTORS = tuple(AddressableReference.of("Account", number) for number in range(24))
+FAILOVER, LEASE = 2.0, 15.0
+
+
+def info(name: NodeId) -> NodeInfo:
+    return NodeInfo(name, f"http://{name.key}:1", 1, NodeCapabilities(("Account",)))
+
+
+LIFE = Register(_leases.with_length(info(A), FAILOVER), 7, 2, 30_000)
+
+
+# ---------------------------------------------------------------- the rules
+
+
+def test_support_counts_from_the_oldest_question_that_a_majority_of_the_same_voters_answered() -> None:
+    support = Support()
+    assert not support.take(A, 5.0, Answer(0.0, VOTERS))
+    assert not support.take(B, 6.0, Answer(None, VOTERS))
+    assert not support.take(B, 6.0, Answer(0.0, VOTERS | {NodeId("d")}))
+    assert support.take(C, 4.0, Answer(0.0, VOTERS))
+    assert support.since == 4.0
+
+
+def test_a_witness_testifies_only_when_it_supports_no_more() -> None:
+    witness, suspected = Witness(100.0), _leases.suspicion(LIFE)
+    question = _leases.Testify(A, 7, suspected.revision)
+    assert witness.testify(question, suspected, 101.0) == 1.0  # it may have supported the life before its start
+    assert witness.renew(Renew(A, 7), LIFE, 102.0, is_current=False) is None
+    assert witness.renew(Renew(A, 7), LIFE, 103.0, is_current=True) is not None
+    assert witness.testify(question, LIFE, 110.0) is None
+    assert witness.renew(Renew(A, 7), suspected, 111.0, is_current=True) is None
+    assert witness.renew(Renew(A, 8), suspected, 111.0, is_current=True) is not None
+    assert witness.testify(question, suspected, 112.0) == 9.0
+
+
+@pytest.mark.parametrize(
+    ("second", "settled", "is_over"),
+    [
+        (Answer(2.5, VOTERS), 2.0, True),
+        (Answer(2.4, VOTERS), 2.0, False),
+        (Answer(None, VOTERS), 2.0, False),
+        (Answer(2.5, VOTERS - {A}), 2.0, False),
+        (Answer(2.5, VOTERS), 1.9, False),
+    ],
+)
+def test_a_lease_is_over_when_a_majority_of_settled_voters_says_so(
+    second: Answer, settled: float, is_over: bool
+) -> None:
+    answers = {B: Answer(9.0, VOTERS), C: second}
+    assert _leases.is_over(2.0, answers, took=0.5, voters=VOTERS, settled=settled) is is_over
+
+
+def test_the_log_refuses_an_expiry_after_the_node_has_contradicted_the_suspicion() -> None:
+    machine, suspected = DirectoryMachine(), _leases.suspicion(LIFE)
+    again = Register(LIFE.info, 7, 4, 30_000)
+    for index, entry in enumerate((LIFE, suspected, again, _leases.expiry(suspected), suspected), 1):
+        machine.apply(index, encode_command(entry))
+    assert machine.nodes[A].register == again
+
+
+def test_the_lease_grows_with_delays_and_shrinks_when_they_are_forgotten() -> None:
+    pace = Pace(2.0, 8.0, 0.2)
+    pace.note(0.5, 0.0)
+    pace.note(60.0, 1.0)  # an outage
+    assert pace.length(1.0) == 2.0
+    pace.note(1.4, 2.0)
+    assert 3.0 < pace.length(200.0) < 4.0
+    assert pace.length(400.0) == 2.0
+
+
+# ---------------------------------------------------------------- a cluster
+
+
+class Town:
+    """Three nodes. lost: those that lost a lease. old: those that know no heartbeats. delay: of each heartbeat."""
+
+    def __init__(self) -> None:
+        self.network = MemoryNetwork()
+        self.stores = {name: MemoryLogStore() for name in NAMES}
+        self.consensus: dict[NodeId, RaftConsensus] = {}
+        self.directories: dict[NodeId, ReplicatedDirectory] = {}
+        self.homes: dict[AddressableReference, NodeId] = {}
+        self.lost: list[NodeId] = []
+        self.old: set[NodeId] = set()
+        self.cut: set[tuple[NodeId, NodeId]] = set()
+        self.delay = 0.001
+        self.starts = 0
+
+    async def ask(self, asker: NodeId, witness: NodeId, request: Renew) -> Answer:
+        await asyncio.sleep(self.delay)
+        if witness not in self.directories or (asker, witness) in self.cut:
+            raise ConnectError("no way")
+        if witness in self.old:
+            raise OrbitError("no such service", code=Status.UNIMPLEMENTED)
+        return self.directories[witness].witness(request)
+
+    async def start(self, name: NodeId) -> None:
+        machine = DirectoryMachine()
+        node = self.consensus[name] = RaftConsensus(
+            name, NAMES, store=self.stores[name], machines={"directory": machine}
+        )
+        self.network.cut = {pair for pair in self.network.cut if name not in pair}
+        await self.network.start(node)
+        self.starts += 1
+        directory = self.directories[name] = ReplicatedDirectory(
+            node,
+            machine,
+            info(name),
+            incarnation=self.starts << 10,
+            grace=0.2,
+            on_lease_lost=lambda _: self.lost.append(name),
+            witnesses=None if name in self.old else partial(self.ask, name),
+        )
+        await directory.start()
+
+    async def kill(self, name: NodeId) -> None:
+        self.network.cut |= {pair for other in NAMES for pair in ((name, other), (other, name))}
+        await self.directories.pop(name).stop(timeout=0.0)
+        await self.network.stop(self.consensus.pop(name))
+
+    def node(self, *, leads: bool) -> NodeId:
+        return next(name for name, node in self.consensus.items() if node.is_leader() is leads)
+
+    def actors_of(self, name: NodeId) -> list[AddressableReference]:
+        return [actor for actor, home in self.homes.items() if home == name]
+
+    async def moved(self, actor: AddressableReference) -> float:
+        """Return the seconds until another node runs the actor."""
+        now, home = asyncio.get_running_loop().time, self.homes[actor]
+        began = now()
+        while True:
+            others = [directory for name, directory in self.directories.items() if name != home]
+            if any(directory.epoch_of(actor) for directory in others):
+                assert home not in self.directories or self.directories[home].epoch_of(actor) is None
+                return now() - began
+            assert now() - began < 4 * LEASE
+            with contextlib.suppress(OrbitError):
+                await others[0].resolve_addressable(actor)
+            await asyncio.sleep(0.02)
+
+
+@contextlib.asynccontextmanager
+async def running(*old: NodeId, seed: int = 0) -> AsyncIterator[Town]:
+    random.seed(seed)
+    town = Town()
+    town.old = set(old)
+    try:
+        for name in NAMES:
+            await town.start(name)
+        await asyncio.sleep(6.0)
+        town.homes = {actor: await town.directories[A].resolve_addressable(actor) for actor in ACTORS}
+        await asyncio.sleep(0.5)
+        yield town
+    finally:
+        for name in list(town.directories):
+            await town.kill(name)
+
+
+@pytest.mark.parametrize("leads", [False, True])
+@virtual_time
+async def test_a_dead_nodes_actors_move_after_one_lease_and_nobody_else_loses_theirs(leads: bool) -> None:
+    async with running() as town:
+        await town.kill(victim := town.node(leads=leads))
+        assert await town.moved(town.actors_of(victim)[0]) < FAILOVER + 0.3
+        await asyncio.sleep(3 * LEASE)
+        assert not town.lost
+        assert all(victim not in directory.machine.nodes for directory in town.directories.values())
+
+
+@virtual_time
+async def test_leases_outlast_a_long_election_and_a_stalled_disk() -> None:
+    async with running() as town:
+        town.network.cut = {(one, other) for one in NAMES for other in NAMES}
+        await asyncio.sleep(8.0)
+        town.network.cut = set()
+        await asyncio.sleep(10.0)
+        loop = asyncio.get_running_loop()
+        assert isinstance(loop, VirtualTimeLoop)
+        loop.work_time = 1.5
+        await asyncio.sleep(30.0)
+        loop.work_time = 0.0
+        assert not town.lost
+
+
+@virtual_time
+async def test_an_idle_cluster_hardly_writes_and_shows_no_tags() -> None:
+    async with running() as town:
+        before = town.consensus[A].applied_index
+        await asyncio.sleep(60.0)
+        assert town.consensus[A].applied_index - before <= 18
+        assert [view.node for view in town.directories[A].members()] == [info(name) for name in NAMES]
+
+
+@virtual_time
+async def test_a_node_that_gets_no_entries_gives_way_although_its_heartbeats_arrive() -> None:
+    async with running() as town:
+        victim = town.node(leads=False)
+        town.network.cut = {(other, victim) for other in NAMES}
+        assert await town.moved(town.actors_of(victim)[0]) < 5.0
+        town.network.cut = set()
+        await asyncio.sleep(LEASE)
+        assert town.lost == [victim]
+        assert town.directories[victim].has_lease
+
+
+@virtual_time
+async def test_a_node_contradicts_a_wrong_suspicion_and_keeps_its_actors() -> None:
+    async with running() as town:
+        victim, leader = town.node(leads=False), town.node(leads=True)
+        town.cut = {(victim, leader)}
+        await asyncio.sleep(3 * FAILOVER)
+        assert not town.lost
+        assert all(town.directories[victim].epoch_of(actor) for actor in town.actors_of(victim))
+
+
+@virtual_time
+async def test_delays_that_grow_cost_no_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_leases, "_MEMORY", 20.0)
+    async with running() as town:
+        for town.delay in (0.4, 0.7, 1.0, 1.5, 2.0):
+            await asyncio.sleep(6.0)
+        town.delay = 0.001
+        await asyncio.sleep(25.0)
+        assert not town.lost
+        assert {_leases.length_of(record.register) for record in town.directories[A].machine.nodes.values()} == {2.0}
+
+
+@virtual_time
+async def test_an_upgrade_and_a_roll_back_cost_no_lease_and_the_lease_in_the_log_counts_between() -> None:
+    def lengths() -> set[float]:
+        return {_leases.length_of(record.register) for record in town.directories[A].machine.nodes.values()}
+
+    async with running(C) as town:
+        for town.old, length in ((set(), FAILOVER), ({C}, math.inf)):
+            await town.kill(C)
+            await town.start(C)
+            await asyncio.sleep(5.0)
+            assert lengths() == {length}
+        await town.kill(B)
+        assert LEASE * 2 / 3 < await town.moved(town.actors_of(B)[0]) < LEASE + 8.0
+        assert not town.lost
+
+
+@pytest.mark.parametrize("leads", [False, True])
+@virtual_time
+async def test_a_stuck_node_holds_the_actors_that_it_reports_and_no_others(leads: bool) -> None:
+    async with running() as town:
+        victim = town.node(leads=leads)
+        stuck, other = town.actors_of(victim)[:2]
+
+        async def report() -> None:
+            while True:
+                for directory in town.directories.values():
+                    directory.note_stuck(victim, [stuck])
+                await asyncio.sleep(0.5)
+
+        await town.kill(victim)
+        reporting, moving = asyncio.create_task(report()), asyncio.create_task(town.moved(stuck))
+        assert await town.moved(other) < FAILOVER + 0.3
+        await town.consensus[town.node(leads=True)].transfer_leadership()
+        await asyncio.sleep(3 * LEASE)
+        assert not moving.done()
+        assert {directory.holder_of(stuck) for directory in town.directories.values()} == {victim}
+        reporting.cancel()
+        async with asyncio.timeout(HOLD + 1.0):
+            await moving
