@@ -169,6 +169,13 @@ groups:
         annotations:
           summary: "The event loop of {{ $labels.instance }} is late by {{ $value | humanizeDuration }}."
           runbook: docs/guides/alerts.md#orbitlooplag
+      - alert: OrbitLoopBlocked
+        expr: max by (job, member, method) (orbit_loop_stall_seconds) >= 1
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ or $labels.method "Code outside of actors" }} has blocked the event loop of {{ $labels.member }}.'
+          runbook: docs/guides/alerts.md#orbitloopblocked
 
       # ------------------------------------------------------------ what waits for an operator
       - alert: OrbitTransactionInDoubt

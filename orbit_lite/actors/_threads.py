@@ -131,6 +131,11 @@ class Threads:
         self._idle = 0
         self._is_closed = False
 
+    @property
+    def calls(self) -> list[Any]:
+        """The calls whose jobs have a thread. Any thread may ask."""
+        return [job.call for job in tuple(self._started)]
+
     def submit(self, call: object, function: Callable[[], Any]) -> Job:
         """Run a function as soon as a thread is free."""
         outer, job = current_job.get(), Job(self, call, function)

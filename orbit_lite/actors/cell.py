@@ -102,6 +102,7 @@ class Cell:
         "_retire_requested",
         "actor_type",
         "around",
+        "born",
         "calls",
         "epoch",
         "instance",
@@ -121,7 +122,7 @@ class Cell:
         self.time_limit = actor_type.invocation_timeout(around.config)
         self.calls = 0
         self.loop = asyncio.get_running_loop()  # cached: each call needs it, and a lookup costs a system call
-        self.last_used = self.loop.time()
+        self.born = self.last_used = self.loop.time()
         self.epoch = epoch
         self.around = around
         self._permit: int | None = None
@@ -182,7 +183,7 @@ class Cell:
     def _wait_for_threads(self, call: ActorCall) -> None:
         for job in call.jobs:
             job.abandon()
-        ended = Context().run(asyncio.gather, *(job.done for job in call.jobs))
+        ended = Context().run(lambda: asyncio.gather(*(job.done for job in call.jobs)))  # without the call's turn
         ended.add_done_callback(lambda _: self._after_threads(call), context=Context())
 
     def _after_threads(self, call: ActorCall) -> None:
@@ -198,12 +199,12 @@ class Cell:
             if call.parent is not None and not self.actor_type.is_reentrant:
                 call.refuse_circle()
         except OrbitError:
-            self._close_unused()
+            self.close_unused()
             raise
         call.is_reading = method.is_read_only and call.transaction is None
         return method
 
-    def _close_unused(self) -> None:
+    def close_unused(self) -> None:
         """Close a cell that was made for a refused call: nothing else would ever end it."""
         if self.mailbox.state is MailboxState.NEW and not self.mailbox.depth:
             self.mailbox.begin()

@@ -23,6 +23,7 @@ from typing import Any, Self, TypeVar
 from orbit_lite.actors._enlistment import transact_in
 from orbit_lite.actors._fairness import Fairness
 from orbit_lite.actors._home_loop import HomeLoop
+from orbit_lite.actors._probation import Probation
 from orbit_lite.actors._threads import Threads
 from orbit_lite.actors._turns import current_turn
 from orbit_lite.actors.actor_config import ActorConfig
@@ -168,6 +169,7 @@ class ActorSystem:
         #: The calls that `handle` has served, as `Type.method`, even those for other nodes.
         self.stats = CallStats()
         self._fairness = Fairness()
+        self._probation: Probation | None = None  # a node's `Hosting` sets it
         self._threads = Threads(self.config.blocking_threads)  # `blocking` finds them through the owner of its call
         self._at_once = AtOnce(self, self.stats)
 
@@ -218,7 +220,10 @@ class ActorSystem:
                 if self._is_draining and ((caller := current_call.get()) is None or caller.is_over):
                     raise self._draining()
                 try:
-                    result = await cell.run(call, json_copy)
+                    if call.attempt:
+                        result = await self._repeat(cell, call, partial(cell.run, call, json_copy))
+                    else:
+                        result = await cell.run(call, json_copy)
                     break
                 except Moved:
                     cell = None
@@ -300,7 +305,8 @@ class ActorSystem:
                 call.id = request.call_id
             if request.attempt:
                 call.attempt = request.attempt
-                if call.attempt is Attempt.IF_DURABLE and self._keeps_state(call) is False:
+                # For a recorded call, which any actor may get twice, it says that an attempt was lost.
+                if call.attempt is Attempt.IF_DURABLE and self._keeps_state(call) is False and not delivery_of(call.id):
                     raise refuse_repeat(call.reference, call.method)
             if pass_on is not None and len(request.arguments) > _LARGE:
                 self._in_flight.grow(call, len(request.arguments))  # the message that brought them is kept, too
@@ -314,6 +320,10 @@ class ActorSystem:
                         return await self._forward(call, rerouted, found.node_id, found.attempts)
                     cell = found
                 try:
+                    if request.attempt and request.transaction is not None:
+                        return await self._repeat(cell, call, partial(self._take_part, cell, call, request.transaction))
+                    if request.attempt:
+                        return await self._repeat(cell, call, partial(cell.run, call, render_json, sink))
                     if request.transaction is not None:
                         return await self._take_part(cell, call, request.transaction)
                     return await cell.run(call, render_json, sink)
@@ -332,6 +342,19 @@ class ActorSystem:
                 self._in_flight.remove(call)
             if failure or not isinstance(found, Forward):
                 self._count(request.reference.addressable_type, request.method, failure, began)
+
+    async def _repeat(self, cell: Cell, call: ActorCall, run: Callable[[], Coroutine[Any, Any, _Result]]) -> _Result:
+        """Run a call of which an earlier attempt may have run, and may have ended its node; see `Probation`."""
+        if (probation := self._probation) is None or not probation.is_due(call, cell):
+            return await run()
+        try:
+            await probation.admit(call)
+            if self._cells.get(cell.reference) is not cell or not cell.may_run():
+                raise Moved(f"{quote(str(cell.reference))} has left meanwhile")
+            return await probation.watch(call, cell, run())
+        finally:
+            probation.end(call)
+            cell.close_unused()
 
     def run_at_once(self, reference: AddressableReference, method: str, arguments: JsonText) -> str | None:
         """Serve a call in one step; see `PassingHandler` and `at_once`. Raises as `handle`."""
@@ -537,6 +560,7 @@ class ActorSystem:
             request.arguments,
             transaction=request.transaction,
             call_id=next(self._ids),
+            attempt=Attempt.AGAIN if self.transactions.is_late(request.transaction) else Attempt.FIRST,
         )
         failures, retries = 0, 0 if self._backoff is None else 1
         while True:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import shlex
 import signal
@@ -68,6 +69,7 @@ def serve_node(
     if die_with_parent:
         threading.Thread(target=_end_with_stdin, name="parent watch", daemon=True).start()
     node = make(config)
+    node._containment.exit = _exit_blocked
     telling: list[asyncio.Task[None]] = []
 
     def ready() -> None:
@@ -143,6 +145,17 @@ async def _tell_how_to_join(node: OrbitNode) -> None:
         return
     command = join_command(place, cluster_id=config.cluster_id)
     print(f"Run this on other machines, within a day, to let them join:\n\n  {command}{modules}{directory}\n")
+
+
+def _exit_blocked() -> None:
+    """End the process, whose event loop cannot stop it. The log may be what blocks, so do not wait long for it."""
+    message = "the node exits: an event loop has been blocked for `stall_timeout`. See `exit_on_stall`"
+    telling = threading.Thread(target=logging.getLogger("orbit_lite.node").error, args=(message,), daemon=True)
+    try:
+        telling.start()
+        telling.join(1.0)
+    finally:
+        os._exit(1)
 
 
 def _end_with_stdin() -> None:

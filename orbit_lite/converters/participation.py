@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from orbit_lite.converters.actors import read_call, with_forwards, write_call
+from orbit_lite.converters.actors import read_call, with_attempt, with_forwards, write_call
 from orbit_lite.converters.nodes import NodeIdConverter, node_id_in
 from orbit_lite.converters.presence import (
     build,
@@ -81,10 +81,11 @@ class TransactedCallConverter:
     def to_proto(value: InvocationRequest, forwards: int = 0) -> lite.TransactedCall:
         if value.transaction is None:
             raise ValueError("the call belongs to no transaction")
+        call = write_call(value.reference, value.method, value.arguments, value.call_id)
         return build(
             lite.TransactedCall,
             transaction=TransactionContextConverter.to_proto(value.transaction),
-            call=with_forwards(write_call(value.reference, value.method, value.arguments, value.call_id), forwards),
+            call=with_forwards(with_attempt(call, value.attempt) if value.attempt else call, forwards),
         )
 
     @staticmethod
@@ -93,7 +94,12 @@ class TransactedCallConverter:
         call, forwards = read_call(octets(state, "call"))
         transaction = required(state, "transaction", TransactionContextConverter.from_proto)
         request = InvocationRequest(
-            call.reference, call.method, call.arguments, transaction=transaction, call_id=call.call_id
+            call.reference,
+            call.method,
+            call.arguments,
+            transaction=transaction,
+            call_id=call.call_id,
+            attempt=call.attempt,
         )  # `replace` takes ten times as long
         return request, forwards
 

@@ -9,9 +9,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from orbit_lite.actors import ActorRegistry, ActorSystem
+from orbit_lite.actors._probation import Probation
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import NodeId, Records
-from orbit_lite.model.shards import node_of
+from orbit_lite.model.shards import node_of, split_shard
 from orbit_lite.node.parts import Part
 from orbit_lite.node.protection import Protection
 from orbit_lite.node.routes import Located, Routes
@@ -28,6 +29,7 @@ from orbit_lite.services import (
     TransactionsService,
 )
 from orbit_lite.services.actors.shards import Relaying, ShardsService
+from orbit_lite.services.admin.diagnosis import judge_attempt
 from orbit_lite.services.callers import CLUSTER_METADATA
 from orbit_lite.telemetry import GRPC, Sample
 
@@ -35,6 +37,8 @@ __all__ = ["Hosting", "make_pool"]
 
 #: Methods that nodes of other clusters may call.
 _FOR_ALL = "/orbit.transactions.TransactionService/"
+#: Seconds in which another node must give its verdict on an attempt.
+_PATIENCE = 2.0
 
 
 def make_pool(config: NodeConfig, protection: Protection) -> ConnectionPool:
@@ -84,6 +88,8 @@ class Hosting:
             idempotent=config.retry.idempotent_methods,
         )
         self.peers.on_gone = self.actors._retry_now  # no part of what users may call
+        file = None if config.data_dir is None else config.data_dir / f"attempts-{split_shard(shard)[1]}"
+        self.probation = self.actors._probation = Probation(node_of(shard), records, self._ask_verdict, file)
         self._config = config
         self._pool = pool
         self._protection = protection
@@ -105,6 +111,7 @@ class Hosting:
         """The parts that run actors, in the order in which they start."""
         actors = self.actors
         return (
+            Part("probation", start=self.probation.load),
             Part("peers", start=self.routes.start, close=self._close_peers),
             Part(
                 "actors", start=actors.start, drain=actors.drain, share=0.9, close=actors.close, samples=actors.samples
@@ -128,6 +135,10 @@ class Hosting:
     def in_flight(self) -> int:
         """Invocations and unary calls in progress."""
         return self.actors.in_flight + self._connections.in_flight
+
+    async def _ask_verdict(self, node_id: NodeId, life: str, mark: str) -> bool | None:
+        channel = self._pool.channel(await self.routes.resolve_node(node_id), retry=False)
+        return await judge_attempt(channel, life, mark, timeout=_PATIENCE)
 
     def make_server(self, services: Iterable[Any]) -> Server:
         """Return the server of this event loop, which checks its callers. The caller starts and closes it."""

@@ -28,6 +28,7 @@ from orbit_lite.errors import ConfigurationError, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.model.shards import shard_tags
 from orbit_lite.node._once import OneStart
+from orbit_lite.node.admin._containment import Containment
 from orbit_lite.node.admin.administration import Administration
 from orbit_lite.node.admin.examiner import Examiner
 from orbit_lite.node.admin.health import NodeHealth
@@ -161,7 +162,16 @@ class OrbitNode(ActorAccess):
         self._stop_requested = asyncio.Event()
         self._is_open = False
         self._examiner = Examiner(self, self._cluster.membership.examine)
-        self._visibility = Visibility(self, self._cluster.kept, self.protection, self._examiner.recorder)
+        stalls = self._examiner.stalls
+        self._containment = Containment(
+            config,
+            self._hosting,
+            self.protection,
+            stalls,
+            voters=self._cluster.membership.stuck_contacts,
+            shards=None if supervisor is None else supervisor.query,
+        )
+        self._visibility = Visibility(self, self._cluster.kept, self.protection, self._examiner.recorder, stalls)
         self._health = NodeHealth(self.health, self._facts)
         self._refusal: OrbitError | None = None
         self._parts = self._list_parts()
@@ -179,13 +189,15 @@ class OrbitNode(ActorAccess):
     def _list_parts(self) -> Parts:
         """List all parts in the order in which they start. A new part is one line here."""
         admin = NodeAdminService(Administration(self, self._cluster.kept), allow_remote=self.config.allow_remote_drain)
-        protection = self.protection
+        protection, containment = self.protection, self._containment
+        diagnosis = DiagnosisService(str(self.node_id), self._examiner, note=containment.note, judge=containment.judge)
         return Parts(
             Part(
                 "diagnosis",
-                services=[DiagnosisService(str(self.node_id), self._examiner)],
+                services=[diagnosis],
                 start=self._examiner.recorder.listen,
                 close=self._examiner.close,
+                samples=self._examiner.stalls.samples,
             ),
             Part("protection", start=protection.start, close=protection.close, samples=protection.samples),
             Part(
@@ -200,6 +212,7 @@ class OrbitNode(ActorAccess):
             Part("server", services=[admin], start=self._serve, drain=self._drain_server, close=self._close_server),
             *self._cluster.foundation,
             *(() if self._certification is None else (self._certification.part,)),
+            containment.part,
             *self._hosting.parts,
             *self._cluster.presence,
             Rebalancer(self.actors, self.directory, self.config).part,

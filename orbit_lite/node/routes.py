@@ -51,6 +51,8 @@ class Routes:
     def __init__(self, shard: NodeId, count: int, directory: Located, pool: ConnectionPool) -> None:
         #: The Unix sockets of this node's shards, once it has started.
         self.sockets: Sequence[str] = ()
+        #: The addresses of the other members. Any thread may read it.
+        self.others: Sequence[str] = ()
         #: Called with all members after each change.
         self.on_members: Callable[[Sequence[NodeInfo]], None] | None = None
         #: Called with each shard of another node that has ended or has a new port.
@@ -80,6 +82,7 @@ class Routes:
     async def _follow(self) -> None:
         while True:
             nodes = [view.node for view in self._directory.members()]
+            self.others = [node.url for node in nodes if node.url and node.id != self._node_id]
             before = self._sharded
             self._sharded = {node.id: found for node in nodes if (found := self._read(node)) is not None}
             for node_id, old in before.items():

@@ -2,8 +2,8 @@
 
 Only the next calls are in memory. A call is made at least once. A durable receiver applies it once, because it
 disappears in the entry that commits the receiver's answer. A failed call is retried with backoff. After `ATTEMPTS`
-attempts, about 8 hours in all, it is parked: kept, but no longer retried. An operator can start another round of
-attempts; see `RecordsAdministration`.
+attempts, about 8 hours in all, it is parked: kept, but no longer retried. So is a call that ends its nodes. An operator
+can start another round of attempts; see `RecordsAdministration`.
 """
 
 from __future__ import annotations
@@ -16,11 +16,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from orbit_lite.actors._probation import GIVEN_UP
 from orbit_lite.actors.schedule import next_time
 from orbit_lite.background import spawn
 from orbit_lite.backoff import Backoff
 from orbit_lite.converters.records import actor_from_text
-from orbit_lite.errors import OrbitError
+from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
 from orbit_lite.records.journal import Journal
 from orbit_lite.records.ports import Store
@@ -45,6 +46,8 @@ _LONGEST_PAUSE: Final = 60.0
 _TURN: Final = 1.0
 #: Seconds from a notification to the scan of calls, so that a busy cluster does not scan once per call.
 _GATHER: Final = 0.005
+#: Milliseconds by which a call may be due before this node has its entry, and the least between two leaders.
+_LAG_MS, _TAKEOVER_MS = 1_000, 150
 #: Maximum length of a stored problem.
 _PROBLEM: Final = 500
 
@@ -69,6 +72,9 @@ class Deliveries:
         self._under_way: dict[int, asyncio.Task[None]] = {}
         self._quick: dict[int, float] = {}  # recently started calls, oldest first
         self._worker: asyncio.Task[None] | None = None
+        # Calls that turn up although they were due before this time were another node's, which had `_MOST` at most.
+        self._missed: int | None = None
+        self._doubts = _MOST
 
     def start(self, calls: InvocationHandler) -> None:
         """Begin. calls: makes a call wherever the actor lives."""
@@ -85,12 +91,12 @@ class Deliveries:
 
     async def _work(self, calls: InvocationHandler) -> None:
         while True:
-            if not self._leads():
-                await asyncio.sleep(_TURN)
-                continue
             self._news.clear()
             try:
-                pause = await self._begin_due(calls)
+                if self._leads():
+                    pause = await self._begin_due(calls)
+                else:
+                    pause, self._missed = _TURN, None
             except OrbitError as error:  # the store cannot be read, perhaps for a while
                 _log.error("recorded calls wait: %s", error)
                 pause = self._longest_pause
@@ -105,12 +111,21 @@ class Deliveries:
         while self._quick and moment - next(iter(self._quick.values())) >= _SLOW:
             del self._quick[next(iter(self._quick))]
         free = min(_AT_ONCE - len(self._quick), _MOST - len(self._under_way))
-        for actor, call in await self._store.take_due(now, max(0, free), self._under_way):
+        due = await self._store.take_due(now, max(0, free), self._under_way)
+        if self._missed is None:
+            self._missed, self._doubts = now - _TAKEOVER_MS, _MOST
+        missed = self._missed
+        if sum(call.at_ms <= now for _, call in due) < free:
+            self._missed, self._doubts = now - _LAG_MS, _MOST
+        for actor, call in due:
             if call.at_ms > now:
                 return min(self._longest_pause, (call.at_ms - now) / 1000)
             self._quick[call.number] = moment
+            self._doubts -= call.at_ms < missed
+            had_no_answer = bool(call.problem) and not call.problem.startswith(InvocationFailed.prefix)
+            was_lost = had_no_answer or (call.at_ms < missed and self._doubts >= 0)
             task = self._under_way[call.number] = spawn(
-                self._deliver(calls, actor, call), f"recorded call {call.number}"
+                self._deliver(calls, actor, call, was_lost=was_lost), f"recorded call {call.number}"
             )
             task.add_done_callback(partial(self._ended, call.number))
         return min(self._longest_pause, _SLOW) if self._quick else self._longest_pause
@@ -120,8 +135,8 @@ class Deliveries:
         self._quick.pop(number, None)
         self._news.set()
 
-    async def _deliver(self, calls: InvocationHandler, actor: str, call: lite.RecordedCall) -> None:
-        """Make a call once, and note in the log how that ended."""
+    async def _deliver(self, calls: InvocationHandler, actor: str, call: lite.RecordedCall, *, was_lost: bool) -> None:
+        """Make a call once, and note in the log how that ended. was_lost: an attempt may have ended with a node."""
         update = lite.RecordedCallUpdate(number=call.number, due_ms=call.due_ms, next_ms=call.next_ms)
         try:
             if call.every and not call.next_ms:
@@ -134,7 +149,7 @@ class Deliveries:
                 call.method,
                 call.arguments,
                 call_id=delivery_id(call),
-                attempt=Attempt.AGAIN,
+                attempt=Attempt.IF_DURABLE if was_lost else Attempt.AGAIN,
             )
             await calls.handle(request, source=None)
             update.is_done = True
@@ -151,7 +166,7 @@ class Deliveries:
         update.attempts = call.attempts + 1
         update.problem = str(error)[:_PROBLEM]
         update.at_ms = 0
-        if failures := update.attempts % ATTEMPTS:
+        if (failures := update.attempts % ATTEMPTS) and GIVEN_UP not in error.message:
             update.at_ms = self._now() + int(_PAUSE.after(failures, random.random()) * 1000)
         else:
-            _log.error("the call %r that %s recorded has failed %d times: %s", call.name, actor, ATTEMPTS, error)
+            _log.error("the call %r that %s recorded has failed %d times: %s", call.name, actor, update.attempts, error)

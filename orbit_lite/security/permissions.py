@@ -61,6 +61,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.NodeAdmin", _OPERATORS, "ChangeCall ResolveTransaction Drain"),
         ("orbit.lite.Rebalancing", _OPERATORS, "Rebalance"),
         ("orbit.lite.Diagnosis", _MEMBERS | _OPERATORS, "ListEvents Examine"),
+        ("orbit.lite.Diagnosis", _MEMBERS, "NoteStall JudgeAttempt"),
         ("orbit.lite.Activity", _MEMBERS | _OPERATORS, "GetActivity GetOverview"),
         (
             "orbit.lite.RaftAdmin",

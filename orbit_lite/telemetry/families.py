@@ -61,6 +61,7 @@ HELP: Mapping[str, str] = {
     # the process
     "orbit_build_info": "1, with the versions of orbit-lite and of Python.",
     "orbit_loop_lag_seconds": "How late the event loop was when it last had something to do at a given time.",
+    "orbit_loop_stall_seconds": "Longest time in the last ten minutes for which a method blocked a member's loop.",
     "orbit_tls_cert_expiry_seconds": "Time until the node's certificate expires.",
     "orbit_security_denials_total": "Calls that were refused, by what the caller lacked.",
     "process_cpu_seconds_total": "CPU time of the process.",

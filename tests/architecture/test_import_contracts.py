@@ -24,9 +24,11 @@ CORES = {"actors", "codec", "converters", "directory", "errors", "http2", "model
 SHELLS = {
     "orbit_lite.actors._blocking",
     "orbit_lite.actors._frozen",
+    "orbit_lite.actors._culprit",
     "orbit_lite.actors._enlistment",
     "orbit_lite.actors._fairness",
     "orbit_lite.actors._home_loop",
+    "orbit_lite.actors._probation",
     "orbit_lite.actors._state_attribute",
     "orbit_lite.actors._threads",
     "orbit_lite.actors._turns",

@@ -96,3 +96,19 @@ tests:
             exp_annotations:
               summary: "10% of the calls to a fail."
               runbook: docs/guides/alerts.md#orbiterrors
+
+  - name: Two members know of one stall
+    interval: 1m
+    input_series:
+      - series: orbit_loop_stall_seconds{job="orbit", instance="a", member="c", method="Account.report"}
+        values: 25x10
+      - series: orbit_loop_stall_seconds{job="orbit", instance="b", member="c", method="Account.report"}
+        values: 24x10
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: OrbitLoopBlocked
+        exp_alerts:
+          - exp_labels: { severity: warning, job: orbit, member: c, method: Account.report }
+            exp_annotations:
+              summary: Account.report has blocked the event loop of c.
+              runbook: docs/guides/alerts.md#orbitloopblocked

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib.util
+import time
 from asyncio import to_thread
 from importlib import resources
 from pathlib import Path
@@ -32,14 +33,19 @@ class Evil:
     async def refuse(self) -> None:
         raise InvocationFailed.because("no")
 
+    async def block(self) -> None:
+        time.sleep(1.5)  # noqa: ASYNC251
+
 
 async def test_a_visitor_sees_the_cluster_live_and_as_text_only(tmp_path: Path) -> None:
     async with OrbitNode(port=0, http_port=0, data_dir=tmp_path, node_id="one", actors=[Evil]) as node:
         async with OrbitClient(node.url) as client:
             with pytest.raises(InvocationFailed):
                 await client.actor(Evil, EVIL).refuse()
+            await client.actor(Evil, EVIL).block()
         found = await to_thread(_visit, node.http_url)
     assert found["headline"] == "The node works."
+    assert f"{EVIL}.block ({EVIL}:{EVIL}) blocked the event loop of one" in found["events"]
     assert found["methods"].startswith(f"{EVIL}.refuse")
     assert found["images"] == 0
     assert found["overflow"] <= 0, "a phone has to scroll to the side"
@@ -50,10 +56,12 @@ def _visit(url: str) -> dict[str, Any]:
     with browser.Browser(390, 800) as visitor:
         visitor.open(url)
         visitor.wait("document.querySelector('#methods tr') && document.querySelector('#nodes tr')")
+        visitor.wait("document.querySelector('#events').textContent.includes('blocked')")
         found: dict[str, Any] = visitor.run(
             """({
                 headline: document.querySelector("h1").textContent.trim(),
                 methods: document.querySelector("#methods").textContent,
+                events: document.querySelector("#events").textContent,
                 images: document.images.length,
                 overflow: document.documentElement.scrollWidth - innerWidth,
             })"""

@@ -58,6 +58,9 @@ _MOST_ABORTED = 10_000
 #: The states in which the coordinator alone can abort an attempt.
 _OPEN = (State.RUNNING, State.WOUNDED)
 
+#: No node is replaced sooner.
+_LATE_MS = 500
+
 #: Calls an actor, here or on another node: (request, seconds or None) → a Tentative.
 Call = Callable[[InvocationRequest, float | None], Awaitable[JsonText]]
 #: Commits operations outside the cluster's log together with own changes: see `TwoPhaseCommit.commit`.
@@ -155,6 +158,10 @@ class Transactions:
         if run is None:
             raise TransactionAborted(f"transaction {quote(attempt.id)} has ended", retryable=True)
         return run
+
+    def is_late(self, attempt: TransactionContext | None) -> bool:
+        """Return whether an attempt began so long after the first one that a node may have been lost in between."""
+        return attempt is not None and (run := self._runs.get(attempt)) is not None and run.is_late
 
     def note_sent(self, attempt: TransactionContext, node_id: NodeId) -> None:
         """Note that a call of an attempt goes to another node, which may lock an actor even if no reply comes."""
@@ -273,6 +280,7 @@ class LocalRun:
         self.owner = transactions.owner
         self.attempt = attempt
         self.since = attempt.since
+        self.is_late = time.time_ns() // 1_000_000 - attempt.since > _LATE_MS
         #: The nodes to which calls were sent.
         self.reached: dict[NodeId, None] = {}
         self._transactions = transactions

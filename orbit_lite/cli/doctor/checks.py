@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 
 from orbit_lite.cli.output import duration
 from orbit_lite.services import Contact, Examination, RaftReport
+from orbit_lite.services.admin.diagnosis import Stall
 
 __all__ = ["Finding", "Patient", "Verdict", "examine"]
 
@@ -355,14 +356,21 @@ def _disks(cluster: _Cluster) -> _Found:
 
 
 def _loops(cluster: _Cluster) -> _Found:
+    known = sorted((stall for _, found in cluster.examined for stall in found.stalls), key=_weight)
+    for stall in {(stall.node_id, stall.method): stall for stall in known}.values():
+        fix = "make the method a plain `def` with `@blocking`" if stall.method else "run that in `asyncio.to_thread`"
+        yield Verdict.ADVICE if stall.has_ended else Verdict.BAD, f"{stall.summary}: {stall.stack}", fix
     for patient, found in cluster.examined:
         if found.loop_lag > _LATE:
             yield (
                 Verdict.BAD if found.loop_lag > (found.election_timeout or 1.0) / _ROUNDS else Verdict.ADVICE,
                 f"{patient.name} does nothing else for up to {_ms(found.loop_lag)} at a time: a method blocks it",
-                f"`orbit-lite status --endpoint {patient.address}` shows slow methods; run what blocks in "
-                "`asyncio.to_thread`",
+                f"`orbit-lite status --endpoint {patient.address}` shows slow methods; mark those `@blocking`",
             )
+
+
+def _weight(stall: Stall) -> tuple[bool, float]:
+    return not stall.has_ended, stall.seconds
 
 
 def _certificates(cluster: _Cluster) -> _Found:

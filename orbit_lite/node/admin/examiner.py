@@ -15,6 +15,7 @@ from typing import Protocol
 import orbit_lite
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Directory, NodeId, NodeView
+from orbit_lite.node.admin._stalls import Stalls
 from orbit_lite.node.readiness import Verdict
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.raft import RaftConsensus
@@ -61,6 +62,7 @@ class Examiner:
         self._call_etcd = call_etcd
         self._node = node
         self.recorder = Recorder()
+        self.stalls = Stalls()
         self._measuring: asyncio.Task[Examination] | None = None
         self._writing: asyncio.Task[tuple[float | None, int | None]] | None = None
         if node.config.raft:
@@ -107,6 +109,7 @@ class Examiner:
             data_dir=str(node.config.data_dir or ""),
             election_timeout=node.config.consensus.election_timeout_min if raft else None,
             certificate_expires_in=next((value for value in expiry if isinstance(value, float)), None),
+            stalls=self.stalls.recent,
             **measured,  # type: ignore[arg-type]  # fields of Examination
         )
 

@@ -15,6 +15,7 @@ from orbit_lite.model import Json, NodeId, NodeInfo, NodeStatus, NodeView, Recor
 from orbit_lite.model.shards import read_ports
 from orbit_lite.node.admin.chronicle import Event
 from orbit_lite.services import NodeActivity
+from orbit_lite.services.admin.diagnosis import Stall
 from orbit_lite.telemetry.activity import KEPT_SECONDS, ActiveMethod, ActiveSecond, percentile, together
 
 __all__ = ["ClusterState", "WatchedMember", "overview", "short_name", "state_of"]
@@ -61,6 +62,7 @@ class ClusterState:
     recorded_count: int = 0
     parked_count: int = 0
     events: Sequence[Event] = ()
+    stalls: Sequence[Stall] = ()
 
 
 def overview(state: ClusterState) -> dict[str, Json]:
@@ -104,6 +106,8 @@ def _node(member: WatchedMember, state: ClusterState, span: range) -> Json:
     view, activity = member.view, member.activity
     condition = "down" if member.is_silent else state_of(view)
     problems = () if activity is None or member.is_silent else activity.problems
+    if stalls := [one for one in state.stalls if not one.has_ended and one.node_id == str(view.node.id)]:
+        condition, problems = "up", (_told(stalls[-1]),)  # it lives, although it is silent
     if condition == "up" and problems:
         condition = "not ready"
     is_voter = state.voters is not None and view.node.id in state.voters
@@ -134,9 +138,14 @@ def _shards(node: NodeInfo) -> int:
         return 1  # callers treat it so, and log why
 
 
+def _told(stall: Stall) -> str:
+    return f"{stall.summary}: {stall.stack}"
+
+
 def _events(state: ClusterState) -> list[Json]:
     """Return what happened in the cluster, and the errors of all nodes, the latest first."""
     found = [*state.events, *(event for member in state.members for event in member.errors)]
+    found += [Event(stall.at, _told(stall), "bad") for stall in state.stalls]
     found.sort(key=lambda event: event.at, reverse=True)
     return [
         {"at": round(event.at, 3), "text": quote(event.text, _LONGEST_PROBLEM), "mood": event.mood}

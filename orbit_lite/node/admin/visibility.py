@@ -14,6 +14,7 @@ import orbit_lite
 from orbit_lite.actors import ActorSystem
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Directory, NodeInfo
+from orbit_lite.node.admin._stalls import Stalls
 from orbit_lite.node.admin.actions import perform
 from orbit_lite.node.admin.chronicle import Standing
 from orbit_lite.node.admin.overview import ClusterState, WatchedMember, short_name, state_of
@@ -72,7 +73,7 @@ class Visibility:
     """What one node shows. Implements `web.Subject`."""
 
     def __init__(
-        self, node: Visible, records: RecordsAdministration, protection: Protection, recorder: Recorder
+        self, node: Visible, records: RecordsAdministration, protection: Protection, recorder: Recorder, stalls: Stalls
     ) -> None:
         self.recent = Recent(node.actor_samples, self._standing)
         self.directory, self.pool = node.directory, node.pool
@@ -82,6 +83,7 @@ class Visibility:
         self._records = records
         self._protection = protection
         self._recorder = recorder
+        self._stalls = stalls
         self._watch = ClusterWatch(self, self._state)
         self._port_number = 0
         self._server: AdminPort | None = None
@@ -214,7 +216,11 @@ class Visibility:
     async def _state(self, now: float, members: Sequence[WatchedMember]) -> ClusterState:
         node, has_log = self._node, self._node.config.raft
         state = ClusterState(
-            cluster_id=node.config.cluster_id, now=now, members=members, events=self.recent.chronicle.events
+            cluster_id=node.config.cluster_id,
+            now=now,
+            members=members,
+            events=self.recent.chronicle.events,
+            stalls=self._stalls.recent,
         )
         if has_log and not node.consensus.is_running:
             return state  # the rest is on its disk, which may have failed

@@ -210,6 +210,14 @@ class NodeConfig(Config):
     """Fraction of calls that start an OpenTelemetry trace; 0 = only continue callers' traces. Needs
     opentelemetry-sdk."""
 
+    stall_timeout: float = seconds(60.0, 1.0, 86_400.0, key="server.stall_timeout")
+    """How long the cluster waits for an actor whose method blocks this node's event loop. Then the actor may start on
+    another node."""
+
+    exit_on_stall: bool = flag(True, key="server.exit_on_stall")
+    """Let `orbit-lite serve` exit with status 1 when a node of a cluster has been blocked for `stall_timeout`, so that
+    its supervisor restarts it. A node in a program of your own never exits."""
+
     drain_timeout: float = seconds(30.0, 0.0, 86_400.0, key="drain.timeout")
     """Time that a stopping node gets to finish in-flight work."""
 

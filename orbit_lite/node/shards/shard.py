@@ -22,6 +22,7 @@ from orbit_lite.actors import ActorRegistry
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId, TransactionView
 from orbit_lite.model.shards import node_of
+from orbit_lite.node._watchdog import Watchdog
 from orbit_lite.node.cluster.replicated import GRACE
 from orbit_lite.node.hosting import Hosting, make_pool
 from orbit_lite.node.parts import Part, Parts
@@ -36,6 +37,7 @@ from orbit_lite.node.shards.reports import Report, plain
 from orbit_lite.node.shards.system import ShardActors
 from orbit_lite.security import SecurityRecord
 from orbit_lite.security.credentials import CredentialFiles
+from orbit_lite.services.admin.diagnosis import send_stall
 from orbit_lite.telemetry import Sample
 
 __all__ = ["Plan", "run", "run_process"]
@@ -114,17 +116,24 @@ class Shard:
         hosting.routes.sockets = plan.sockets
         actors = self._actors = cast(ShardActors, hosting.actors)
         actors.transactions.locks.on_first_lock = self._records.watch
+        watchdog = Watchdog(  # shard 0 logs its reports: the link to it needs this loop
+            actors,
+            limit=config.stall_timeout,
+            recipients=lambda: [(plan.sockets[0], lambda channel, stall, _: send_stall(channel, stall))],
+            make_pool=lambda: make_pool(config, protection),
+        )
         self._parts = Parts(
             Part("protection", start=protection.start, close=protection.close, samples=protection.samples),
             Part("connections", start=pool.start_background_tasks, close=pool.close, samples=pool.samples),
             Part("server", close=self._close_server),
+            watchdog.part,
             *hosting.parts,
         )
         self._server = hosting.make_server(self._parts.services)
         link.serve(self.register, self.set_certificates, self.serve, self.quiesce, self.finish, hosting.peers.forget)
         link.serve(actors.hold, actors.let_in, actors.give_way, actors.move_out, actors.make_room, actors.leave)
         link.serve(actors.reactivate, actors.references, actors.move, actors.drain)
-        link.serve(actors.snapshot, actors.view, self.transactions, self.report, self.work)
+        link.serve(actors.snapshot, actors.view, self.transactions, self.report, self.work, hosting.probation.verdict)
 
     def register(self, registration: Registration) -> None:
         """Host an actor class. Raises ConfigurationError."""

@@ -2,16 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 from orbit_lite.converters.presence import build, each, fields, texts
-from orbit_lite.errors import quote
+from orbit_lite.errors import ParseError, quote
+from orbit_lite.model import NodeId
+from orbit_lite.model.shards import node_of
+from orbit_lite.rpc import current_call
+from orbit_lite.services.callers import check_name, check_node
 from orbit_lite.telemetry.recorder import Event
 from orbit_proto.orbit import lite
 
-__all__ = ["Contact", "Diagnosable", "DiagnosisClient", "DiagnosisService", "Examination"]
+__all__ = [
+    "Contact",
+    "Diagnosable",
+    "DiagnosisClient",
+    "DiagnosisService",
+    "Examination",
+    "Stall",
+    "judge_attempt",
+    "send_stall",
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,11 +47,41 @@ class Contact:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Stall:
+    """A time in which an event loop did only one thing.
+
+    node_id: the node or shard. at: Unix time of its beginning. method, actor: empty if the code belongs to no actor.
+    stack: files, lines and functions, the outermost first.
+    """
+
+    node_id: str
+    at: float
+    seconds: float
+    method: str = ""
+    actor: str = ""
+    stack: str = ""
+    has_ended: bool = False
+
+    @property
+    def name(self) -> str:
+        """The node or shard, as commands take it."""
+        return self.node_id.strip("()").removeprefix("default:")
+
+    @property
+    def summary(self) -> str:
+        """Who blocks which loop."""
+        cause = f"{quote(self.method)} ({quote(self.actor, 60)})" if self.method else "code outside of actors"
+        blocks = f"blocked the event loop of {self.name} for {self.seconds:.1f} s"
+        return f"{cause} {blocks if self.has_ended else f'blocks the event loop of {self.name}'}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Examination:
     """What a node says about itself. Durations in seconds; None: not applicable.
 
     now: Unix time. problems: why it is not ready. loop_lag: its worst event loop lag. sync: how long a small write to
-    `data_dir` takes to reach the disk. contacts: other members. etcd: its endpoints.
+    `data_dir` takes to reach the disk. contacts: other members. etcd: its endpoints. stalls: the recent
+    ones of any member.
     """
 
     node_id: str
@@ -53,6 +97,7 @@ class Examination:
     certificate_expires_in: float | None = None
     contacts: tuple[Contact, ...] = ()
     etcd: tuple[Contact, ...] = ()
+    stalls: tuple[Stall, ...] = ()
 
 
 class Diagnosable(Protocol):
@@ -69,11 +114,20 @@ class Diagnosable(Protocol):
 
 
 class DiagnosisService(lite.DiagnosisBase):
-    """The service over one node."""
+    """The service over one node. note: takes the reports of stalls. judge: see `Probation.verdict`."""
 
-    def __init__(self, node_id: str, node: Diagnosable) -> None:
+    def __init__(
+        self,
+        node_id: str,
+        node: Diagnosable,
+        *,
+        note: Callable[[Stall], None] = lambda _: None,
+        judge: Callable[[str, str], Awaitable[bool | None]] | None = None,
+    ) -> None:
         self._node_id = node_id
         self._node = node
+        self._note = note
+        self._judge = judge
 
     async def examine(self, examine_request: lite.ExamineRequest) -> lite.ExamineResponse:
         """Return the node's description and measurements."""
@@ -84,7 +138,21 @@ class DiagnosisService(lite.DiagnosisBase):
             values[kind] = [
                 lite.Contact(**{name: getattr(one, name) for name in one.__slots__}) for one in values[kind]
             ]
+        values["stalls"] = [_stall_to_proto(stall) for stall in found.stalls]
         return build(lite.ExamineResponse, **values)
+
+    async def note_stall(self, stall: lite.Stall) -> lite.NoteStallResponse:
+        """Take another event loop's report."""
+        check_node(current_call())
+        check_name(node_of(NodeId.parse(stall.node_id)))
+        self._note(_stall(stall))
+        return lite.NoteStallResponse()
+
+    async def judge_attempt(self, judge_attempt_request: lite.JudgeAttemptRequest) -> lite.JudgeAttemptResponse:
+        """Say whether an attempt has cost this node its lease or its life."""
+        check_node(current_call())
+        asked = judge_attempt_request
+        return lite.JudgeAttemptResponse(None if self._judge is None else await self._judge(asked.life, asked.mark))
 
     async def list_events(self, list_events_request: lite.ListEventsRequest) -> lite.ListEventsResponse:
         """Return the last events."""
@@ -115,12 +183,42 @@ class DiagnosisClient:
             certificate_expires_in=answer.certificate_expires_in,
             contacts=each(fields(answer), "contacts", _contact),
             etcd=each(fields(answer), "etcd", _contact),
+            stalls=each(fields(answer), "stalls", _stall),
         )
 
     async def events(self, *, timeout: float | None = None) -> tuple[str, tuple[Event, ...]]:
         """Return the node's id, and its last events, the oldest first."""
         answer = await self._stub.list_events(lite.ListEventsRequest(), timeout=timeout)
         return quote(answer.node_id), each(fields(answer), "events", _event)
+
+
+async def send_stall(channel: Any, stall: Stall) -> None:
+    """Report a stall to the node behind `channel`. Raises OrbitError."""
+    await lite.DiagnosisStub(channel).note_stall(_stall_to_proto(stall))
+
+
+async def judge_attempt(channel: Any, life: str, mark: str, *, timeout: float) -> bool | None:
+    """Return the verdict of the node behind `channel`; see `Probation.verdict`. Raises OrbitError."""
+    answer = await lite.DiagnosisStub(channel).judge_attempt(lite.JudgeAttemptRequest(life, mark), timeout=timeout)
+    return answer.is_guilty
+
+
+def _stall_to_proto(stall: Stall) -> lite.Stall:
+    return lite.Stall(**{name: getattr(stall, name) for name in stall.__slots__})
+
+
+def _stall(proto: lite.Stall) -> Stall:
+    if not (math.isfinite(proto.at) and math.isfinite(proto.seconds)):
+        raise ParseError("the times of a stall must be finite")
+    return Stall(
+        node_id=quote(proto.node_id),
+        at=proto.at,
+        seconds=proto.seconds,
+        method=quote(proto.method),
+        actor=quote(proto.actor),
+        stack=quote(proto.stack, 1000),
+        has_ended=proto.has_ended,
+    )
 
 
 def _contact(proto: lite.Contact) -> Contact:

@@ -695,6 +695,51 @@ class ExamineResponse(orbit_lite.codec.Message):
     etcd: List["Contact"] = betterproto.message_field(20)
     """The endpoints of etcd, if the directory is there."""
 
+    stalls: List["Stall"] = betterproto.message_field(21)
+    """Those of the last minutes, on any member."""
+
+
+@dataclass(eq=False, repr=False)
+class Stall(orbit_lite.codec.Message):
+    """A time in which an event loop did only one thing."""
+
+    node_id: str = betterproto.string_field(1)
+    """The node, or one of its shards."""
+
+    at: float = betterproto.double_field(2)
+    """Unix time of its beginning, by that node's clock."""
+
+    seconds: float = betterproto.double_field(3)
+    method: str = betterproto.string_field(4)
+    """
+    TYPE.METHOD, and the actor. Both are empty if the code belongs to no actor.
+    """
+
+    actor: str = betterproto.string_field(5)
+    stack: str = betterproto.string_field(6)
+    """For people: files, lines and functions, the outermost first."""
+
+    has_ended: bool = betterproto.bool_field(7)
+
+
+@dataclass(eq=False, repr=False)
+class NoteStallResponse(orbit_lite.codec.Message):
+    pass
+
+
+@dataclass(eq=False, repr=False)
+class JudgeAttemptRequest(orbit_lite.codec.Message):
+    """life: names one run of a shard. mark: names the attempt."""
+
+    life: str = betterproto.string_field(1)
+    mark: str = betterproto.string_field(2)
+
+
+@dataclass(eq=False, repr=False)
+class JudgeAttemptResponse(orbit_lite.codec.Message):
+    is_guilty: Optional[bool] = betterproto.bool_field(1, optional=True)
+    """Absent if the node knows nothing of that life."""
+
 
 @dataclass(eq=False, repr=False)
 class Contact(orbit_lite.codec.Message):
@@ -1840,6 +1885,40 @@ class DiagnosisStub(orbit_lite.codec.ServiceStub):
             metadata=metadata,
         )
 
+    async def note_stall(
+        self,
+        stall: "Stall",
+        *,
+        timeout: Optional[float] = None,
+        deadline: Optional["Deadline"] = None,
+        metadata: Optional["MetadataLike"] = None
+    ) -> "NoteStallResponse":
+        return await self._unary_unary(
+            "/orbit.lite.Diagnosis/NoteStall",
+            stall,
+            NoteStallResponse,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+
+    async def judge_attempt(
+        self,
+        judge_attempt_request: "JudgeAttemptRequest",
+        *,
+        timeout: Optional[float] = None,
+        deadline: Optional["Deadline"] = None,
+        metadata: Optional["MetadataLike"] = None
+    ) -> "JudgeAttemptResponse":
+        return await self._unary_unary(
+            "/orbit.lite.Diagnosis/JudgeAttempt",
+            judge_attempt_request,
+            JudgeAttemptResponse,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+
 
 class DirectoryPeerStub(orbit_lite.codec.ServiceStub):
     async def locate(
@@ -2942,6 +3021,14 @@ class DiagnosisBase(ServiceBase):
     ) -> "ListEventsResponse":
         raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
 
+    async def note_stall(self, stall: "Stall") -> "NoteStallResponse":
+        raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
+
+    async def judge_attempt(
+        self, judge_attempt_request: "JudgeAttemptRequest"
+    ) -> "JudgeAttemptResponse":
+        raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
+
     async def __rpc_examine(
         self, stream: "grpclib.server.Stream[ExamineRequest, ExamineResponse]"
     ) -> None:
@@ -2954,6 +3041,20 @@ class DiagnosisBase(ServiceBase):
     ) -> None:
         request = await stream.recv_message()
         response = await self.list_events(request)
+        await stream.send_message(response)
+
+    async def __rpc_note_stall(
+        self, stream: "grpclib.server.Stream[Stall, NoteStallResponse]"
+    ) -> None:
+        request = await stream.recv_message()
+        response = await self.note_stall(request)
+        await stream.send_message(response)
+
+    async def __rpc_judge_attempt(
+        self, stream: "grpclib.server.Stream[JudgeAttemptRequest, JudgeAttemptResponse]"
+    ) -> None:
+        request = await stream.recv_message()
+        response = await self.judge_attempt(request)
         await stream.send_message(response)
 
     def __mapping__(self) -> Dict[str, grpclib.const.Handler]:
@@ -2969,6 +3070,18 @@ class DiagnosisBase(ServiceBase):
                 grpclib.const.Cardinality.UNARY_UNARY,
                 ListEventsRequest,
                 ListEventsResponse,
+            ),
+            "/orbit.lite.Diagnosis/NoteStall": grpclib.const.Handler(
+                self.__rpc_note_stall,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                Stall,
+                NoteStallResponse,
+            ),
+            "/orbit.lite.Diagnosis/JudgeAttempt": grpclib.const.Handler(
+                self.__rpc_judge_attempt,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                JudgeAttemptRequest,
+                JudgeAttemptResponse,
             ),
         }
 

@@ -1,0 +1,220 @@
+"""Methods that block or crash the processes of `orbit-lite serve`."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+from pathlib import Path
+
+import pytest
+
+from orbit_lite import InvocationFailed, OrbitClient
+from orbit_lite.testing.processes.cluster import reserve
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]
+
+ACTORS = """
+import asyncio, os, time
+from dataclasses import dataclass
+from pathlib import Path
+from orbit_lite import ActorContext, actor
+
+HERE = Path(__file__).parent
+
+@dataclass
+class Count:
+    value: int = 0
+
+@actor("Job")
+class Job:
+    state: Count
+    context: ActorContext
+
+    def _note(self, method):
+        with (HERE / method).open("a") as file:
+            print(self.context.node_id.key, file=file)
+
+    async def home(self):
+        return [self.context.node_id.key, self.context.shard]
+
+    async def value(self):
+        return self.state.value
+
+    async def plan(self, method):
+        self.context.later(method, name=method, after=1)
+
+    async def parked(self):
+        return [call.problem for call in await self.context.recorded() if call.at is None]
+
+    async def block(self):
+        self._note("block")
+        while not (HERE / "go").exists():
+            time.sleep(0.05)
+        self.state.value += 1
+
+    async def crash(self):
+        self._note("crash")
+        await asyncio.sleep(0.2)
+        if not (HERE / "go").exists():
+            os._exit(7)
+        self.state.value += 1
+
+    async def wait(self):
+        self._note("wait")
+        while not (HERE / "go").exists():
+            await asyncio.sleep(0.05)
+        self.state.value += 1
+"""
+
+
+class Cluster:
+    """Processes of `serve`, and a supervisor for them."""
+
+    def __init__(self, start, orbit, folder: Path):
+        self.folder, self.processes, self.exits = folder, {}, []
+        self._start, self._orbit, self._commands, self._ports = start, orbit, {}, {}
+        (folder / "jobs.py").write_text(ACTORS, encoding="utf-8")
+
+    def url(self, name="n0"):
+        return f"http://127.0.0.1:{self._ports[name].getsockname()[1]}"
+
+    async def form(self, count, *options, settings=""):
+        (self.folder / "node.toml").write_text(f"[server]\n{settings}", encoding="utf-8")
+        for name in [f"n{number}" for number in range(count)]:
+            self._ports[name] = reserve()
+            place = ("--join", self.url().removeprefix("http://")) if self.processes else ("--new-cluster",)
+            self._commands[name] = (
+                *("serve", "-c", self.folder / "node.toml", "--json", "--die-with-parent", "--insecure", "-n", name),
+                *("-p", self._ports[name].getsockname()[1], "--data-dir", self.folder / name, "--actors", "jobs"),
+                *("--http-port", "off", *place, *options),
+            )
+            await self._run(name)
+        while sum(one["voter"] for one in (await self.ask("raft", "status")).document["members"]) < count:
+            pass
+        return OrbitClient([self.url(name) for name in self._ports])
+
+    async def _run(self, name):
+        self.processes[name] = self._start(*self._commands[name], modules=self.folder)
+        assert json.loads(await asyncio.to_thread(self.processes[name].stdout.readline))
+
+    async def ask(self, *command, node="n0"):
+        return await asyncio.to_thread(self._orbit, *command, "-e", self.url(node), "--json")
+
+    async def until(self, is_so):
+        """Restart the nodes that end, until the function returns something."""
+        while not (result := await found if asyncio.iscoroutine(found := is_so()) else found):
+            for name, process in self.processes.items():
+                if process.poll() is not None:
+                    self.exits.append(process.returncode)
+                    await self._run(name)
+            await asyncio.sleep(0.05)
+        return result
+
+    async def result(self, call):
+        task = asyncio.ensure_future(call)
+        await self.until(task.done)
+        return task.result()
+
+    def runs(self, method):
+        return (self.folder / method).read_text().split() if (self.folder / method).exists() else []
+
+    def go(self):
+        (self.folder / "go").touch()
+
+    def close(self):
+        for process in self.processes.values():
+            process.kill()
+        for port in self._ports.values():
+            port.close()
+
+
+@pytest.fixture
+def cluster(start, orbit, tmp_path):
+    cluster = Cluster(start, orbit, tmp_path)
+    yield cluster
+    cluster.close()
+
+
+def call(client, key, method, *args):
+    return client.actor("Job", key).invoke(method, *args, timeout=200)
+
+
+async def test_a_blocking_call_stays_on_its_node_while_the_others_name_it_and_take_its_neighbours(cluster):
+    async with await cluster.form(3) as client:
+        homes = {key: (await call(client, key, "home"))[0] for key in range(12)}
+        neighbour = next(key for key, home in homes.items() if key and home == homes[0])
+        healthy = next(name for name in cluster.processes if name != homes[0])
+        blocked = asyncio.ensure_future(call(client, 0, "block"))
+        await cluster.until(lambda: cluster.runs("block"))
+        assert (await call(client, neighbour, "home"))[0] != homes[0]
+        findings = (await cluster.ask("doctor", "--timeout", 3, node=healthy)).document["findings"]
+        [finding] = [one for one in findings if "Job.block" in one["evidence"]]
+        assert finding["verdict"] == "bad"
+        assert f"blocks the event loop of {homes[0]}: jobs.py:" in finding["evidence"]
+        assert cluster.runs("block") == [homes[0]]
+        cluster.go()
+        await blocked
+        assert await call(client, 0, "value") == 1
+
+
+async def test_a_node_that_stays_blocked_exits_and_the_call_gets_no_third_one(cluster):
+    async with await cluster.form(3, settings="stall_timeout = 2") as client:
+        with pytest.raises(InvocationFailed, match="not tried again"):
+            await cluster.result(call(client, 0, "block"))
+    assert (len(cluster.runs("block")), cluster.exits) == (2, [1, 1])
+
+
+@pytest.mark.parametrize("is_transaction", [False, True])
+async def test_a_call_crashes_two_nodes_at_most(cluster, is_transaction):
+    async with await cluster.form(3) as client:
+        work = client.transact(call, client, 0, "crash", timeout=200) if is_transaction else call(client, 0, "crash")
+        with pytest.raises(InvocationFailed, match="not tried again"):
+            await cluster.result(work)
+    assert len(cluster.runs("crash")) == 2
+
+
+async def test_a_scheduled_call_that_crashes_is_parked_and_the_one_beside_it_goes_on(cluster):
+    async with await cluster.form(1) as client:
+        await call(client, "innocent", "plan", "wait")
+        await call(client, "guilty", "plan", "crash")
+    await cluster.until(lambda: len(cluster.exits) == 2)
+    async with OrbitClient(cluster.url()) as client:
+        [problem] = await cluster.until(lambda: call(client, "guilty", "parked"))
+        assert "has blocked or ended node (default:n0)" in problem
+        assert len(cluster.runs("crash")) == 2
+        cluster.go()
+        await cluster.until(lambda: call(client, "innocent", "value"))
+        assert (await cluster.ask("actors", "retry", "Job", "guilty", "crash")).status == 0
+        await cluster.until(lambda: call(client, "guilty", "value"))
+
+
+async def test_a_call_that_merely_meets_two_kills_goes_on(cluster):
+    async with await cluster.form(3) as client:
+        waiting = asyncio.ensure_future(call(client, 0, "wait"))
+        for count in (1, 2):
+            await cluster.until(lambda count=count: len(cluster.runs("wait")) == count)
+            await cluster.ask("raft", "status", node=cluster.runs("wait")[-1])  # so the method has begun to wait
+            cluster.processes[cluster.runs("wait")[-1]].kill()
+        await cluster.until(lambda: len(cluster.runs("wait")) == 3)
+        cluster.go()
+        await waiting
+
+
+async def test_a_blocked_shard_is_named_while_it_is_blocked_and_a_pause_is_no_stall(cluster):
+    async with await cluster.form(1, "--shards", 2, settings="stall_timeout = 1\nexit_on_stall = false") as client:
+        shards = {(await call(client, key, "home"))[1]: key for key in range(16)}
+        process = cluster.processes["n0"]
+        process.send_signal(signal.SIGSTOP)
+        await asyncio.sleep(1.5)
+        process.send_signal(signal.SIGCONT)
+        blocked = [asyncio.ensure_future(call(client, shards[1], "block"))]
+        while "blocks the event loop" not in (line := await asyncio.to_thread(process.stderr.readline)):
+            assert line
+        assert f"Job.block (Job:{shards[1]}) blocks the event loop of n0/shard-1: jobs.py:" in line
+        blocked.append(asyncio.ensure_future(call(client, shards[0], "block")))
+        await cluster.until(lambda: len(cluster.runs("block")) == 2)
+        await asyncio.sleep(2)
+        cluster.go()
+        await asyncio.gather(*blocked)
+        assert process.poll() is None

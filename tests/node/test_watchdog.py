@@ -1,0 +1,123 @@
+"""A thread names what blocks a node's event loop, while it still does."""
+
+import asyncio
+import logging
+import re
+import sys
+import threading
+import time
+
+import pytest
+
+from orbit_lite import OrbitClient, OrbitNode, actor
+from orbit_lite.cli.doctor.checks import Verdict, examine
+from orbit_lite.cli.doctor.command import see
+from orbit_lite.services import DiagnosisClient
+
+#: Is set when the log has a stall.
+named = threading.Event()
+
+
+def block():
+    assert named.wait(30)
+
+
+@actor("Slow")
+class Slow:
+    async def on_activate(self):
+        if self.context.key.value == "hook":
+            block()
+
+    async def at_once(self, blocks: bool = True):
+        if blocks:
+            block()
+
+    async def after_waiting(self):
+        await asyncio.sleep(0)
+        block()
+
+    async def in_task(self):
+        async def work():
+            block()
+
+        await asyncio.gather(work())
+
+    async def briefly(self):
+        await asyncio.sleep(0)
+        if not named.is_set():
+            time.sleep(0.02)  # noqa: ASYNC251
+
+    async def with_the_gil(self):
+        for length in range(20, 40):
+            if not named.is_set():
+                re.fullmatch("(a+)+b", "a" * length)
+
+
+class Naming(logging.Handler):
+    def __init__(self):
+        super().__init__()
+        self.lines = []
+
+    def emit(self, record):
+        if "Slow." in (line := record.getMessage()) or " block > " in line:
+            self.lines.append(line)
+            named.set()
+
+
+@pytest.fixture
+def lines():
+    named.clear()
+    logger, handler = logging.getLogger("orbit_lite.node.watchdog"), Naming()
+    logger.addHandler(handler)
+    yield handler.lines
+    logger.removeHandler(handler)
+
+
+@pytest.mark.parametrize(
+    ("key", "method", "culprit"),
+    [("a", "at_once", "at_once"), ("a", "after_waiting", "after_waiting"), ("hook", "at_once", "on_activate")],
+)
+async def test_the_log_has_type_method_and_stack(lines, key, method, culprit):
+    async with OrbitNode(port=0, node_id="one", actors=[Slow]) as node, OrbitClient(node.url) as client:
+        await client.actor(Slow, key).at_once(False)  # the next one takes the fast path
+        await client.actor("Slow", key).invoke(method, *[True] * (method == "at_once"))
+    stack = rf"test_watchdog.py:\d+ {culprit} > test_watchdog.py:\d+ block > threading.py"
+    assert re.match(rf"Slow.{culprit} \(Slow:{key}\) blocks the event loop of one: {stack}", lines[0])
+
+
+async def test_doctor_timeline_and_metrics_name_the_method_of_a_task(lines, pytestconfig):
+    if pytestconfig.option.uvloop:
+        pytest.skip("uvloop does not show whose task runs")
+    async with OrbitNode(port=0, node_id="one", actors=[Slow]) as node:
+        await node.actor(Slow, "a").in_task()
+        while not all(stall.has_ended for stall in node._examiner.stalls.recent):  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+        [finding] = [one for one in examine(await see(node.url, 30)) if "Slow.in_task" in one.evidence]
+        _, events = await DiagnosisClient(node.pool.channel(node.url)).events()
+        stalls = [sample.labels for sample in node.samples() if sample.name == "orbit_loop_stall_seconds"]
+    assert (finding.verdict, "@blocking" in finding.fix) == (Verdict.ADVICE, True)
+    assert any(lines[0] in event.text for event in events)
+    assert {"member": "one", "method": "Slow.in_task"} in stalls
+
+
+async def test_many_short_calls_that_block_at_one_line_are_named(lines):
+    async with OrbitNode(port=0, actors=[Slow]) as node:
+        await asyncio.gather(*(node.actor(Slow, key).briefly() for key in range(500)))
+    assert lines[0].startswith("Slow.briefly")
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux" or sys.implementation.name != "cpython", reason="needs threads' CPU time")
+async def test_code_that_keeps_the_gil_is_named_afterwards(lines):
+    async with OrbitNode(port=0, actors=[Slow]) as node:
+        await node.actor(Slow, "a").with_the_gil()
+    assert lines[0].startswith("Slow.with_the_gil")
+
+
+@pytest.mark.slow
+async def test_a_program_that_blocks_its_node_is_named_and_never_ended(lines):
+    async with OrbitNode(port=0, node_id="one", stall_timeout=1) as node:
+        await asyncio.sleep(0.01)
+        block()
+        assert node.readiness().is_ready
+    assert lines[0].startswith("code outside of actors blocks the event loop of one: ")
