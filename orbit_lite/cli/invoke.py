@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 __all__ = ["argument", "invoke"]
 
-#: Seconds. After a node has died, its actors start elsewhere when its lease ends, by default after 15 s.
+#: Seconds. After a node has died, its actors start elsewhere when its lease ends, on a busy node after up to 15 s.
 _TIMEOUT = 30.0
 #: Arguments that click would read as options: -5, and -hello as -h, which shows the help and calls nothing.
 _NO_OPTION = re.compile("-[0-9]|-h.")

@@ -8,6 +8,7 @@ import math
 import random
 from collections.abc import AsyncIterator
 from functools import partial
+from typing import Any
 
 import pytest
 
@@ -291,3 +292,17 @@ async def test_a_stuck_node_holds_the_actors_that_it_reports_and_no_others(leads
         reporting.cancel()
         async with asyncio.timeout(HOLD + 1.0):
             await moving
+
+
+@virtual_time
+async def test_what_was_asked_of_a_frozen_leader_goes_to_the_next_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as town:
+        leader, asker = town.node(leads=True), town.directories[town.node(leads=False)]
+        carry = town.network.carry
+
+        async def frozen(source: NodeId, target: NodeId, ask: Any) -> Any:
+            return await (asyncio.Event().wait() if leader in (source, target) else carry(source, target, ask))
+
+        monkeypatch.setattr(town.network, "carry", frozen)
+        async with asyncio.timeout(5.0):
+            await asyncio.gather(asker.refresh(), asker.resolve_addressable(AddressableReference.of("Account", "new")))

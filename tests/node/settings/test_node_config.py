@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
+import pickle
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -14,6 +15,7 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.http2 import Http2Config
 from orbit_lite.model import NodeId
 from orbit_lite.node import LoadedConfig, NodeConfig, OrbitNode, load_config, reloadable
+from orbit_lite.node.settings.node_config import failover_of
 from orbit_lite.raft import RaftConfig
 from orbit_lite.rpc import ServerConfig, TransportConfig
 
@@ -357,3 +359,18 @@ def test_log_level_and_seeds_can_be_applied_and_the_rest_waits_for_a_restart() -
     reload = reloadable(NodeConfig(), new)
     assert reload.applicable == ("cluster.seed_nodes", "logging.level")
     assert reload.restart == ("protocols.grpc.port", "transport.connect_timeout")
+
+
+@pytest.mark.parametrize(
+    ("settings", "seconds"),
+    [
+        ({}, 2.0),
+        ({"directory": "etcd://localhost:2379"}, 4.0),
+        ({"lease_duration": 15.0}, 15.0),
+        ({"lease_duration": "1m", "failover_timeout": "3s"}, 3.0),
+    ],
+)
+def test_a_lease_duration_that_was_set_decides_the_failover(settings: dict[str, Any], seconds: float) -> None:
+    config = NodeConfig(**settings)
+    in_a_shard = pickle.loads(pickle.dumps(config.without_secrets()))  # noqa: S301
+    assert {failover_of(one) for one in (config, dataclasses.replace(config, raft=True), in_a_shard)} == {seconds}
