@@ -372,5 +372,5 @@ def test_log_level_and_seeds_can_be_applied_and_the_rest_waits_for_a_restart() -
 )
 def test_a_lease_duration_that_was_set_decides_the_failover(settings: dict[str, Any], seconds: float) -> None:
     config = NodeConfig(**settings)
-    in_a_shard = pickle.loads(pickle.dumps(config.without_secrets()))  # noqa: S301
-    assert {failover_of(one) for one in (config, dataclasses.replace(config, raft=True), in_a_shard)} == {seconds}
+    copied = pickle.loads(pickle.dumps(config))  # noqa: S301
+    assert {failover_of(one) for one in (config, dataclasses.replace(config, raft=True), copied)} == {seconds}
