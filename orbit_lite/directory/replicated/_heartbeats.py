@@ -15,7 +15,7 @@ from orbit_lite.directory._stuck import HOLD, StuckReports
 from orbit_lite.directory.replicated import _leases
 from orbit_lite.directory.replicated._leases import Answer, Pace, Renew, Testify, Witness
 from orbit_lite.directory.replicated.commands import Register, Registered
-from orbit_lite.directory.replicated.machine import Change, DirectoryMachine, NodeChange, NodeRecord
+from orbit_lite.directory.replicated.machine import DirectoryMachine, NodeChange, NodeRecord, Resync
 from orbit_lite.directory.replicated.registration import Ask, Registration
 from orbit_lite.errors import OrbitError, Status
 from orbit_lite.model import AddressableReference, NodeId, NodeStatus
@@ -120,15 +120,20 @@ class Heartbeats:
         is_heard = self._log.node_id in self._voters and _leases.length_of(record.register) < math.inf
         return self._witness.silence(record.register, self._now()) if is_heard else None
 
-    def follow(self, change: Change) -> None:
+    def follow(self, change: NodeChange | Resync) -> None:
         """Handle a change of the directory's machine."""
         match change:
             case NodeChange(_, node_id, None):
                 self._witness.forget(node_id)
-            case NodeChange(_, node_id, NodeRecord(register)):  # a sign of life: do not suspect it again at once
-                self._witness.renew(Renew(node_id, register.incarnation), register, self._now(), is_current=False)
+            case NodeChange(_, _, NodeRecord() as record):
+                self._note_registration(record)
             case _:
-                pass
+                for record in self._machine.nodes.values():
+                    self._note_registration(record)
+
+    def _note_registration(self, record: NodeRecord) -> None:
+        life = Renew(record.info.id, record.incarnation)
+        self._witness.renew(life, record.register, self._now(), is_current=False)
 
     # ------------------------------------------------------------ as a node
 

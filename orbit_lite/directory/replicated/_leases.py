@@ -24,6 +24,8 @@ paused; they need not show the same time. A life whose support has had a gap nev
   A life that has no lease yet takes a new revision each time, so no late verdict fits the one that gives it a lease.
 - *The length* of the lease is part of the registration. A node counts with a shorter one before it proposes it, and
   with a longer one after it is committed. A suspicion of an earlier revision is refused, so it has the right length.
+  Shards learn of a shorter lease too late, so they are never promised more than the shortest that may come, and a
+  witness also counts from each registration.
 - *The voters change* one at a time. Support and testimony name the witness's voters, and count only towards a majority
   of those. Once a change is committed, no majority names earlier voters any more, and the leader waits a lease.
 - *Earlier releases* apply suspicion and expiry alike, since both are registrations. Their leaders end leases by the
@@ -224,7 +226,14 @@ class Pace:
         """Return the seconds of the lease to register."""
         while self._delays and self._delays[0][0] < now - _MEMORY:
             self._delays.popleft()
-        needed = _HEADROOM * self._delays[0][1] if self._delays else 0.0
+        return self._length_at(now)
+
+    def certain(self, now: float) -> float:
+        """Return the seconds for which a node may promise to run actors, whichever lease it registers next."""
+        return usable(self._length_at(now + self._lengths[-1]), self._grace)
+
+    def _length_at(self, time: float) -> float:
+        needed = _HEADROOM * next((delay for at, delay in self._delays if at >= time - _MEMORY), 0.0)
         return next((length for length in self._lengths if self._bears(length) >= needed), self._lengths[-1])
 
 

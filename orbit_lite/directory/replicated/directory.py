@@ -299,8 +299,12 @@ class ReplicatedDirectory:
 
     @property
     def lease_ends(self) -> float:
-        """See `Directory`."""
-        return self._registration.lease.ends
+        """See `Directory`. Shards rely on this time, so it allows for a shorter lease that the node may register."""
+        ends = self._registration.lease.ends
+        if self._heartbeats is None or len(self._log.get_cluster_nodes()) == 1:
+            return ends
+        now = asyncio.get_running_loop().time()
+        return min(ends, now + self._pace.certain(now))
 
     def epoch_of(self, reference: AddressableReference) -> int | None:
         """Return the epoch under which this node may act in the actor's name now, or None if it may not."""

@@ -93,6 +93,7 @@ def test_the_lease_grows_with_delays_and_shrinks_when_they_are_forgotten() -> No
     assert pace.length(1.0) == 2.0
     pace.note(1.4, 2.0)
     assert 3.0 < pace.length(200.0) < 4.0
+    assert (pace.length(299.0) > 3.0, pace.certain(299.0)) == (True, pytest.approx(1.6))
     assert pace.length(400.0) == 2.0
 
 
@@ -264,6 +265,7 @@ async def test_an_upgrade_and_a_roll_back_cost_no_lease_and_the_lease_in_the_log
             await town.start(C)
             await asyncio.sleep(5.0)
             assert lengths() == {length}
+            assert town.directories[A].lease_ends < asyncio.get_running_loop().time() + FAILOVER  # for shards
         await town.kill(B)
         assert LEASE * 2 / 3 < await town.moved(town.actors_of(B)[0]) < LEASE + 8.0
         assert not town.lost

@@ -205,7 +205,7 @@ async def test_actors_of_a_node_that_died_come_up_elsewhere_once_its_lease_is_ov
     survivor = cluster.nodes["n1"]
     assert isinstance(survivor.directory, ReplicatedDirectory)
     machine = survivor.directory.machine
-    while NodeId("n3") in machine.nodes:
+    while NodeId("n3") in machine.hosts_of("Lodger"):
         assert {machine.actors[orphan].node_id for orphan in orphans} == {NodeId("n3")}
         await asyncio.sleep(0.02)
     for orphan in orphans:
