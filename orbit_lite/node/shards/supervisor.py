@@ -7,10 +7,8 @@ import contextlib
 import dataclasses
 import gc
 import logging
-import os
 import socket
 import sys
-import tempfile
 from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final, cast
@@ -25,6 +23,7 @@ from orbit_lite.node.hosting import Hosting
 from orbit_lite.node.listening import listen
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import NodeConfig, failover_of
+from orbit_lite.node.shards._folder import socket_folder
 from orbit_lite.node.shards.carriers import carrier_of
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.logs import levels
@@ -50,8 +49,6 @@ _PATIENCE: Final = 1.0
 #: Seconds beyond a drain's time limit after which a shard that does not answer is killed.
 _OVERTIME: Final = 5.0
 _ISSUED_INTERVAL: Final = 10.0
-#: Most bytes of a temporary folder's path that leave room for ours: a socket's path has about 100.
-_LONGEST_FOLDER: Final = 64
 
 
 class Supervisor:
@@ -125,13 +122,7 @@ class Supervisor:
 
     def _listen_privately(self) -> Iterator[socket.socket]:
         """Yield a Unix socket for each shard, in a new folder that only this user can enter."""
-        try:
-            parent = tempfile.gettempdir()
-        except FileNotFoundError:  # in a container whose root is read-only
-            parent = os.path.abspath(self._config.data_dir or "")
-        if len(os.fsencode(parent)) > _LONGEST_FOLDER:
-            parent = "/tmp"  # noqa: S108  # the folder's name is random
-        folder = self._folder.enter_context(tempfile.TemporaryDirectory(prefix="orbit-shards-", dir=parent))
+        folder = self._folder.enter_context(socket_folder(self._config.data_dir))
         for index in range(len(self._ids)):
             self._sockets.append(f"unix:{folder}/{index}")
             yield self._owned.enter_context(socket.create_server(f"{folder}/{index}", family=socket.AF_UNIX))
