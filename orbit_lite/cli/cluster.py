@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite.cli._majority import keep_majority
 from orbit_lite.cli.options import (
     DEFAULT_TIMEOUT,
     Duration,
@@ -274,23 +275,28 @@ def _node_document(view: NodeView) -> Json:
 @click.option(
     "--timeout", type=Duration(), metavar="DURATION", help="Time for running calls. Default: as the node is configured."
 )
+@click.option("--force", is_flag=True, help="Do it even if the cluster loses its majority.")
 @endpoint_option
 @json_option
-def drain(*, stop: bool, timeout: float | None, endpoint: str, as_json: bool) -> None:
+def drain(*, stop: bool, force: bool, timeout: float | None, endpoint: str, as_json: bool) -> None:
     """Let a node finish its running calls and accept no new ones.
 
     The node first tells its peers, so that they place no actors on it. It cancels calls that do not finish in time.
     Unless configured otherwise, a node accepts this only from its own machine.
+
+    Refuses if a cluster of three or more voters lacks one already, and would lose its majority without this node.
     """
-    summary = run(_drain(stop=stop, limit=timeout, endpoint=endpoint))
+    summary = run(_drain(stop=stop, force=force, limit=timeout, endpoint=endpoint))
     if as_json:
         print_json({"finished_calls": summary.finished_calls, "cancelled_calls": summary.cancelled_calls})
     else:
         print(f"drained: {summary.finished_calls} calls finished, {summary.cancelled_calls} were cancelled")
 
 
-async def _drain(*, stop: bool, limit: float | None, endpoint: str) -> DrainSummary:
+async def _drain(*, stop: bool, force: bool, limit: float | None, endpoint: str) -> DrainSummary:
     from orbit_lite.services import AdminClient
 
+    if not force:
+        await keep_majority(endpoint, DEFAULT_TIMEOUT)
     async with connected(endpoint, DEFAULT_TIMEOUT) as channel:
         return await AdminClient(channel).drain(limit, stop=stop)

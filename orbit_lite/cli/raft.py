@@ -11,6 +11,7 @@ import click
 
 from orbit_lite import _compat
 from orbit_lite.cli import stores
+from orbit_lite.cli._majority import keep_majority
 from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json, print_pairs, print_table
@@ -213,15 +214,21 @@ async def _promote(node_id: NodeId, endpoint: str, timeout: float, *, as_json: b
 
 @raft.command(short_help="Remove a node from the cluster.")
 @click.argument("node")
+@click.option("--force", is_flag=True, help="Do it even if the cluster loses its majority.")
 @endpoint_option
 @timeout_option
 @json_option
-def remove(*, node: str, endpoint: str, timeout: float, as_json: bool) -> int:
-    """Remove NODE, which may be the leader itself. After that it may join again, with a new store."""
-    return run(_remove(NodeId.parse(node), endpoint, timeout, as_json=as_json))
+def remove(*, node: str, force: bool, endpoint: str, timeout: float, as_json: bool) -> int:
+    """Remove NODE, which may be the leader itself. After that it may join again, with a new store.
+
+    Refuses if a cluster of three or more voters lacks one already, and would lose its majority without NODE.
+    """
+    return run(_remove(NodeId.parse(node), endpoint, timeout, force=force, as_json=as_json))
 
 
-async def _remove(node_id: NodeId, endpoint: str, timeout: float, *, as_json: bool) -> int:
+async def _remove(node_id: NodeId, endpoint: str, timeout: float, *, force: bool, as_json: bool) -> int:
+    if not force:
+        await keep_majority(endpoint, timeout, removed=node_id)
     async with _leader(endpoint, timeout) as client:
         await client.remove(node_id, timeout=timeout)
     if as_json:
