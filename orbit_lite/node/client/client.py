@@ -94,7 +94,8 @@ class OrbitClient(ActorAccess):
     - server_urls: the nodes to call first; None = those in the cluster file. If a call definitely did not run, the
       client tries another node until the deadline, so you can restart a cluster node by node. The nodes may forward the
       first call to an actor; later calls go to its home directly, if the client can reach it. Any BalancedChannel
-      target works, such as `dns:///orbit:50051`; see that class for policy, zone, service_config.
+      target works, such as `dns:///orbit:50051`; see that class for policy, zone, service_config. With a single URL,
+      calls wait through a restart of that node; they fail at once only if the client has never reached it.
     - cluster_file: credentials for a cluster with certificates; `orbit-lite cert export` writes it.
     - ssl, token: without such a file, the context for all but `http://` URLs, and the token that identifies the client.
     - namespace: the cluster's namespace.
@@ -167,11 +168,13 @@ class OrbitClient(ActorAccess):
             pool.credentials = shown  # shared, since loading certificates takes longer than many calls
             return pool
 
+        reached: set[str] = set()
+
         def make_nodes() -> tuple[Nodes, Probes]:
             pool = make_pool()
             probes = Probes(pool)
             peer = partial(ShardedPeer, pool=pool, probes=probes, wrap_arguments=wrap_arguments)
-            return Nodes(_entrances(target, pool, service_config), pool, peer, connection_timeout), probes
+            return Nodes(_entrances(target, pool, service_config), pool, peer, connection_timeout, reached), probes
 
         renew: Callable[[], None] = lambda: None  # noqa: E731
         if cluster_file is not None and credentials is not None:
@@ -326,7 +329,7 @@ class OrbitClient(ActorAccess):
                 first = run.begun if first is None else first
                 return known if known.is_committed else run
             if not self._attendance:
-                await self.coordinator(None, deadline)  # raises at once if no node can be reached
+                await self.coordinator(None, deadline)  # so that the function does not run if no node can be reached
             return run
 
         settle = None if id is None else partial(self._settle, id)

@@ -7,6 +7,7 @@ import logging
 import random
 from collections.abc import Callable, Collection, Hashable
 from dataclasses import replace
+from functools import partial
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING
@@ -58,7 +59,8 @@ class Nodes:
     """The nodes that a client knows.
 
     entrances: several, or the URL of the only one, which needs no balancer. peer: returns the client for a node's
-    actors. patience: seconds until calls fail because none of several entrances can be reached.
+    actors. patience: seconds until calls fail because none of several entrances can be reached. reached: gets
+    the URL of the only entrance once there was a connection to it; all sessions of a client share it.
     """
 
     def __init__(
@@ -67,8 +69,10 @@ class Nodes:
         pool: ConnectionPool,
         peer: Callable[[PooledChannel], ShardedPeer],
         patience: float,
+        reached: set[str] | None = None,
     ) -> None:
         self.pool = pool
+        self._reached = set[str]() if reached is None else reached
         self.homes = KnownHomes(self._entrance)
         self._of_actor = self.homes.of_actor
         self._make_peer = peer
@@ -83,6 +87,7 @@ class Nodes:
         if isinstance(entrances, str):
             channel = pool.channel(entrances, retry=False)
             self.only, self.name = Way(channel.endpoint, self._peer(channel)), channel.endpoint.url
+            pool.hold(channel.endpoint)._on_connected = partial(self._reached.add, self.name)
         else:
             self._group, self.name = entrances, entrances.name
             self.config = entrances.config
@@ -290,7 +295,9 @@ class Failover:
             return False  # the actor is overloaded, whichever node takes the call
         if not isinstance(error, DeadlockError | CommitRefused):  # those are about the actor
             nodes.avoid(way, monotonic() - self._sent if error.executed is Executed.NO else 0.0)
-        return way is not nodes.only or not isinstance(error, ConnectError) or isinstance(error, BreakerOpen)
+        if way is nodes.only and isinstance(error, ConnectError) and not isinstance(error, BreakerOpen):
+            return bool(nodes._reached)  # a node that was there restarts; otherwise the address is probably wrong
+        return True
 
 
 def _within_scope(deadline: float) -> float:

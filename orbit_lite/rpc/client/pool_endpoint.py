@@ -10,7 +10,7 @@ import asyncio
 import contextvars
 import logging
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from time import monotonic
 from typing import Protocol
@@ -98,6 +98,8 @@ class PoolEndpoint:
         self.is_pinned = False
         #: Whether its callers have an alternative. Then failed dials cause no warning and no alert.
         self.is_optional = False
+        #: Called after each dial that succeeds.
+        self._on_connected: Callable[[], object] = lambda: None
         self._policy = policy
         self._budget = RetryBudget(policy.config)
         self.assignment: Assignment[Connection] = Assignment(pool_config, config.max_connections_per_endpoint)
@@ -266,6 +268,7 @@ class PoolEndpoint:
         else:
             self._gone = ""
             self.assignment.opened(connection, monotonic(), random.random())
+            self._on_connected()
             log.info("connected to %s", self.endpoint.url, extra={"peer": self.endpoint.url})
         self.carry_out()
 
