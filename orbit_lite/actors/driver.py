@@ -10,6 +10,7 @@ import asyncio
 import builtins
 import contextlib
 import dataclasses
+import itertools
 import logging
 import random
 from collections import Counter
@@ -53,9 +54,11 @@ from orbit_lite.errors import (
     DeadlockError,
     DrainingError,
     Executed,
+    LeaseExpired,
     LoadShed,
     OrbitError,
     OverloadedError,
+    StorageError,
     TimeoutError,
     TransactionAborted,
     quote,
@@ -79,6 +82,7 @@ from orbit_lite.model import (
     Sink,
     TransactionContext,
 )
+from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry import OTHER_METHOD, CallStats, Sample
 
@@ -110,7 +114,7 @@ class ActorSystem:
     `start` begins the sweep for idle actors, `drain` and `close` end the system; or use `async with`.
 
     A node with shards has subclasses. They extend `_call` and `_note_forward`, read `_cells`, `_tenancy` and
-    `_in_flight`, and refuse calls by `_is_draining` and `_draining`.
+    `_in_flight`, refuse calls by `_is_draining` and `_draining`, and wait for the others by `_quiet`.
     """
 
     def __init__(
@@ -161,6 +165,7 @@ class ActorSystem:
             circles=self.circles,
         )
         self._seeker = Seeker(node_id, registry, self._tenancy, self._population, self._in_flight)
+        self._streams_cut = 0
         self._ids = call_ids()
         self._home: HomeLoop | None = None
         self._sweeper: asyncio.Task[None] | None = None
@@ -212,7 +217,7 @@ class ActorSystem:
                             return await self._invoke_there(call, args, found.node_id)
                         cell = found
                     except OrbitError as error:
-                        if found is None and doubt is None:
+                        if not _follows_actor(call, error) and found is None and doubt is None:
                             raise
                         doubt = await self._put_off(call, error, doubt, failures)
                         cell, failures = None, failures + 1
@@ -227,6 +232,11 @@ class ActorSystem:
                     break
                 except Moved:
                     cell = None
+                except (LeaseExpired, StorageError) as error:
+                    if not _follows_actor(call, error):
+                        raise
+                    await self._put_off(call, error, doubt, failures)
+                    cell, failures = None, failures + 1
             self.stats.method(f"{reference.addressable_type}.{method}").latency.record(monotonic() - began)
             return result
         except BaseException as error:
@@ -264,19 +274,32 @@ class ActorSystem:
         try:
             if (origin := current_call.get()) is not None and origin.hold is not None:
                 await origin.hold(call)
-            while not isinstance(found := await self._seeker.seek(call, 0), Forward):
-                if self._is_draining and call.parent is None:
-                    raise self._draining()
-                with contextlib.suppress(Moved):
-                    await found.run(call, json_copy, sink)
-                    return
-            request = InvocationRequest(call.reference, call.method, render_arguments(args))
-            timeout = self._hand_on(call, found.node_id)
-            async with aclosing(self._invoker.stream(found.node_id, request, timeout=timeout)) as texts:
-                async for text in texts:
-                    await sink(parse_result(text, peer=str(found.node_id), method=call.method))
+            for failures in itertools.count():
+                try:
+                    return await self._produce_once(call, args, sink)
+                except OrbitError as error:
+                    is_refused = call.stage is Stage.SEEKING and error.executed is Executed.NO
+                    if not _follows_actor(call, error) and not (is_refused and call.away is not None):
+                        raise
+                    await self._put_off(call, error, None, failures)
         finally:
             self._in_flight.remove(call)
+
+    async def _produce_once(
+        self, call: ActorCall, args: Sequence[Json], sink: Callable[[Json], Awaitable[None]]
+    ) -> None:
+        while not isinstance(found := await self._seeker.seek(call, 0), Forward):
+            if self._is_draining and call.parent is None:
+                raise self._draining()
+            with contextlib.suppress(Moved):
+                await found.run(call, json_copy, sink)
+                return
+        request = InvocationRequest(call.reference, call.method, render_arguments(args))
+        timeout = self._hand_on(call, found.node_id)
+        async with aclosing(self._invoker.stream(found.node_id, request, timeout=timeout)) as texts:
+            async for text in texts:
+                call.stage = Stage.RUNNING
+                await sink(parse_result(text, peer=str(found.node_id), method=call.method))
 
     async def handle(
         self,
@@ -684,7 +707,7 @@ class ActorSystem:
         """Refuse new calls, give in-flight calls `timeout` seconds, cut off the rest, and deactivate all actors.
 
         New calls fail with DrainingError; calls from running methods are still served. `on_deactivate` has its own time
-        limit in addition.
+        limit in addition. Streams are cut off after two seconds.
         """
         self._is_draining = self._population.keeps_homes = True
         sweeper, self._sweeper = self._sweeper, None
@@ -692,7 +715,7 @@ class ActorSystem:
             sweeper.cancel()
             await asyncio.wait([sweeper])
         before = self._in_flight.ended
-        await self._in_flight.quiet(timeout)
+        await self._quiet(timeout)
         cut = sum(call.cut("the node is shutting down") for call in self._in_flight)
         patience = self._loop.time() + self.config.deactivation_timeout
         if cut:
@@ -708,7 +731,20 @@ class ActorSystem:
         if self._transactions is not None:
             self._transactions.locks.close()
         finished = self._in_flight.ended - before + len(self._in_flight) - cut
-        return ActorsDrained(max(0, finished), cut, deactivated)
+        streams, self._streams_cut = self._streams_cut, 0
+        return ActorsDrained(max(0, finished - streams), cut + streams, deactivated)
+
+    async def _quiet(self, timeout: float) -> None:
+        """Wait at most `timeout` seconds for the calls here. Streams need not ever end, so they get only a moment."""
+        await self._in_flight.quiet(min(timeout, STREAM_GRACE))
+        if timeout <= STREAM_GRACE:
+            return
+        for call in self._in_flight:
+            actor_type = self.registry.get(call.reference.addressable_type)
+            method = None if actor_type is None else actor_type.methods.get(call.method)
+            if method is not None and method.gives_many and call.caller is None:  # else it is part of another call
+                self._streams_cut += call.cut("the node is shutting down")
+        await self._in_flight.quiet(timeout - STREAM_GRACE)
 
     async def close(self) -> None:
         """Stop at once: cut off running calls, deactivate all actors, and wait for every task."""
@@ -769,3 +805,14 @@ class ActorSystem:
         return (
             f"<ActorSystem {self.node_id} {state}, {len(self._cells)} actors, {len(self._in_flight)} calls in flight>"
         )
+
+
+def _follows_actor(call: ActorCall, error: OrbitError) -> bool:
+    """Return whether a call has not begun because its actor must leave this node. If so, let it look again."""
+    if not isinstance(error, LeaseExpired | StorageError) or call.stage in (Stage.RUNNING, Stage.SAVING):
+        return False
+    if error.executed is not Executed.NO or not error.retryable:
+        return False
+    call.ending = call.turn = None
+    call.stage, call.task = Stage.SEEKING, None
+    return True

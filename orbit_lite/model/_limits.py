@@ -31,6 +31,8 @@ MOST_SCHEDULED: Final = 100_000
 LARGEST_SCHEDULED: Final = 8 << 20
 #: Bytes of an entry, for stores without `max_entry_bytes`. A call's result is kept for retries if it fits into one.
 LARGEST_ENTRY: Final = 3 << 19
+#: Seconds for which a node that drains keeps its streams open.
+STREAM_GRACE: Final = 2.0
 
 
 def outcome_problem(result: str) -> str:

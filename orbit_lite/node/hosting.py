@@ -5,6 +5,7 @@ A node has one `Hosting` for each of its shards.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
@@ -12,6 +13,7 @@ from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.actors._probation import Probation
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import NodeId, Records
+from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.shards import node_of, split_shard
 from orbit_lite.node.parts import Part
 from orbit_lite.node.protection import Protection
@@ -170,6 +172,16 @@ class Hosting:
     async def finish_transactions(self, limit: float) -> None:
         """After `drain_calls`, give the open transactions of clients `limit` seconds to end."""
         await self._coordination._wait_drained(limit)
+
+    async def drain_server(self, limit: float) -> DrainResult | None:
+        """Let the server's last calls finish within `limit` seconds. Streams, as of reflection, get only a moment."""
+        if self._server is None:
+            return None
+        timer = asyncio.get_running_loop().call_later(STREAM_GRACE, self._server._end_streams)
+        try:
+            return await self._server.drain(limit)
+        finally:
+            timer.cancel()
 
     async def _close_calls(self) -> None:
         await self._connections.drain(0.0)

@@ -49,7 +49,7 @@ from orbit_lite.node.settings.naming import identified, with_raft
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.signals import Signals
 from orbit_lite.node.state import STATUS, NodeState
-from orbit_lite.raft import RaftConsensus, StateMachines
+from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed
 from orbit_lite.raft._first_release import is_shared_with_first_release
 from orbit_lite.rpc import DrainResult, Endpoint, Server
 from orbit_lite.security.bearer import Authenticate
@@ -78,6 +78,8 @@ _log = logging.getLogger(__name__)
 
 _ActorClass = TypeVar("_ActorClass", bound=type)
 
+#: Most seconds for the drain of a node outside consensus: its calls may wait for something that never comes.
+_STRANDED_DRAIN = 3.0
 _KEY_ALPHABET = string.ascii_letters + string.digits
 _KEY_LENGTH = 16  # as Orbit-RS generates them
 
@@ -142,7 +144,7 @@ class OrbitNode(ActorAccess):
             self.node_id,
             config,
             registry=self.registry,
-            directory=self.directory,
+            directory=self._cluster.homes,
             records=self._cluster.records,
             pool=self.pool,
             protection=self.protection,
@@ -150,7 +152,7 @@ class OrbitNode(ActorAccess):
             system=ActorSystem if supervisor is None else supervisor.system,
         )
         if supervisor is not None:
-            supervisor.extend(self._hosting, self.directory, self._cluster.records)
+            supervisor.extend(self._hosting, self._cluster.homes, self._cluster.records)
         self.peers, self.actors = self._hosting.peers, self._hosting.actors
         self.sender = GrpcTransactionMessageSender(self.node_id, self.directory, config.transport, pool=self.pool)
         self.server: Server | None = None
@@ -416,6 +418,8 @@ class OrbitNode(ActorAccess):
             return DrainReport()
         if self._draining is None:
             limit = self.config.drain_timeout if timeout is None else timeout
+            if self._cluster.is_stranded:
+                limit = min(limit, _STRANDED_DRAIN)
             work = self._drain(limit, close_calls=not asked_by_call)
             self._draining = asyncio.get_running_loop().create_task(work, name="drain", context=contextvars.Context())
         return await asyncio.shield(self._draining)
@@ -438,7 +442,7 @@ class OrbitNode(ActorAccess):
         # A server that drains takes no requests of Raft either, and then no commit of this node would be confirmed.
         deadline = time.monotonic() + limit
         await self._hosting.finish_transactions(limit)
-        return None if self.server is None else await self.server.drain(max(0.0, deadline - time.monotonic()))
+        return await self._hosting.drain_server(max(0.0, deadline - time.monotonic()))
 
     async def stop(self) -> None:
         """Stop now, and cancel running work. To stop gracefully, call `drain` first. A second call has no effect."""
@@ -451,7 +455,7 @@ class OrbitNode(ActorAccess):
         self._stop_requested.set()
 
     def refuse_to_run(self, reason: OrbitError) -> None:
-        """Stop a node whose configuration keeps it out of its cluster: `serve_forever` raises the reason."""
+        """Stop a node that cannot take part in its cluster: `serve_forever` raises the reason."""
         self._refusal = reason
         self.request_stop()
 
@@ -491,6 +495,8 @@ class OrbitNode(ActorAccess):
 
         reload: rereads the configuration on SIGHUP; log level and seed nodes are applied. on_ready: called once the
         node serves and handles signals. Outside the main thread, cancel this call to stop the node.
+
+        Raises StoreFailed when the disk has failed and takes writes again: start a new node then.
         """
         await self.__aenter__()
         try:
@@ -498,6 +504,8 @@ class OrbitNode(ActorAccess):
                 if on_ready is not None:
                     on_ready()
                 await self._stop_requested.wait()
+                if isinstance(self._refusal, StoreFailed):  # it has been forwarding calls
+                    await self.drain()
             if self._refusal is not None:
                 raise self._refusal
             if self.state is NodeState.DRAINING and self._draining is not None and not self._draining.done():

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import errno
 import logging
 import time
 from collections.abc import Callable, Coroutine, Mapping
@@ -42,6 +43,8 @@ __all__ = ["Driver", "unix_ms"]
 _log = logging.getLogger("orbit_lite.raft")
 
 T = TypeVar("T")
+
+_NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 class Driver:
@@ -167,7 +170,10 @@ class Driver:
         """Leave consensus because of an error, and log it: this node must neither vote nor acknowledge any more."""
         if not self.is_running:
             return
-        if isinstance(error, OrbitError):
+        failure: OrbitError
+        if isinstance(error, InternalError) and _is_disk(error.__cause__):  # no defect of the state machine
+            failure = StoreFailed(error.message)
+        elif isinstance(error, OrbitError):
             failure = error
         else:
             kind = StoreFailed if isinstance(error, OSError) else InternalError
@@ -378,6 +384,10 @@ class Driver:
         self._jobs.discard(job)
         if not job.cancelled() and (error := job.exception()) is not None:
             self.fail(error)
+
+
+def _is_disk(error: BaseException | None) -> bool:
+    return isinstance(error, StoreFailed) or (isinstance(error, OSError) and error.errno in _NO_ROOM)
 
 
 def unix_ms() -> int:

@@ -381,7 +381,7 @@ CODES: dict[str, Explanation] = {
         "ChangeRefused",
         "The members of the cluster cannot change like this now. Nothing was done.",
         "The message says why; `orbit-lite raft status` of the leader shows all members.",
-        "Wait until the change before it has ended, or correct the address of the new node.",
+        "Wait until missing members are back and the last change has ended, or correct the address of a new node.",
     ),
     "ORB-3005": Explanation(
         "TransferFailed",
@@ -414,7 +414,8 @@ CODES: dict[str, Explanation] = {
         "StoreFailed",
         "A write did not reach the disk: it is full or broken. The node takes no part in consensus until it restarts.",
         "`df -h DIR`, and the system's log.",
-        "Make room or replace the disk, then restart the node.",
+        "Make room: `orbit-lite serve` then exits, so that its supervisor restarts it. See "
+        "[A disk is full](guides/recover.md#a-disk-is-full).",
     ),
     "ORB-3010": Explanation(
         "StoreLocked",

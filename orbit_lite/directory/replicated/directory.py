@@ -161,6 +161,8 @@ class ReplicatedDirectory:
             raise ConfigurationError(f"grace={grace}: must be less than the lease of {shortest:g} seconds")
         self.machine = machine
         self._log = log
+        #: Proposes in place of the log, for a node that has left consensus and must still say that it has stopped.
+        self._stand_in: Callable[..., Coroutine[Any, Any, bytes]] | None = None
         self._registration = Registration(
             self._ask,
             machine,
@@ -522,11 +524,11 @@ class ReplicatedDirectory:
     async def _ask(self, command: Command, timeout: float | None = None) -> Reply:
         """Send a command to the cluster and return its reply. All commands but `Tick` are safe to retry."""
         limit = self._request_timeout if timeout is None else timeout
-        data = encode_command(command)
+        data, propose = encode_command(command), self._stand_in or self._log.propose
         deadline = asyncio.get_running_loop().time() + limit
         while True:
             try:
-                reply = decode_reply(await self._log.propose(LiteKind.DIRECTORY, data, timeout=limit))
+                reply = decode_reply(await propose(LiteKind.DIRECTORY, data, timeout=limit))
             except OrbitError as error:
                 limit = deadline - asyncio.get_running_loop().time()
                 if isinstance(command, Tick) or not error.retryable or limit <= _PAUSE:

@@ -23,7 +23,7 @@ from orbit_lite.node.readiness import ConsensusFacts
 from orbit_lite.node.settings.naming import KeptName, check_name, keep_name, kept_name
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.node.settings.values import derived_seed_id
-from orbit_lite.raft import FoundedApart, JoinRefused, RaftConsensus, StateMachines
+from orbit_lite.raft import FoundedApart, JoinRefused, RaftConsensus, StateMachines, StoreFailed
 from orbit_lite.records import ACTORS, RecordsMachine
 from orbit_lite.security.entries import Revoke, encode
 from orbit_lite.security.registrar import INVITED
@@ -71,6 +71,8 @@ class NodeConsensus:
         self.directory = DirectoryMachine()
         self.decisions = DecisionMachine()
         self.records = RecordsMachine(self._folder / "actors", owner=self.store.store_id)
+        #: Where the log and the records are. Each may be on a disk of its own.
+        self.folders = self.store.directory, self._folder / "actors"
         own: StateMachines = {
             LiteKind.DIRECTORY: self.directory,
             ACTORS: self.records,
@@ -177,12 +179,18 @@ class NodeConsensus:
         """
         async with AsyncExitStack() as steps:  # in reverse order
             steps.callback(self.store.close)
-            steps.push_async_callback(asyncio.to_thread, self.records.close)
+            steps.push_async_callback(asyncio.to_thread, self._close_records)
             steps.push_async_callback(self.transport.close)
             steps.push_async_callback(self.consensus.stop)
             steps.push_async_callback(self._hand_over)
             steps.push_async_callback(self._joining.close)
             steps.push_async_callback(self._voters.close)
+
+    def _close_records(self) -> None:
+        try:
+            self.records.close()
+        except StoreFailed as error:  # nothing is lost: the next start applies the entries that the file lacks
+            _log.warning("node %s could not write its records before it stopped: %s", self.consensus.node_id, error)
 
     async def _hand_over(self, _: float = 0.0) -> None:
         """Let another node lead, so that the cluster does not have to wait for an election timeout."""

@@ -37,7 +37,7 @@ class LocalNode(Protocol):
     def announcement(self) -> Announcement: ...
 
     def refuse_to_run(self, reason: OrbitError) -> None:
-        """Stop the node, because its configuration keeps it out of its cluster, and it could never serve anybody."""
+        """Stop the node, because this process cannot take part in its cluster."""
 
 
 class _Component(Protocol):

@@ -9,13 +9,13 @@ from dataclasses import replace
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory
 from orbit_lite.model._limits import LARGEST_ENTRY
+from orbit_lite.node.cluster._fallback import Fallback, FallbackJournal
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.parts import Part
 from orbit_lite.node.readiness import Facts
 from orbit_lite.records import (
     Deliveries,
-    HoldingJournal,
     Journal,
     LoneLog,
     RecordsAdministration,
@@ -71,12 +71,12 @@ class MemoryStorage:
 class RaftStorage:
     """See `Storage`. Each member has all records, and the leader delivers the recorded calls."""
 
-    def __init__(self, node: LocalNode, raft: NodeConsensus) -> None:
+    def __init__(self, node: LocalNode, raft: NodeConsensus, fallback: Fallback) -> None:
         machine = self._machine = raft.records
         self._consensus = raft.consensus
-        records = self.records = HoldingJournal(
-            raft.consensus,
-            machine,
+        records = self.records = FallbackJournal(
+            raft,
+            fallback,
             name=f"{node.node_id}/{node.incarnation}",
             # The directory's clock also runs while no records change, but only if the directory is in the log.
             clock=lambda: max(raft.directory.now_ms, machine.advance_clock()),

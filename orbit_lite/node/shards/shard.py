@@ -196,7 +196,7 @@ class Shard:
 
     async def finish(self, timeout: float) -> None:
         """Send the last replies and the last report."""
-        await self._server.drain(timeout)
+        await self._hosting.drain_server(timeout)
         self.report()
 
     async def _close_server(self) -> None:

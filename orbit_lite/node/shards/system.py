@@ -65,9 +65,9 @@ class ShardActors(ActorSystem):
 
         The actors stay active, because running methods of other shards may still call them.
         """
-        self._is_draining, before = True, self._in_flight.ended
-        await self._in_flight.quiet(timeout)
-        return self._in_flight.ended - before
+        self._is_draining, before = True, self._in_flight.ended - self._streams_cut
+        await self._quiet(timeout)
+        return max(0, self._in_flight.ended - self._streams_cut - before)
 
     def samples(self) -> Iterator[Sample]:
         """See `ActorSystem`. Adds the figures that tell the shards apart."""

@@ -461,6 +461,11 @@ class Server:
             connection.go_away(final=True)
         return DrainResult(len(running) - len(late), len(late))
 
+    def _end_streams(self) -> None:
+        """End all calls that are not unary, for an owner whose drain must not wait for them."""
+        streams = [task for task, call in self._calls.items() if not call.method.is_unary]
+        self._end_calls(streams, "the server is shutting down")
+
     def close(self) -> None:
         """Stop at once: end running calls with UNAVAILABLE, cancel their handlers, and close all connections."""
         if self._closing:

@@ -31,7 +31,8 @@ class Group:
 
     def member(self, name: str) -> Journal:
         node: Any = SimpleNamespace(node_id=name, incarnation=1, config=NodeConfig())
-        return RaftStorage(node, self.raft).records
+        healthy: Any = SimpleNamespace(is_on=False, check=lambda: False)
+        return RaftStorage(node, self.raft, healthy).records
 
 
 async def commit(member: Journal, name: str) -> None:

@@ -1,0 +1,254 @@
+"""Keeps a node useful to its callers after it has left consensus: its disk is full, say, or it was removed.
+
+Its copy of the log stands still, so it must not host actors. They end after their running calls, whose commits go
+through a healthy member. From then on the node asks such a member where actors live, and forwards every call. It still
+coordinates transactions. Only a restart ends this, and after a full disk the node asks for one when there is room.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import logging
+import math
+import os
+import tempfile
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from orbit_lite.background import Tasks
+from orbit_lite.directory import ReplicatedDirectory
+from orbit_lite.errors import ClusterError, Executed, OrbitError
+from orbit_lite.model import AddressableReference, Directory, Life, NodeId, Outcome, RecordedCall
+from orbit_lite.node.cluster.consensus import NodeConsensus
+from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node.parts import Part
+from orbit_lite.raft import StoreFailed
+from orbit_lite.records import HoldingJournal
+from orbit_lite.services._fallback import HealthyMembers
+
+__all__ = ["Fallback", "FallbackJournal"]
+
+_log = logging.getLogger("orbit_lite.node")
+
+#: Seconds for running calls and transactions to end. Meanwhile no actor of this node can start elsewhere.
+_LAST_CALLS = 3.0
+#: Seconds for the cluster to confirm that they have ended. It may have to elect a leader first.
+_LEAVING = 10.0
+#: Seconds between two checks whether actors have ended here, or have got another home.
+_PAUSE = 0.1
+#: Seconds before the first look for room, which limits how often a node restarts, and between two looks.
+_FIRST_LOOK, _LOOK = 5.0, 1.0
+#: Bytes that count as room: the records are written in pieces of this size.
+_ROOM = 4 << 20
+
+
+class Fallback:
+    """The node's directory as its actors see it: the real one, until the node has left consensus.
+
+    leave: ends the node's registration and its lease.
+    """
+
+    def __init__(
+        self, node: LocalNode, raft: NodeConsensus, directory: Directory, leave: Callable[[], Awaitable[None]]
+    ) -> None:
+        #: Whether the other members answer for this node.
+        self.is_on = False
+        self.others = HealthyMembers(node.pool, self._addresses)
+        # The directory's own methods, which saves a call on the hot path.
+        self.permit, self.members, self.next_change = directory.permit, directory.members, directory.next_change
+        self.hosts_of = directory.hosts_of
+        self._node = node
+        self._raft = raft
+        self._directory = directory
+        self._leave = leave
+        self._released: set[AddressableReference] = set()
+        self._has_left = self._is_closed = False
+        self._urls: dict[NodeId, str] = {}
+        self._tasks = Tasks()
+        raft.consensus.on_failed(self._failed)
+
+    def part(self, *services: Any) -> Part:
+        """Return the part of the node that ends before its directory does."""
+        return Part("fallback", services=services, close=self._close)
+
+    async def _close(self) -> None:
+        self._is_closed = True
+        await self._tasks.cancel()
+
+    def _addresses(self) -> list[str]:
+        consensus, known = self._raft.consensus, self._raft.transport.addresses()
+        others = [node_id for node_id in consensus.get_cluster_nodes() if node_id != consensus.node_id]
+        return [url for node_id in others if (url := consensus.get_address(node_id) or known.get(node_id))]
+
+    def check(self) -> bool:
+        """Return whether the other members answer for this node. The first time they do, begin to end its actors."""
+        if not self.is_on and not self._is_closed and self._is_out() and self._addresses():
+            self.is_on = True
+            self._tasks.spawn(self._end_actors(), "end the actors of a node outside consensus")
+        return self.is_on
+
+    def _is_out(self) -> bool:
+        consensus = self._raft.consensus
+        if consensus.failure is not None:
+            return not isinstance(consensus.failure, ClusterError)  # a node that its cluster refuses has none to ask
+        if not consensus.is_running or consensus.core.configuration.member(consensus.node_id) is not None:
+            return False
+        # A node that joins replays configurations without itself, too, but all of them before it registers.
+        record = self._raft.directory.nodes.get(consensus.node_id)
+        return record is not None and record.incarnation >= self._node.incarnation and not consensus.core.is_changing
+
+    # ------------------------------------------------------------ leaving and coming back
+
+    def _failed(self, failure: OrbitError) -> None:
+        self.check()
+        if isinstance(failure, StoreFailed) and not self._is_closed:
+            self._tasks.spawn(self._await_room(failure), "wait for room on the disk")
+
+    async def _end_actors(self) -> None:
+        actors = self._node.actors
+        with suppress(builtins.TimeoutError):
+            async with asyncio.timeout(_LAST_CALLS):
+                while active := await self._active():
+                    await actors.move(active)
+                    await asyncio.sleep(_PAUSE)
+        self._has_left, self.permit = True, lambda: None
+        await actors.give_way()
+        # An actor that does not end must stay unplaced until the lease is over.
+        if isinstance(self._directory, ReplicatedDirectory) and not await self._active():
+            self._directory._stand_in = _Log(self._raft, self).propose
+            await self._directory.leave(_LEAVING)
+        await self._leave()
+        _log.warning("node %s hosts no actors until it restarts, and forwards all calls", self._node.node_id)
+
+    async def _active(self) -> list[AddressableReference]:
+        actors = self._node.actors
+        return [reference for name in actors.types for reference in await actors.references(name)]
+
+    async def _await_room(self, failure: StoreFailed) -> None:
+        await asyncio.sleep(_FIRST_LOOK)
+        while not await asyncio.to_thread(lambda: all(map(_has_room, self._raft.folders))):  # noqa: ASYNC110
+            await asyncio.sleep(_LOOK)
+        _log.warning("the disk of node %s takes writes again: a restart brings the node back", self._node.node_id)
+        self._node.refuse_to_run(StoreFailed(f"the node ends so that it is started again, after: {failure.message}"))
+
+    # ------------------------------------------------------------ Directory
+
+    @property
+    def lease_ends(self) -> float:
+        return -math.inf if self._has_left else self._directory.lease_ends
+
+    def epoch_of(self, reference: AddressableReference) -> int | None:
+        if self.is_on and (self._has_left or reference in self._released):
+            return None
+        return self._directory.epoch_of(reference)
+
+    async def release(self, reference: AddressableReference, epoch: int) -> None:
+        if self.check():
+            self._released.add(reference)  # the cluster frees all homes together when the lease has ended
+        else:
+            await self._directory.release(reference, epoch)
+
+    def known_home(self, reference: AddressableReference) -> NodeId | None:
+        return None if self.is_on else self._directory.known_home(reference)
+
+    def awaited(self, addressable_type: str) -> str | None:
+        return None if self.is_on else self._directory.awaited(addressable_type)
+
+    async def refresh(self, reference: AddressableReference | None = None) -> None:
+        await self._unless_failed(lambda: self._directory.refresh(reference))
+
+    async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
+        if (home := await self._unless_failed(lambda: self._directory.resolve_addressable(addressable))) is not None:
+            return home
+        while True:
+            home, url = await self.others.find_home(addressable)
+            if home != self._node.node_id:
+                self._urls[home] = url
+                return home
+            await asyncio.sleep(_PAUSE)
+
+    async def _unless_failed(self, ask: Callable[[], Awaitable[NodeId | None]]) -> NodeId | None:
+        """Return the directory's answer; None if the node has left consensus, before or meanwhile."""
+        try:
+            answer = None if self.check() else await ask()
+        except OrbitError:
+            if not self.check():
+                raise
+        return None if self.check() else answer
+
+    async def resolve_node(self, node_id: NodeId) -> str:
+        return self._urls.get(node_id) or await self._directory.resolve_node(node_id)
+
+
+class _Log:
+    """The node's own log, and once the node has left consensus, another member's."""
+
+    def __init__(self, raft: NodeConsensus, fallback: Fallback) -> None:
+        #: An entry that the other member had applied.
+        self.index = 0
+        self._consensus = raft.consensus
+        self._fallback = fallback
+
+    async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
+        if not self._fallback.is_on:
+            try:
+                return await self._consensus.propose(machine, data, version=version, timeout=timeout)
+            except OrbitError:
+                if not self._fallback.check():
+                    raise
+        reply, self.index = await self._fallback.others.decide(machine, data, version)  # a duplicate has no effect
+        return reply
+
+
+class FallbackJournal(HoldingJournal):
+    """A journal that still commits when the node has left consensus, but no longer reads the node's records."""
+
+    def __init__(self, raft: NodeConsensus, fallback: Fallback, **options: Any) -> None:
+        self._fallback = fallback
+        self._any_log = _Log(raft, fallback)
+        super().__init__(self._any_log, raft.records, **options)
+
+    @property
+    def index(self) -> int:
+        return max(self._any_log.index, self._store.applied_index)
+
+    async def begin(self, transaction: str, first: int | None = None) -> Outcome | int:
+        begun = None if self._fallback.check() else await super().begin(transaction, first)
+        if begun is None or self._fallback.check():
+            return await self._fallback.others.check_id(transaction, first)
+        return begun
+
+    async def claim(self, actor: AddressableReference) -> Life:
+        self._refuse_if_failed()
+        try:
+            return await super().claim(actor)
+        except OrbitError:
+            self._refuse_if_failed()
+            raise
+
+    async def answer(self, actor: AddressableReference, call: str) -> str | None:
+        self._refuse_if_failed()
+        return await super().answer(actor, call)
+
+    async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
+        self._refuse_if_failed()
+        return await super().recorded(actor)
+
+    def _refuse_if_failed(self) -> None:
+        if self._fallback.check():
+            problem = "this node cannot keep the log any more, so its actors move to other nodes"
+            raise StoreFailed(problem, executed=Executed.NO, retryable=True)
+
+
+def _has_room(folder: Path) -> bool:
+    try:
+        with tempfile.TemporaryFile(dir=folder) as file:
+            file.write(os.urandom(_ROOM))  # a file system may compress zeros
+            file.flush()
+            os.fsync(file.fileno())
+    except OSError:
+        return False
+    return True

@@ -1,0 +1,111 @@
+"""`orbit.lite.Fallback`: healthy members answer for one that can no longer keep the log."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+
+from orbit_lite.converters.participation import MAX_ID, OutcomeConverter
+from orbit_lite.converters.presence import fields, flag, octets, text, uint64
+from orbit_lite.converters.records import actor_from_text, actor_to_text
+from orbit_lite.errors import AddressableNotFound, Executed, OrbitError, OverloadedError, TransactionAborted
+from orbit_lite.model import AddressableReference, Directory, LiteKind, NodeId, Outcome, Records
+from orbit_lite.raft import MachineMissing, RaftConsensus, StoreFailed
+from orbit_lite.rpc import ConnectionPool, current_call
+from orbit_lite.services.actors.service import for_caller
+from orbit_lite.services.callers import check_node
+from orbit_proto.orbit import lite
+
+__all__ = ["FallbackService", "HealthyMembers"]
+
+_Answer = TypeVar("_Answer")
+
+#: Seconds that one member gets for its answer, and that all get together.
+_EACH, _ALL = 3.0, 15.0
+#: Seconds before the next member is asked.
+_PAUSE = 0.05
+#: Errors that every member would answer with.
+_FINAL = (AddressableNotFound, MachineMissing, OverloadedError, TransactionAborted)
+
+
+class FallbackService(lite.FallbackBase):
+    """Answers from this node's directory and records. machine: the name of the records in the log."""
+
+    def __init__(self, consensus: RaftConsensus, directory: Directory, records: Records, machine: str) -> None:
+        self._consensus = consensus
+        self._directory = directory
+        self._records = records
+        self._machine = machine
+
+    def _check(self) -> None:
+        check_node(current_call())
+        if (failure := self._consensus.failure) is not None:
+            raise StoreFailed(f"{self._consensus.node_id} has failed, too: {failure}")
+
+    async def find_home(self, find_home_request: lite.FindHomeRequest) -> lite.ActorHome:
+        self._check()
+        home = await self._directory.resolve_addressable(actor_from_text(find_home_request.actor))
+        return lite.ActorHome(str(home), await self._directory.resolve_node(home))
+
+    async def decide(self, decide_request: lite.DecideRequest) -> lite.DecideResponse:
+        self._check()
+        state = fields(decide_request)
+        machine = LiteKind.DIRECTORY if flag(state, "is_for_directory") else self._machine
+        reply = await self._consensus.propose(machine, octets(state, "entry"), version=uint64(state, "version"))
+        return lite.DecideResponse(reply, self._records.index)
+
+    async def check_id(self, check_id_request: lite.CheckIdRequest) -> lite.TransactionOutcome:
+        self._check()
+        try:
+            begun = await self._records.begin(text(fields(check_id_request), "id", MAX_ID), check_id_request.first)
+        except TransactionAborted as error:
+            raise for_caller(error)  # noqa: B904  # it is the same error
+        return OutcomeConverter.to_proto(begun) if isinstance(begun, Outcome) else lite.TransactionOutcome(begun=begun)
+
+
+class HealthyMembers:
+    """Asks the other members in turn, and stays with the one that answers. urls: returns their addresses."""
+
+    def __init__(self, pool: ConnectionPool, urls: Callable[[], Sequence[str]]) -> None:
+        self._pool = pool
+        self._urls = urls
+        self._turn = 0
+
+    async def find_home(self, actor: AddressableReference) -> tuple[NodeId, str]:
+        """Return the actor's node with its URL. Raises OrbitError."""
+        request = lite.FindHomeRequest(actor_to_text(actor))
+        home = await self._ask(lambda stub: stub.find_home(request, timeout=_EACH), Executed.NO)
+        return NodeId.parse(home.node_id), home.url
+
+    async def decide(self, machine: str, entry: bytes, version: int = 1) -> tuple[bytes, int]:
+        """Return the reply to an entry, and an index that is committed. Raises OrbitError."""
+        request = lite.DecideRequest(entry, version, machine == LiteKind.DIRECTORY)
+        answer = await self._ask(lambda stub: stub.decide(request, timeout=_EACH), Executed.MAYBE)
+        return answer.reply, answer.index
+
+    async def check_id(self, transaction: str, first: int | None) -> Outcome | int:
+        """See `Records.begin`."""
+        request = lite.CheckIdRequest(transaction, first)
+        answer = await self._ask(lambda stub: stub.check_id(request, timeout=_EACH), Executed.NO)
+        return OutcomeConverter.from_proto(answer) if answer.begun is None else answer.begun
+
+    async def _ask(self, ask: Callable[[lite.FallbackStub], Awaitable[_Answer]], executed: Executed) -> _Answer:
+        """Return the first answer. executed: what an error means for the caller."""
+        loop, urls = asyncio.get_running_loop(), self._urls()
+        deadline, refused = loop.time() + _ALL, set[str]()
+        while True:
+            url = urls[(turn := self._turn) % len(urls)]
+            try:
+                return await ask(lite.FallbackStub(self._pool.channel(url, retry=False)))
+            except _FINAL as error:
+                error.executed = executed
+                raise
+            except OrbitError as error:
+                self._turn = turn + 1
+                if not error.retryable:  # an earlier release, or its store has failed, too
+                    refused.add(url)
+                if len(refused) == len(urls) or loop.time() >= deadline:
+                    problem = f"this node cannot keep the log, and no other member answers for it: {error}"
+                    raise StoreFailed(problem, executed=executed, retryable=True) from error
+            await asyncio.sleep(_PAUSE)
