@@ -42,10 +42,10 @@ async def transact_in(
     is_task = asyncio.current_task() is not call.task
     first = call.begun.pop(id, None) if id is not None and call.begun else None
     last: Enlistment | None = None
-    must_yield = False
+    must_yield, queued, clock = False, 0.0, turn.turns.cell.loop.time
 
     async def begin(since: int | None) -> Run | Outcome:
-        nonlocal first, last
+        nonlocal first, last, queued
         if is_task:
             await asyncio.sleep(0)  # what its siblings do before their first `await` is not part of it
         while last is not None and last.calls_own_actor and turn.instance is not None:
@@ -54,7 +54,9 @@ async def transact_in(
         if isinstance(run, LocalRun):
             first = run.attempt.begun if first is None else first
             try:
+                began = clock()
                 last = await _enlist(turn, run, is_task=is_task)
+                queued = clock() - began
             except BaseException:
                 await run.abandon()
                 raise
@@ -72,7 +74,9 @@ async def transact_in(
 
     settle = None if id is None else partial(transactions.settle, id)
     try:
-        return await run_transaction(begin, function, args, id=id, settle=settle, timeout=timeout, may_retry=may_retry)
+        return await run_transaction(
+            begin, function, args, id=id, settle=settle, timeout=timeout, may_retry=may_retry, queued=lambda: queued
+        )
     except TransactionAborted as error:
         if turn.instance is not None and last is not None:
             turn.aborted += (error,)

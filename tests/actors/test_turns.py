@@ -141,6 +141,14 @@ async def test_transactions_in_tasks_include_the_actors_state_one_after_another(
 
 
 @virtual_time
+async def test_the_timeout_of_a_tasks_transaction_begins_with_its_turn(bank):
+    async def many(me):
+        return await asyncio.gather(*(me.context.transact(asyncio.sleep, 1, n, timeout=3) for n in range(10)))
+
+    assert await bank.run(many) == list(range(10))
+
+
+@virtual_time
 async def test_a_method_that_fails_aborts_the_transactions_of_its_tasks(bank):
     async def pay_all(me):
         await asyncio.gather(me._pay("closed", 10), me._pay("bob", 10), me._pay("carol", 10))

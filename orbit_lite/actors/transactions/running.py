@@ -68,12 +68,14 @@ async def run_transaction(
     settle: Callable[[], Awaitable[Outcome]] | None = None,
     timeout: float,
     may_retry: Callable[[int], bool] = lambda _: True,
+    queued: Callable[[], float] = lambda: 0.0,
 ) -> _Result:
     """Return what the function returned in the attempt that committed.
 
     begin: starts an attempt; takes `since` of the first one. id, settle: the caller's id, if it chose one, and the
     `Records.settle` for it. Then the cluster keeps the result, and returns it when the same id comes again. timeout:
-    seconds for all attempts. may_retry: takes the number of attempts that have failed.
+    seconds for all attempts. may_retry: takes the number of attempts that have failed. queued: returns the seconds
+    that the last `begin` has waited for its turn, which do not count.
     """
     is_named = settle is not None
     form = _result_form(function) if is_named else None
@@ -85,6 +87,7 @@ async def run_transaction(
         run = await _begin(begin, since, deadline)
         if isinstance(run, Outcome):
             return cast(_Result, _read(run.result, form))
+        deadline += queued()
         try:
             try:
                 result = await _call(run, id, function, args, deadline)
