@@ -117,7 +117,8 @@ def _by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) 
 def _raise_original(failed: InvocationFailed, errors: Sequence[type[Exception]]) -> None:
     """Raise the exception that the method raised, if its class registers it."""
     if (raised := read_exception(failed.raised, errors)) is not None:
-        raise raised from failed
+        object.__setattr__(raised, "__cause__", failed)  # PyPy's `raise … from` cannot set it in a frozen dataclass
+        raise raised
 
 
 async def _read(method: Method, work: Coroutine[Any, Any, Json], errors: Sequence[type[Exception]]) -> Any:

@@ -11,7 +11,7 @@ import inspect
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from types import MemberDescriptorType
+from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any, get_type_hints
 
 from orbit_lite.actors._conversion.fields import hint_of
@@ -97,7 +97,8 @@ def _annotation(cls: type, how: str) -> Any:
 def _slots(cls: type) -> list[str]:
     """Return the attributes that are not in `__dict__`, such as the `filename` of an OSError."""
     members = [member for base in cls.__mro__ for member in vars(base).items()]
-    return [name for name, member in members if isinstance(member, MemberDescriptorType) and not name.startswith("__")]
+    slots = [name for name, member in members if isinstance(member, MemberDescriptorType | GetSetDescriptorType)]
+    return [name for name in slots if name != "args" and not name.startswith("__")]
 
 
 def read_exception(text: str, classes: Sequence[type[BaseException]]) -> BaseException | None:

@@ -14,17 +14,17 @@ both: a class keeps the fields that it does not know, and a name never gets anot
 
 from __future__ import annotations
 
-import dis
 import inspect
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from types import CodeType
 from typing import Any, get_origin
 
 from orbit_lite.actors._conversion.base import STATE, Run, placed, refused
 from orbit_lite.actors._conversion.build import Conversion, conversion_of
-from orbit_lite.actors._conversion.defaults import has_constant_hooks, is_constant
+from orbit_lite.actors._conversion.defaults import has_constant_hooks, instructions, is_constant
 from orbit_lite.actors._conversion.fields import annotations_of, fields_of, hint_of, hooks_of, is_record
 from orbit_lite.actors._conversion.notes import detach, difference
 from orbit_lite.actors._conversion.record import UPGRADES, Upgrade, pack, unpack, upgraded
@@ -249,8 +249,7 @@ def _sets_state(functions: Iterable[Any]) -> bool:
     codes = [
         getattr(inspect.unwrap(function), "__code__", None) for function in functions if inspect.isfunction(function)
     ]
-    instructions = (instruction for code in codes if code for instruction in dis.get_instructions(code))
-    return any(instruction.opname == "STORE_ATTR" and instruction.argval == "state" for instruction in instructions)
+    return any(("STORE_ATTR", "state") in instructions(code) for code in codes if isinstance(code, CodeType))
 
 
 def _saved(actor: type, annotation: Any, upgrades: tuple[Upgrade, ...], given: Mapping[str, Any]) -> StateType:

@@ -254,7 +254,7 @@ async def test_a_final_abort_that_a_lagging_node_has_not_applied_does_not_end_a_
 
 
 ROOM = 1_000
-_TEXTS = st.builds(str.__mul__, st.sampled_from("xé😀"), st.integers(0, 70))
+_TEXTS = st.builds(lambda letter, count: letter * count, st.sampled_from("xé😀"), st.integers(0, 70))
 
 
 class SmallLog(LoneLog):

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import builtins
 import dis
-from collections.abc import Iterable
+import sys
+from collections.abc import Iterable, Iterator
 from dataclasses import MISSING
 from datetime import date, datetime
 from enum import Enum
@@ -20,7 +21,7 @@ from uuid import UUID
 from orbit_lite.actors._conversion.fields import fields_of, hooks_of, is_record
 from orbit_lite.actors.messages import codec_of
 
-__all__ = ["has_constant_hooks", "is_constant"]
+__all__ = ["has_constant_hooks", "instructions", "is_constant"]
 
 #: Modules whose classes make equal values from equal arguments, unless one of `_CHANGING` is called.
 _MODULES = frozenset({"builtins", "collections", "datetime", "decimal", "fractions", "pathlib", "uuid", "zoneinfo"})
@@ -68,7 +69,7 @@ class _Search:
                 return self._function(thing, owner)
             case MethodType(__self__=type() as cls) if is_record(cls):
                 return self._class(cls) and self.is_constant(thing.__func__, cls)
-            case BuiltinFunctionType():
+            case BuiltinFunctionType() | MethodType(__func__=dict.copy | list.copy | set.copy):  # PyPy has methods
                 return thing.__name__ == "copy" and self.is_constant(thing.__self__)
             case partial():
                 return self.all([thing.func, thing.args, thing.keywords])
@@ -123,17 +124,29 @@ def _looks_made(value: object) -> bool:
     return isinstance(value, UUID) and value.version in (1, 4, 6, 7)
 
 
+def instructions(code: CodeType) -> Iterator[tuple[str, Any]]:
+    """Yield the operation of each instruction, and the variable or attribute if it names one."""
+    if sys.implementation.name != "pypy":
+        yield from ((instruction.opname, instruction.argval) for instruction in dis.get_instructions(code))
+        return
+    # PyPy's `dis` reads the arguments as CPython numbers them, and so gives wrong names.
+    high, cells = 0, code.co_cellvars + code.co_freevars
+    for number, low in zip(code.co_code[::2], code.co_code[1::2], strict=True):
+        operation, index = dis.opname[number], high << 8 | low
+        high = index if operation == "EXTENDED_ARG" else 0
+        names = code.co_names if number in dis.hasname else cells if operation == "STORE_DEREF" else None
+        yield operation, None if names is None else names[index]
+
+
 @lru_cache(1024)
 def _names(code: CodeType) -> tuple[frozenset[str], frozenset[str]] | None:
     """Return the global variables and all names that the code uses; None if that shows already that it may change."""
     variables, names = set(), set(code.co_names)
-    for instruction in dis.get_instructions(code):
-        if instruction.opname in ("IMPORT_NAME", "STORE_GLOBAL", "STORE_DEREF") and (
-            instruction.opname != "STORE_DEREF" or instruction.argval in code.co_freevars
-        ):
+    for operation, name in instructions(code):
+        if operation in ("IMPORT_NAME", "STORE_GLOBAL") or (operation == "STORE_DEREF" and name in code.co_freevars):
             return None
-        if instruction.opname == "LOAD_GLOBAL":
-            variables.add(instruction.argval)
+        if operation == "LOAD_GLOBAL":
+            variables.add(name)
     for inner in code.co_consts:
         if isinstance(inner, CodeType):
             if (found := _names(inner)) is None:
