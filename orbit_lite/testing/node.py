@@ -17,6 +17,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iter
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+import orbit_lite.node  # noqa: F401  # it teaches actors protobuf's messages, as a real node has them
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
 from orbit_lite.directory import AnnouncedDirectory
 from orbit_lite.errors import ConfigurationError, NodeNotFound
