@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import signal
 import sys
@@ -56,15 +57,21 @@ def test_a_broken_rule_ends_it_with_the_seed_and_a_short_trace(orbit: Orbit, mon
     assert document["violation"]["rule"]
 
 
+def busiest_child(pid: int) -> float:
+    """Return the most seconds of CPU that a child of the process has used."""
+    children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    ticks = [int(Path(f"/proc/{child}/stat").read_text().rpartition(")")[2].split()[11]) for child in children]
+    return max(ticks, default=0) / os.sysconf("SC_CLK_TCK")
+
+
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(signal, "pthread_sigmask"), reason="the system has no signals")
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_sigterm_ends_it_without_a_word(start: Start, jobs: int) -> None:
     process = start("sim", "--json", "--seeds", 100_000, "--steps", 50, "--jobs", jobs)
     time.sleep(3.0)  # it says nothing before its end; where it has not begun by now, the signal itself ends it
-    # A worker of multiprocessing complains if its parent ends while it is spawned. The pool's threads start after that.
-    threads = Path(f"/proc/{process.pid}/task")
-    while jobs > 1 and threads.exists() and len(list(threads.iterdir())) < 4:
+    # A worker of multiprocessing complains if its parent ends while the pool is made. Seeds run only after that.
+    while jobs > 1 and sys.platform == "linux" and busiest_child(process.pid) < 1.5:
         time.sleep(0.05)
     process.terminate()
     out, err = process.communicate(timeout=30)
