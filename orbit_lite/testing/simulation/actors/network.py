@@ -131,12 +131,13 @@ class Carried(Generic[_Host, _Result]):
         self._target = target
         self._work = work
         self._task: asyncio.Task[None] | None = None
+        self._has_arrived = False
 
     def arrive(self) -> None:
         """Begin to serve the call at its target."""
         network, target = self._network, self._target
         network.world.step(CARRIED)
-        host = network.hosts[target]
+        host, self._has_arrived = network.hosts[target], True
         if network.loses(self._source.node_id, target):
             self._fail_later(ConnectionLost(f"{target} does not answer"))
         elif not host.process.is_alive:
@@ -190,7 +191,10 @@ class Carried(Generic[_Host, _Result]):
         self._fail_later(error, self._network.latency())
 
     def abandon(self) -> None:
-        """Tell the host that the caller has left."""
+        """Tell the host that the caller has left. As on a real stream, this never overtakes the call."""
+        if not self._has_arrived:
+            self._network.world.after(self._network.latency(), self.abandon)
+            return
         host = self._network.hosts[self._target]
         if host.serving.pop(self, self) is None and self._task is not None:
             host.process.post(self._task.cancel)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import ExitStack, aclosing, asynccontextmanager, contextmanager
@@ -87,6 +88,7 @@ class _Line:
         return False
 
     async def _call(self, work: Callable[[Member], Awaitable[Any]], timeout: float | None) -> Any:
+        await asyncio.sleep(0)  # as when it waits for a connection: a request that is cancelled here is never sent
         limit = _REQUEST_TIMEOUT if timeout is None else timeout
         return await self._network.call(self._clients, self._node_id, work, timeout=limit)
 

@@ -163,6 +163,9 @@ class History:
             self._note(f"call #{call.number}", f"raises {type(error).__name__}: {error}")
             if isinstance(error, InvocationFailed) and call.turns:
                 self._failed(call.turns[-1], error)
+            is_free = self.is_calm and run is None and not (place.turn and place.turn.is_tainted)
+            if isinstance(error, TransactionAborted) and is_free and not call.turns:
+                self.fail("ownership", f"call #{call.number} belongs to no transaction, and was refused: {error}")
             raise
 
     @contextmanager

@@ -26,7 +26,7 @@ __all__ = ["PROGRAM_EFFECTS", "PROGRAM_RULES", "run_programs"]
 PROGRAM_RULES = {
     "rollback": "nothing is saved of a method or transaction that failed, nor of a read-only method",
     "completeness": "a call or transaction that counts is saved whole, and so is a change that was not refused",
-    "ownership": "after a transaction's function has ended, the calls of its tasks are refused",
+    "ownership": "the tasks of a function that has ended cannot call; those of a method that has returned can",
     "visibility": "nobody sees a change that is not saved",
     "blame": "no call fails for what another one did",
     "release": "without faults, a transaction frees its actors as soon as it ends",

@@ -33,6 +33,7 @@ _KINDS = {
 }
 #: Every run has these. It leaves out some of the others, so that the rest meet more often.
 _BASIC = ("write", "call", "transact", "sleep")
+_IN_METHODS = ("forget", "transact", "sleep", "fail")
 #: Most steps of a program, not counting those that only a body needs.
 _SIZE = 16
 
@@ -63,7 +64,7 @@ def draw_weights(random: Random) -> dict[str, float]:
 
 def draw_program(random: Random, weights: Mapping[str, float], ids: tuple[str, ...]) -> Step:
     """Return a program. ids: those that its transactions may have."""
-    return Step("sequence", _Drawing(random, weights).body(_Scope(ids)))
+    return Step("sequence", _Drawing(random, weights).body(_Scope(ids), random.choice(("transact", "call", ""))))
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,8 +83,9 @@ class _Drawing:
         self._weights = weights
         self._left = random.randint(3, _SIZE)
 
-    def body(self, scope: _Scope) -> tuple[Step, ...]:
-        steps = [self._step(scope)]
+    def body(self, scope: _Scope, first: str = "") -> tuple[Step, ...]:
+        """Return some steps. first: the kind of the first one; empty: any."""
+        steps = [self._step(scope, first)]
         while self._left > 0 and self._random.random() < 0.45:
             steps.append(self._step(scope))
         return tuple(steps)
@@ -93,8 +95,14 @@ class _Drawing:
 
     def _method(self, scope: _Scope, *, writes: float = 0.7) -> tuple[Step, ...]:
         """Return a method's body. Most begin with a change, which shows later whether the call has counted."""
-        first = (Step("write"),) if self._random.random() < writes else ()
-        return first + (self.body(scope) if self._left > 0 and self._random.random() < 0.7 else ())
+        steps = [Step("write")] if self._random.random() < writes else []
+        if self._left > 0:
+            # Methods come late in a program, when few steps are left. These are the ones that matter most in them.
+            kinds = [kind for kind in _IN_METHODS if kind in self._weights and self._random.random() < 0.25]
+            steps += [self._step(scope, kind) for kind in kinds if kind != "fail"]
+            steps += self.body(scope) if self._random.random() < 0.5 else ()
+            steps += [Step("fail")] * ("fail" in kinds)
+        return tuple(steps)
 
     def _callee(self, scope: _Scope) -> _Scope:
         """Choose an actor to call. Methods mostly call later keys, since a cycle of calls may wait for its timeout."""
@@ -120,9 +128,10 @@ class _Drawing:
         """Return a time from less than a message's to that of a long transaction."""
         return 0.0003 * math.pow(1000, self._random.random() ** 1.5)
 
-    def _step(self, scope: _Scope) -> Step:
+    def _step(self, scope: _Scope, kind: str = "") -> Step:
         random, kinds = self._random, list(self._kinds(scope))
-        kind = random.choices(kinds, [self._weights[kind] for kind in kinds])[0]
+        if kind not in kinds:
+            kind = random.choices(kinds, [self._weights[kind] for kind in kinds])[0]
         self._left -= 1
         step = Step(kind)
         match kind:
@@ -137,21 +146,32 @@ class _Drawing:
             case "gather" | "task_group":
                 step = Step(kind, self._branches(scope), count=random.choice((0, 0, 1, 2)))
             case "forget":
-                pause = Step("sleep", seconds=self._seconds())
-                step = Step(kind, (pause,) * (random.random() < 0.6) + self.body(replace(scope, is_forgotten=True)))
+                step = Step(kind, self._forgotten(replace(scope, is_forgotten=True)))
             case "wait_for":
                 step = Step(kind, self.body(scope), seconds=self._seconds())
             case "cancel":
                 step = Step(kind, self.body(scope), count=random.randint(1, 14))
             case "catch" | "shield":
                 step = Step(kind, self.body(scope))
-        return step
+        is_caught = kind in ("call", "transact") and "catch" in self._weights and random.random() < 0.4
+        return Step("catch", (step,)) if is_caught else step
+
+    def _forgotten(self, scope: _Scope) -> tuple[Step, ...]:
+        """Return a forgotten task's body. Many try to change the state several times, whatever the actor does then."""
+        if scope.key and self._random.random() < 0.4:
+            pauses = [Step("sleep", seconds=self._seconds()) for _ in range(4)]
+            return tuple(Step("catch", (pause, Step("write"))) for pause in pauses)
+        pause = (Step("sleep", seconds=self._seconds()),) * (self._random.random() < 0.5)
+        return pause + self.body(scope, self._random.choice(("call", "")))
 
     def _transact(self, scope: _Scope) -> Step:
         random = self._random
         name = random.choice(scope.ids) if scope.ids and random.random() < 0.4 else None
         inner = replace(scope, ids=tuple(other for other in scope.ids if other != name), is_transaction=True)
-        step = Step("transact", self.body(inner), id=name, seconds=self._seconds() if random.random() < 0.1 else 0.0)
+        body = (Step("write"),) * (bool(scope.key) and random.random() < 0.6)
+        body += self.body(inner, random.choice(("call", "call", "")))
+        body += (Step("fail"),) * ("fail" in self._weights and random.random() < 0.2)
+        step = Step("transact", body, id=name, seconds=self._seconds() if random.random() < 0.1 else 0.0)
         if name is None or "outcome" not in self._weights or random.random() < 0.6:
             return step
         question = Step("forget", (Step("sleep", seconds=self._seconds()), Step("outcome", id=name)))
