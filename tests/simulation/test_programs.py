@@ -2,25 +2,30 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from functools import cache
 
 import pytest
 
 from orbit_lite.actors.durable_cell import DurableCell
-from orbit_lite.testing.simulation import explain, run_seeds
+from orbit_lite.testing.simulation import explain
 from orbit_lite.testing.simulation.actors._programs.oracle import Change, Unit, broken_rules
 from orbit_lite.testing.simulation.actors._programs.run import PROGRAM_EFFECTS, run_programs
 from orbit_lite.testing.simulation.actors._seeds import run_actors
 
+SEEDS = range(1, 24, 2)
+report_of = cache(run_actors)
 
-def test_programs_break_no_rule_with_and_without_faults():
-    seen, calm = Counter(), set()
-    for report in run_seeds(range(1, 24, 2), run=run_actors):
-        assert not report.problem, f"orbit-lite sim --actors --seeds 1 --first-seed {report.seed}: {report.problem}"
-        seen.update(report.coverage)
-        calm.add(report.plan.calm)
-    assert calm == {True, False}
-    assert [effect for effect in PROGRAM_EFFECTS if not seen[effect]] == []
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_programs_break_no_rule(seed):
+    problem = report_of(seed).problem
+    assert not problem, f"orbit-lite sim --actors --seeds 1 --first-seed {seed}: {problem}"
+
+
+def test_those_seeds_have_every_effect_and_run_with_and_without_faults():
+    assert {report_of(seed).plan.calm for seed in SEEDS} == {True, False}
+    for effect in PROGRAM_EFFECTS:
+        assert any(report_of(seed).coverage.get(effect) for seed in SEEDS), effect
 
 
 def test_one_seed_is_one_run():

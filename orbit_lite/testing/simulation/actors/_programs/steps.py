@@ -172,6 +172,8 @@ class _Drawing:
         body += self.body(inner, random.choice(("call", "call", "")))
         body += (Step("fail"),) * ("fail" in self._weights and random.random() < 0.2)
         step = Step("transact", body, id=name, seconds=self._seconds() if random.random() < 0.1 else 0.0)
+        if "cancel" in self._weights and not scope.is_transaction and random.random() < 0.25:
+            step = Step("cancel", (step,), count=random.randint(1, 14))
         if name is None or "outcome" not in self._weights or random.random() < 0.6:
             return step
         question = Step("forget", (Step("sleep", seconds=self._seconds()), Step("outcome", id=name)))
