@@ -183,7 +183,8 @@ def uvloop(session: nox.Session) -> None:
     session.install(".[testing]", *groups("test"))
     left_out = [f"--deselect=tests/{name}" for name in NOT_UVLOOP]
     chosen = session.posargs or [*UVLOOP, *left_out, "-m", "asyncio and not slow and not crash"]
-    session.run("pytest", "--uvloop", "-n", "auto", "--dist", "worksteal", *chosen)
+    # The signal of pytest-timeout does not end a test that hangs in uvloop.
+    session.run("pytest", "--uvloop", "--timeout-method=thread", "-n", "auto", "--dist", "worksteal", *chosen)
 
 
 @nox.session
