@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from typing import Any
 
 from uvicorn.protocols.http.h11_impl import H11Protocol
@@ -25,7 +26,7 @@ class Connection(H11Protocol):
         self.access_log = False
         self._most = most
         self._waiting: asyncio.TimerHandle | None = None
-        self._since = self.loop.time()
+        self._since = time.monotonic()  # uvloop's clock has only milliseconds, too few to order connections
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
@@ -45,7 +46,7 @@ class Connection(H11Protocol):
     def _await_request(self) -> None:
         if self._waiting is not None:
             self._waiting.cancel()
-        self._since = self.loop.time()
+        self._since = time.monotonic()
         self._waiting = self.loop.call_later(self.timeout_keep_alive, self._give_up)
 
     def _give_up(self) -> None:

@@ -35,8 +35,10 @@ async def serving(application: Application) -> AsyncIterator[tuple[AdminPort, in
     port = AdminPort(application)
     listener = socket.create_server(("127.0.0.1", 0))
     await port.start(listener)
-    yield port, listener.getsockname()[1]
-    await port.close()
+    try:
+        yield port, listener.getsockname()[1]
+    finally:
+        await port.close()
 
 
 @asynccontextmanager

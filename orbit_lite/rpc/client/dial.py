@@ -86,10 +86,25 @@ class Dialer:
 
     async def _open(self, make: Callable[[], Connection]) -> Connection | SecureTransport:
         if not self.endpoint.tls:
-            return await self._connect(make)
+            return await self._connect_plain(make)
         endpoint, tls = self.endpoint, self._credentials.tls
         host = endpoint.name or endpoint.host or tls.local_name
         return await self._connect(partial(SecureTransport, tls, make, host=host, url=endpoint.url))
+
+    async def _connect_plain(self, make: Callable[[], Connection]) -> Connection:
+        made: list[Connection] = []
+
+        def make_and_keep() -> Connection:
+            made.append(make())
+            return made[-1]
+
+        try:
+            return await self._connect(make_and_keep)
+        except asyncio.CancelledError:
+            # uvloop drops the transport of a cancelled dial without telling a protocol that has started.
+            if made and made[0] in self.connections and not isinstance(made[0].loop, asyncio.BaseEventLoop):
+                made[0].connection_lost(None)
+            raise
 
     async def _connect(self, make: Callable[[], P]) -> P:
         loop, endpoint = asyncio.get_running_loop(), self.endpoint

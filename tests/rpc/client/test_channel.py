@@ -444,10 +444,12 @@ async def test_closing_ends_the_calls_that_run_and_refuses_later_ones(serve: Ser
     assert "closed" in repr(served.channel)
 
 
-async def test_closing_ends_a_dial(raw_server: RawServer) -> None:
+@pytest.mark.parametrize("turns", [*range(1, 12), 100])
+async def test_closing_ends_a_dial(raw_server: RawServer, turns: int) -> None:
     channel = await raw_server(silent, preface=False)
     calling = asyncio.create_task(unary(channel))
-    await asyncio.sleep(0.01)
+    for _ in range(turns):
+        await asyncio.sleep(0)
     channel.close()
     with pytest.raises(ConnectError, match="channel is closed"):
         await calling
