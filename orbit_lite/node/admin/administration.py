@@ -193,7 +193,7 @@ class Administration:
                 await self._records.write_down(Resolution(id, is_commit, operator, reason, time.time_ns() // 1_000_000))
             else:
                 await two_phase.write_down(id, is_commit=False, operator=operator, reason=reason)
-            if (await self._node.actors.outcome(id)).is_committed:
+            if (await self._node.actors.transactions.settle(id)).is_committed:  # its function may run again
                 raise ClusterError(f"transaction {name} has committed in the meantime")
         state = "committed" if is_commit else "aborted"
         resolution = (await self._resolutions() if two_phase is None else two_phase.machine.resolved).get(id)
