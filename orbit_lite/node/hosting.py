@@ -89,7 +89,7 @@ class Hosting:
             backoff=pool.policy.failover,
             idempotent=config.retry.idempotent_methods,
         )
-        self.peers.on_gone = self.actors._retry_now  # no part of what users may call
+        self.peers._on_gone = self.actors._retry_now
         file = None if config.data_dir is None else config.data_dir / f"attempts-{split_shard(shard)[1]}"
         self.probation = self.actors._probation = Probation(node_of(shard), records, self._ask_verdict, file)
         self._config = config

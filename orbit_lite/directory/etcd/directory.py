@@ -220,7 +220,7 @@ class EtcdDirectory:
         if self._url(node_id) is not None:
             self._stuck.note(node_id, actors, asyncio.get_running_loop().time())
 
-    def holder_of(self, reference: AddressableReference) -> NodeId | None:
+    def _holder_of(self, reference: AddressableReference) -> NodeId | None:
         """Return the node that has lost its lease, but is still stuck in a method of the actor."""
         stuck = self._stuck.nodes(reference, asyncio.get_running_loop().time())
         return next((node_id for node_id in stuck if self._view.member(node_id) is None), None)
@@ -271,7 +271,7 @@ class EtcdDirectory:
         """Ask the owner of the actor's partition once. Return the actor's home, or why it has none yet."""
         if self.permit() is None:
             return self._lacks_lease
-        if (holder := self.holder_of(reference)) is not None:
+        if (holder := self._holder_of(reference)) is not None:
             return f"{holder} is stuck in one of its methods"
         view, holdings = self._view, self.session.holdings
         hosts = view.hosts_of(reference.addressable_type)

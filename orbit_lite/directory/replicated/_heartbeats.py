@@ -59,7 +59,8 @@ class Heartbeats:
         self._outdated: set[NodeId] = set()  # nodes of an earlier release
         self._named: frozenset[NodeId] = frozenset()  # the leader's voters, which this node's log may lack
         self._supported = -math.inf  # `Support.since` of any life, while a lease depended on it
-        self._missed: tuple[NodeId, float] | None = None  # a leader that Raft does not hear here, and since when
+        #: A leader that Raft does not hear here, and the first and the last time at which it said that it leads.
+        self._missed: tuple[NodeId, float, float] | None = None
         self._settled: tuple[int, float] = -1, math.inf  # a configuration's index, and since when it is committed
 
     async def run(self) -> None:
@@ -159,9 +160,10 @@ class Heartbeats:
         """Return a leader that answers, but whose own messages do not arrive. Actors could save nothing here then."""
         if self._log.get_leader() is not None:
             self._missed = None
-        if self._missed is None or self._now() - self._missed[1] <= self._pace.interval:
+        if self._missed is None:
             return None
-        return self._missed[0]
+        (leader, first, last), now, interval = self._missed, self._now(), self._pace.interval
+        return leader if now - first > interval and now - last < 1.5 * interval else None
 
     async def _probe(self, leader: NodeId) -> None:
         """Ask whether it still leads, without asking for support."""
@@ -170,8 +172,9 @@ class Heartbeats:
     def _note_leader(self, witness: NodeId, answer: Answer | None) -> None:
         if answer is not None and answer.is_leader:
             self._named = answer.voters
-            if self._missed is None and self._log.get_leader() is None:
-                self._missed = witness, self._now()
+            if self._log.get_leader() is None:
+                missed, now = self._missed, self._now()
+                self._missed = witness, missed[1] if missed is not None and missed[0] == witness else now, now
         elif self._missed is not None and self._missed[0] == witness:
             self._missed = None
 

@@ -65,7 +65,7 @@ class LeasesService(StuckService):
         check_node: Callable[[CallContext | None], None],
         check_name: Callable[[NodeId], None],
     ) -> None:
-        super().__init__(directory.note_stuck, check_node, check_name)
+        super().__init__(directory._note_stuck, check_node, check_name)
         self._directory = directory
         self._log = log
 
@@ -83,7 +83,7 @@ class LeasesService(StuckService):
         log = self._log
         if (_node_id(asked.witness), asked.founding) != (log.node_id, log.founding):
             raise ClusterError(f"this is not the caller's {quote(asked.witness)}", code=Status.FAILED_PRECONDITION)
-        answer = self._directory.witness(request)
+        answer = self._directory._witness(request)
         return lite.LeaseAnswer(answer.silence, [str(voter) for voter in answer.voters], answer.is_leader)
 
 

@@ -124,7 +124,7 @@ class ReplicatedDirectory:
         request_timeout: seconds for one request to the cluster.
         on_lease_lost: called when this node must stop acting in its actors' names, with the seconds that are left until
             others may act in them: `grace`, or less when it is called late.
-        witnesses: reaches the `witness` of other members. With it, and a `RaftConsensus` as the log, leases ride on
+        witnesses: reaches the `_witness` of other members. With it, and a `RaftConsensus` as the log, leases ride on
             heartbeats, and the cluster replaces a silent node after `failover_timeout` seconds.
 
     `start` registers the node and keeps it registered. While the node leads the cluster, it also advances the cluster's
@@ -190,7 +190,7 @@ class ReplicatedDirectory:
         self._witnesses = witnesses
         self._pace = Pace(shortest, min(_GROWTH * shortest, lease_duration), grace)
         self._heartbeats: Heartbeats | None = None
-        self._held: dict[AddressableReference, NodeId] = {}
+        self._held: set[AddressableReference] = set()  # the actors in which nodes without a lease are stuck
 
     # ------------------------------------------------------------ life
 
@@ -326,24 +326,20 @@ class ReplicatedDirectory:
 
     # ------------------------------------------------------------ the leases of others
 
-    def witness(self, request: Renew | Testify) -> Answer:
+    def _witness(self, request: Renew | Testify) -> Answer:
         """Answer another member about a lease. Raises ClusterError unless this directory runs."""
         if self._heartbeats is None:
             raise ClusterError("this node is no witness of leases now", code=Status.UNAVAILABLE)
         return self._heartbeats.answer(request)
 
-    def note_stuck(self, node_id: NodeId, actors: Iterable[AddressableReference]) -> None:
+    def _note_stuck(self, node_id: NodeId, actors: Iterable[AddressableReference]) -> None:
         """Take a node's report that methods of these actors block its loop. While such come, they do not move."""
         if self._heartbeats is not None:
             self._heartbeats.note_stuck(node_id, actors)
 
-    def holder_of(self, reference: AddressableReference) -> NodeId | None:
-        """Return the node that has lost its lease, but is still stuck in a method of the actor."""
-        return self._held.get(reference)
-
     def _find_held(self) -> None:
         expired = [record for record in self.machine.nodes.values() if is_suspected(record.register)]
-        self._held = {actor: record.info.id for record in expired for actor in held_by(record.register)}
+        self._held = {actor for record in expired for actor in held_by(record.register)}
 
     # ------------------------------------------------------------ who is where
 

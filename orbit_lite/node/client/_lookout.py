@@ -43,7 +43,7 @@ class Lookout:
         self._ids: WeakKeyDictionary[ShardedPeer, str] = WeakKeyDictionary()  # of the nodes that have a lease
         self._watched: set[_Way] = set()
         self._gone: WeakSet[ShardedPeer] = WeakSet()
-        pool.on_quiet = self._quiet
+        pool._on_quiet = self._quiet
 
     def watch(self, way: _Way) -> None:
         """Probe a node. Call this for each new one: once it is frozen, it cannot tell its id any more."""

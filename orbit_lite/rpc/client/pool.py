@@ -91,7 +91,7 @@ class ConnectionPool:
         #: The balancers that use this pool. The pool reports their metrics, and closes them when it closes.
         self.groups: set[Group] = set()
         #: Called with the URL of an endpoint when a call waits for a connection, or has heard nothing for a second.
-        self.on_quiet: Callable[[str], None] = lambda _: None
+        self._on_quiet: Callable[[str], None] = lambda _: None
         self._breaker = breaker or BreakerConfig()
         self._interceptors = tuple(interceptors)
         self.tracing = tracing
@@ -195,7 +195,7 @@ class ConnectionPool:
                 interceptors=self._interceptors,
                 tracing=self.tracing,
             )
-            known.dialer.on_quiet = lambda: self.on_quiet(endpoint.url)
+            known.dialer.on_quiet = lambda: self._on_quiet(endpoint.url)
         return known
 
     def let_go(self, known: PoolEndpoint) -> None:

@@ -290,3 +290,24 @@ async def test_a_node_that_cannot_save_state_gives_its_actors_away() -> None:
     cluster.nodes["b"].waits = "it has lost its Raft group"
     await asyncio.sleep(2 * LEASE)
     assert {name for name, _ in await cluster.homes()} == {"a", "c"}
+
+
+@virtual_time
+async def test_a_stuck_node_holds_the_actors_that_it_reports_and_no_others() -> None:
+    cluster = await running()
+    stuck, other, *_ = (actor for actor, home in zip(ACTORS, await cluster.homes(), strict=True) if home[0] == "b")
+    cluster.nodes["b"].kill()
+
+    async def report() -> None:
+        while True:
+            for name in "ac":
+                cluster.nodes[name].directory.note_stuck(NodeId("b"), [stuck])
+            await asyncio.sleep(0.5)
+
+    reporting = asyncio.create_task(report())
+    await asyncio.sleep(2 * LEASE)
+    assert (await cluster.activate(other))[0] != "b"
+    with pytest.raises(PlacementUnavailable, match="is stuck in one of its methods"):
+        await cluster.activate(stuck)
+    reporting.cancel()
+    assert (await cluster.activate(stuck))[0] != "b"
