@@ -24,8 +24,8 @@ paused; they need not show the same time. A life whose support has had a gap nev
   A life that has no lease yet takes a new revision each time, so no late verdict fits the one that gives it a lease.
 - *The length* of the lease is part of the registration. A node counts with a shorter one before it proposes it, and
   with a longer one after it is committed. A suspicion of an earlier revision is refused, so it has the right length.
-  Shards learn of a shorter lease too late, so they are never promised more than the shortest that may come, and a
-  witness also counts from each registration.
+- *Shards* may never hear of a shorter lease. So a node registers none that ends before its promises to them, a witness
+  also counts from each registration, and a new life waits for those promises.
 - *The voters change* one at a time. Support and testimony name the witness's voters, and count only towards a majority
   of those. Once a change is committed, no majority names earlier voters any more, and the leader waits a lease.
 - *Earlier releases* apply suspicion and expiry alike, since both are registrations. Their leaders end leases by the

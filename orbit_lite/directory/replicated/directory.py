@@ -303,10 +303,11 @@ class ReplicatedDirectory:
     def lease_ends(self) -> float:
         """See `Directory`. Shards rely on this time, so it allows for a shorter lease that the node may register."""
         ends = self._registration.lease.ends
-        if self._heartbeats is None or len(self._log.get_cluster_nodes()) == 1:
-            return ends
-        now = asyncio.get_running_loop().time()
-        return min(ends, now + self._pace.certain(now))
+        if self._heartbeats is not None and len(self._log.get_cluster_nodes()) > 1:
+            now = asyncio.get_running_loop().time()
+            ends = min(ends, now + self._pace.certain(now))
+        self._registration.promised = max(self._registration.promised, ends)
+        return ends
 
     def epoch_of(self, reference: AddressableReference) -> int | None:
         """Return the epoch under which this node may act in the actor's name now, or None if it may not."""

@@ -80,6 +80,8 @@ class Registration:
         #: The support of this life, and the seconds for which it counts; inf: the node does not depend on it.
         self.support = Support()
         self.length = math.inf
+        #: The latest time until which shards were told that they may run actors.
+        self.promised = -math.inf
         self._wanted = self._proposed = math.inf  # lengths: the next to register, and that of `_revision`
         self._supported_from = math.inf  # the support has had no gap since this time
         self._logged_until = -math.inf  # the end of the lease in the log
@@ -263,8 +265,9 @@ class Registration:
             self._renew.set()
 
     def _can_rely_on(self, length: float) -> bool:
-        """Return whether the support is fresh enough for a lease of this length."""
-        return asyncio.get_running_loop().time() - self.support.since < usable(length, self._grace) / 2
+        """Return whether the support is fresh enough for a lease of this length, and no promise outlasts that."""
+        now, seconds = asyncio.get_running_loop().time(), usable(length, self._grace)
+        return now - self.support.since < seconds / 2 and self.promised <= now + seconds
 
     def take_support(self, support: Support, witness: NodeId, asked: float, answer: Answer) -> bool:
         """Count a witness's answer to a life that had this `support`. Return whether the lease has advanced."""
@@ -295,6 +298,7 @@ class Registration:
         if self.info is None:
             return
         left = 0.0 if self.failure else left
+        self.lease.vacant_from = max(self.lease.vacant_from, self.promised + self._grace)
         self._begin_life()
         level = logging.ERROR if self.info.capabilities.addressable_types else logging.DEBUG
         _log.log(level, "the lease of %s is over: its actors may live elsewhere in %.1f s", self.info.id, left)

@@ -307,3 +307,15 @@ async def test_what_was_asked_of_a_frozen_leader_goes_to_the_next_one(monkeypatc
         monkeypatch.setattr(town.network, "carry", frozen)
         async with asyncio.timeout(5.0):
             await asyncio.gather(asker.refresh(), asker.resolve_addressable(AddressableReference.of("Account", "new")))
+
+
+@virtual_time
+async def test_a_node_takes_no_lease_that_is_shorter_than_its_promise_to_shards() -> None:
+    async with running(C) as town:
+        promised = town.directories[A]._registration.promised = asyncio.get_running_loop().time() + 10.0
+        town.old = set()
+        await town.kill(C)
+        await town.start(C)
+        while _leases.length_of(town.directories[B].machine.nodes[A].register) == math.inf:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+        assert promised - FAILOVER < asyncio.get_running_loop().time() < promised
