@@ -218,8 +218,8 @@ async def test_a_new_node_waits_for_the_longer_lease_of_a_node_that_it_has_never
     await asyncio.sleep(2 * LEASE)
     actor = next(iter(old.actors))
     assert old.directory.epoch_of(actor)
-    with pytest.raises(PlacementUnavailable):
-        await cluster.activate(actor)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(cluster.activate(actor), 2 * LEASE)
     await asyncio.sleep(7 * LEASE)
     assert await cluster.activate(actor)
     assert {member.longest_lease for member in new.directory.session.view.live.values()} == {LEASE}
