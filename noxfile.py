@@ -274,10 +274,10 @@ def install_grpc_js(session: nox.Session) -> None:
 
 @nox.session
 def simulate(session: nox.Session) -> None:
-    """Simulate many clusters of Raft, of actors and on etcd: `nox -s simulate -- --seeds 500` for fewer."""
+    """Simulate many clusters of Raft, actors, leases and etcd: `nox -s simulate -- --seeds 500` for fewer."""
     session.install(".[testing]", *groups("test"))
     session.run("pytest", "-m", "seeds", "--all-seeds")
-    for kind in ((), ("--actors",)):
+    for kind in ((), ("--actors",), ("--leases",)):
         session.run("orbit-lite", "sim", *kind, *(session.posargs or ("--seeds", "20000")))
     session.run("orbit-lite", "sim", "--directory", *(session.posargs or ("--seeds", "2000")))
     session.run("orbit-lite", "sim", "--fleet", "1000")

@@ -30,6 +30,7 @@ _PROGRESS_INTERVAL = 1.0  # seconds
 @click.command(short_help="Run simulated clusters with injected faults.")
 @click.option("--actors", is_flag=True, help="Simulate durable actors on top of a simulated log.")
 @click.option("--directory", is_flag=True, help="Simulate the directory on etcd.")
+@click.option("--leases", is_flag=True, help="Simulate failovers with the directory in Raft.")
 @click.option("--fleet", type=WholeNumber(2, 10_000), help="Measure the directory on etcd with this many nodes.")
 @click.option("--seeds", type=WholeNumber(1), default=100, show_default=True, help="Number of runs.")
 @click.option("--first-seed", type=WholeNumber(0), default=0, show_default=True, help="Seed of the first run.")
@@ -42,6 +43,7 @@ def sim(
     *,
     actors: bool,
     directory: bool,
+    leases: bool,
     fleet: int | None,
     seeds: int,
     first_seed: int,
@@ -64,13 +66,19 @@ def sim(
 
     With --directory, nodes find actors while they fail, and while etcd is down, wiped or restored. No actor may run on
     two nodes. --fleet 1000 takes a large cluster through failures and an upgrade, and prints what each costs.
+
+    With --leases, nodes renew their leases by heartbeats, while loops stall, clocks drift, connections fail in one
+    direction and the voters change. No actor may run on two nodes, and no read may be stale.
     """
     from orbit_lite.testing.simulation import RULES, SimulationConfig, Summary, explain, run_seed, run_seeds
+    from orbit_lite.testing.simulation._leases import LEASE_EFFECTS, LEASE_RULES, run_leases
     from orbit_lite.testing.simulation.actors._seeds import ACTOR_EFFECTS, ACTOR_RULES, run_actors
     from orbit_lite.testing.simulation.directory import DIRECTORY_FAULTS, DIRECTORY_RULES, run_directory
 
     if actors and (directory or fleet):
         raise click.UsageError("--actors and the directory are separate simulations: choose one")
+    if leases and (actors or directory or fleet):
+        raise click.UsageError("--leases is a simulation of its own: leave out --actors, --directory and --fleet")
     if fleet is not None:
         return _measure(fleet, first_seed, as_json=as_json)
     config = SimulationConfig(steps=steps)
@@ -79,6 +87,8 @@ def sim(
     summary, began = Summary(expected=ACTOR_EFFECTS) if actors else Summary(), time.monotonic()
     if directory:
         run, rules, summary = run_directory, DIRECTORY_RULES, Summary(expected=tuple(DIRECTORY_FAULTS))
+    if leases:
+        run, rules, summary = run_leases, LEASE_RULES, Summary(expected=LEASE_EFFECTS)
     shown = began
     failed = None
     jobs = min(seeds, jobs or os.cpu_count() or 1)
@@ -99,7 +109,9 @@ def sim(
     if as_json:
         print_json(_document(summary, elapsed, shortest))
     else:
-        _print(summary, elapsed, shortest, rules, "--actors " if actors else "--directory " if directory else "")
+        _print(
+            summary, elapsed, shortest, rules, "--actors " * actors + "--directory " * directory + "--leases " * leases
+        )
     return FAILED if failed is not None else 0
 
 

@@ -1,0 +1,179 @@
+"""The nodes of one run, the calls to their actors, and the rules that each call checks.
+
+These rules know nothing of leases. They compare what the nodes let their actors do, by the world's clock.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from orbit_lite.directory import NodeChange
+from orbit_lite.directory.lease import CLOCK_DRIFT
+from orbit_lite.directory.replicated._leases import held_by, is_expiry, is_suspected, length_of
+from orbit_lite.directory.replicated.machine import Change, PlacementChange
+from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.raft import Configuration, Member, bootstrap_state
+from orbit_lite.testing.simulation._leases.log import Log
+from orbit_lite.testing.simulation._leases.loop import Loop
+from orbit_lite.testing.simulation._leases.network import Network
+from orbit_lite.testing.simulation._leases.node import FAILOVER, Activation, Node
+from orbit_lite.testing.simulation._leases.promises import Promises
+from orbit_lite.testing.simulation.process import quiet, repeatable
+from orbit_lite.testing.simulation.world import Violation, World
+
+__all__ = ["Cluster"]
+
+_ACTORS = [AddressableReference.of("Account", number) for number in range(4)]
+#: Seconds between two calls to each actor on a node.
+_CALL_INTERVAL = 1.0
+
+
+class Cluster:
+    """Voters and learners, which all host actors. Use it within `running`."""
+
+    def __init__(self, world: World, voters: int, learners: int) -> None:
+        self.world = world
+        self.network = Network(world)
+        #: The latest process of each node, by name.
+        self.nodes: dict[str, Node] = self.network.stations
+        self.names = [f"n{number + 1}" for number in range(voters + learners)]
+        #: Called with a node and what has just happened there.
+        self.watch: Callable[[Node, str], None] = lambda *_: None
+        #: The actors that must start nowhere else, because this node reports that it is stuck in them.
+        self.reported: dict[AddressableReference, Node] = {}
+        self.unanswered: set[AddressableReference] = set()
+        self.calls = 0
+        self._random = world.stream("cluster")
+        self.lease_duration = self._random.choice((FAILOVER, 2 * FAILOVER, 2 * FAILOVER, 15.0, 15.0))
+        members = tuple(Member(NodeId(name), voter=number < voters) for number, name in enumerate(self.names))
+        self._founding = bootstrap_state(Configuration("simulation", members))
+        self._processes: list[Node] = []
+        self._saved = Counter[AddressableReference]()
+        self._epochs = Counter[AddressableReference]()
+        self._applied = 0
+        self._promises = Promises(world, self.fail)
+        self._broken: list[Violation] = []
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        with quiet(self._broken, self.world), repeatable(self.world):
+            try:
+                yield
+            finally:
+                self.watch = lambda *_: None
+                for node in self._processes:
+                    node.is_leaving = True
+                    node.loop.clean_up()
+
+    def start(self, name: str, *, is_old: bool) -> None:
+        """Start a process on the node's disk, and kill the one before."""
+        luck, stored = self._random, self._founding
+        if before := self.nodes.get(name):
+            before.loop.is_alive, stored = False, before.log.stored
+        rate = 1 - CLOCK_DRIFT * luck.choice((0.0, 1.0, luck.random()))
+        loop = Loop(self.world, rate, luck.uniform(0.0, 1000.0))
+        node = self.nodes[name] = Node(
+            Log(NodeId(name), stored, loop, self.network, luck.random),
+            self.network,
+            incarnation=(len(self._processes) + 1) << 10,
+            lease_duration=self.lease_duration,
+            is_old=is_old,
+            run=self._run,
+            answered=self._promises.answered,
+            tell=self._tell,
+        )
+        self._processes.append(node)
+        self.world.note(name, f"starts{' as an earlier release' * is_old}, its clock runs at {rate:.3f}")
+        node.log.machine.listen(partial(self._follow, node))
+        loop.post(node.start)
+        loop.call_later(luck.random() * _CALL_INTERVAL, self._keep_calling, node)
+
+    @property
+    def leader(self) -> Node | None:
+        leaders = [node for node in self.nodes.values() if node.loop.is_alive and node.log.is_leader()]
+        return max(leaders, key=lambda node: node.log.core.term, default=None)
+
+    def sleep(self, seconds: float) -> None:
+        """Let time pass. Raises Violation."""
+        world = self.world
+        world.at(end := world.now + seconds, lambda: None)
+        while world.now < end:
+            world.advance()
+            if self._broken:
+                raise self._broken[0]
+
+    def await_answers(self, seconds: float) -> None:
+        """Let time pass until each actor has run a method. Raises Violation."""
+        self.unanswered, end = set(_ACTORS), self.world.now + seconds
+        while self.unanswered:
+            if self.world.now > end:
+                self.fail("liveness", f"{min(self.unanswered)} does not answer for {seconds:g} s")
+            self.sleep(0.1)
+
+    def fail(self, rule: str, problem: str) -> None:
+        self._broken.append(Violation(rule, problem, time=self.world.now))
+
+    def _tell(self, node: Node, event: str) -> None:
+        self.world.coverage[event] += 1
+        self.world.note(node.name, event)
+        self.watch(node, event)
+
+    def _follow(self, node: Node, change: Change) -> None:
+        """Call the actors as soon as a node learns that they have moved, and count what the cluster decides."""
+        if isinstance(change, PlacementChange):
+            node.loop.call_soon(node.call, change.reference)
+        if not isinstance(change, NodeChange):
+            return
+        if node.log.is_leader():
+            node.loop.call_soon(self._call_all, node)
+        if change.index <= self._applied:
+            return
+        self._applied = change.index
+        self.world.step(1, change.index)
+        subject = self.nodes[change.node_id.key]
+        self._promises.committed(subject, change.record.register if change.record else None)
+        if change.record is None:
+            self._tell(subject, "forgotten by the log's clock")
+        elif is_expiry(entry := change.record.register):
+            self._tell(subject, "expiry that holds actors" if held_by(entry) else "expiry")
+        elif is_suspected(entry):
+            self._tell(subject, "suspicion")
+        else:
+            self.world.note(subject.name, f"life {entry.incarnation}.{entry.revision}, lease of {length_of(entry)} s")
+            self.world.coverage["longer lease"] += FAILOVER < length_of(entry) <= self.lease_duration
+
+    # ------------------------------------------------------------ actors
+
+    def _keep_calling(self, node: Node) -> None:
+        self._call_all(node)
+        node.loop.call_later(_CALL_INTERVAL, self._keep_calling, node)
+
+    def _call_all(self, node: Node) -> None:
+        for actor in _ACTORS:
+            node.call(actor)
+
+    def _run(self, node: Node, actor: AddressableReference, activation: Activation) -> None:
+        """Run a method that reads the actor's state from memory, and saves the next one."""
+        self.calls += 1
+        self.unanswered.discard(actor)
+        if activation.value is None:
+            self._activate(node, actor, activation.epoch)
+        elif activation.value != self._saved[actor]:
+            self.fail("fresh reads", f"{actor} reads {activation.value} on {node.name}, after {self._saved[actor]}")
+        self._saved[actor] = activation.value = self._saved[actor] + 1
+
+    def _activate(self, node: Node, actor: AddressableReference, epoch: int) -> None:
+        self.world.step(0, epoch)
+        if self.world.trace is not None:
+            self.world.note(node.name, f"activates {actor}, epoch {epoch}")
+        for other in self.nodes.values():
+            if other is not node and other.runs(actor):
+                self.fail("single activation", f"{actor} runs on {other.name} and on {node.name}")
+        if (stuck := self.reported.get(actor, node)) is not node:
+            self.fail("stuck actors stay", f"{actor} starts on {node.name}, while it blocks {stuck.name}")
+        if epoch <= self._epochs[actor]:
+            self.fail("growing epochs", f"{actor} has {epoch} on {node.name}, after {self._epochs[actor]}")
+        self._epochs[actor] = epoch

@@ -1,0 +1,183 @@
+"""What `RaftConsensus` is for the directory: the real core of Raft, on the simulated network and a disk in memory."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from orbit_lite.directory import DirectoryMachine
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
+from orbit_lite.raft import (
+    NotLeader,
+    Outgoing,
+    ProposalDropped,
+    ProposalLost,
+    RaftConfig,
+    RaftCore,
+    Ready,
+    Response,
+    Role,
+    Stored,
+)
+from orbit_lite.testing.simulation._leases.loop import Loop
+from orbit_lite.testing.simulation._leases.network import RAFT, Network, Reply
+
+__all__ = ["Log"]
+
+#: Fewer heartbeats than real nodes send, since they take most of a run's time.
+_CONFIG = RaftConfig(heartbeat_interval=0.5, election_timeout_min=1.0, election_timeout_max=1.5)
+#: Seconds before a refused proposal is made again.
+_PAUSE = 0.2
+
+
+class Log:
+    """stored: the disk, which outlives the process. write_time, apply_time: seconds by which these steps are late."""
+
+    failure = None
+
+    def __init__(
+        self, node_id: NodeId, stored: Stored, loop: Loop, network: Network, random: Callable[[], float]
+    ) -> None:
+        self.node_id = node_id
+        self.name = node_id.key
+        self.stored = stored
+        self.loop = loop
+        self.core = RaftCore(node_id, _CONFIG, stored, now=loop.time(), random=random)
+        self.machine = DirectoryMachine()
+        self.write_time = self.apply_time = 0.0
+        self._network = network
+        self._due = math.inf
+        self._committed: deque[LogEntry] = deque()
+        self._results: dict[int, tuple[int, bytes]] = {}  # term and reply, by index
+        self._applied = asyncio.Event()
+
+    # ------------------------------------------------------------ the core's duties
+
+    def pump(self) -> None:
+        """Do what the core asks for. Call this after each input."""
+        core = self.core
+        while core.has_ready():
+            ready = core.ready()
+            for sent in ready.at_once:
+                self._send(sent)
+            if ready.committed:
+                self._committed += ready.committed
+                if self.apply_time:
+                    self.loop.call_later(self.apply_time, self._apply, ready.committed[-1].index)
+                else:
+                    self._apply(ready.committed[-1].index)
+            if ready.must_persist and self.write_time:
+                self.loop.call_later(self.write_time, self._save_late, ready)
+            else:
+                self._save(ready)
+        if core.next_deadline < self._due:
+            self._due = core.next_deadline
+            self.loop.call_at(self._due, self._wake, self._due)
+
+    def _wake(self, due: float) -> None:
+        if due == self._due:
+            self._due = math.inf
+            self.core.handle_timer(self.loop.time())
+            self.pump()
+
+    def _save_late(self, ready: Ready) -> None:
+        self._save(ready)
+        self.pump()
+
+    def _save(self, ready: Ready) -> None:
+        if ready.must_persist:
+            entries = self.stored.entries
+            if ready.entries:
+                entries = entries[: ready.entries[0].index - 1] + ready.entries
+            self.stored = replace(self.stored, hard_state=ready.hard_state or self.stored.hard_state, entries=entries)
+        self.core.persisted(ready, self.loop.time())
+        for sent in ready.requests:
+            self._send(sent)
+        for answer in ready.answers:
+            reply: Any = answer.token
+            reply(answer.response)
+
+    def _apply(self, last: int) -> None:
+        while self._committed and self._committed[0].index <= last:
+            entry, reply = self._committed.popleft(), b""
+            if isinstance(command := entry.command, LiteCommand) and command.kind == LiteKind.DIRECTORY:
+                reply = self.machine.apply(entry.index, command.data)
+            self._results[entry.index] = entry.term, reply
+        self._applied.set()
+        self._applied.clear()
+
+    def _send(self, sent: Outgoing) -> None:
+        self._network.call(RAFT, self, sent.to, partial(_receive, sent), partial(self._answered, sent))
+
+    def _answered(self, sent: Outgoing, response: Response | OrbitError) -> None:
+        if isinstance(response, OrbitError):
+            self.core.unreachable(sent, self.loop.time())
+        else:
+            self.core.receive_response(sent, response, self.loop.time())
+        self.pump()
+
+    def append(self, command: LiteCommand) -> tuple[int, int]:
+        """Return the term and index of the new entry. Raises NotLeader, ProposalDropped."""
+        position = self.core.propose([command], self.loop.time())
+        self.loop.call_soon(self.pump)
+        return position
+
+    # ------------------------------------------------------------ as RaftConsensus
+
+    async def propose(self, machine: str, data: bytes, *, timeout: float | None = None) -> bytes:
+        try:
+            async with asyncio.timeout(timeout):
+                term, index = await self._submit(LiteCommand(machine, "", 0, data))
+                while index not in self._results:
+                    await self._applied.wait()
+        except builtins.TimeoutError as error:
+            raise ProposalLost("the entry was not committed in time", retryable=False) from error
+        if self._results[index][0] != term:
+            raise ProposalDropped("another leader has overwritten the entry")
+        return self._results[index][1]
+
+    async def _submit(self, command: LiteCommand) -> tuple[int, int]:
+        while True:
+            try:
+                if (leader := self.core.leader) is None or leader == self.node_id:
+                    return self.append(command)
+                position: tuple[int, int] = await self._network.ask(
+                    RAFT, self, leader, lambda at: at.log.append(command)
+                )
+            except (NotLeader, ProposalDropped):
+                await asyncio.sleep(_PAUSE)
+            except OrbitError as error:
+                raise ProposalLost("the leader did not say whether it took the proposal") from error
+            else:
+                return position
+
+    async def read(self, timeout: float | None = None) -> None:
+        await self.propose(LiteKind.DATA, b"", timeout=timeout)
+
+    def is_leader(self) -> bool:
+        return self.core.role is Role.LEADER
+
+    def get_leader(self) -> NodeId | None:
+        return self.core.leader
+
+    def get_cluster_nodes(self) -> Sequence[NodeId]:
+        return [member.node_id for member in self.core.configuration.members]
+
+    def get_address(self, node_id: NodeId) -> str:
+        return node_id.key
+
+    def get_current_term(self) -> int:
+        return self.core.term
+
+
+def _receive(sent: Outgoing, node: Any, reply: Reply) -> None:
+    log: Log = node.log
+    log.core.receive(sent.request, token=reply, now=log.loop.time(), transfer=sent.transfer)
+    log.pump()

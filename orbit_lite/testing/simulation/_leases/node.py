@@ -1,0 +1,131 @@
+"""A simulated process: a real directory, and actors that keep one number in memory."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from orbit_lite.background import Tasks
+from orbit_lite.directory import ReplicatedDirectory
+from orbit_lite.directory.replicated._leases import Answer, Renew, Testify
+from orbit_lite.errors import ClusterError, OrbitError, Status
+from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
+from orbit_lite.testing.simulation._leases.log import Log
+from orbit_lite.testing.simulation._leases.network import LEASES, Network
+
+__all__ = ["FAILOVER", "GRACE", "Activation", "Node"]
+
+#: Seconds; the default of real nodes, and the part of it in which they end their actors.
+FAILOVER, GRACE = 2.0, 0.2
+
+_HOSTED = NodeCapabilities(("Account",), 100)
+
+
+@dataclass(slots=True)
+class Activation:
+    """permit: the directory's when it last confirmed the epoch. value: the actor's state; None until it is loaded."""
+
+    epoch: int
+    permit: int | None
+    value: int | None = None
+
+
+class Node:
+    """is_old: it behaves as a release without heartbeats. The callbacks get its methods, its answers, and events."""
+
+    def __init__(
+        self,
+        log: Log,
+        network: Network,
+        *,
+        incarnation: int,
+        lease_duration: float,
+        is_old: bool,
+        run: Callable[[Node, AddressableReference, Activation], None],
+        answered: Callable[[Node, Renew | Testify, Answer], None],
+        tell: Callable[[Node, str], None],
+    ) -> None:
+        self.log, self.loop, self.name = log, log.loop, log.name
+        self.is_old = is_old
+        self.is_leaving = False
+        self.actors: dict[AddressableReference, Activation] = {}
+        self.directory = ReplicatedDirectory(
+            log,
+            log.machine,
+            NodeInfo(log.node_id, f"http://{self.name}:50051", 50051, _HOSTED),
+            incarnation=incarnation,
+            lease_duration=lease_duration,
+            tick_interval=min(1.0, lease_duration / 4),
+            request_timeout=FAILOVER,
+            grace=GRACE,
+            on_lease_lost=self._lease_lost,
+            witnesses=None if is_old else self._ask_witness,
+            failover_timeout=FAILOVER,
+        )
+        self._network = network
+        self._run = run
+        self._answered = answered
+        self._tell = tell
+        self._tasks = Tasks()
+        self._seeking: set[AddressableReference] = set()
+        self._ending: dict[AddressableReference, float] = {}  # until when `on_deactivate` may run
+
+    def start(self) -> None:
+        self.log.pump()
+        self._tasks.spawn(self.directory.start(), "start")
+
+    def leave(self) -> None:
+        """End the actors, and say goodbye."""
+        self.is_leaving = True
+        self.actors.clear()
+        self._tasks.spawn(self.directory.stop(), "stop")
+
+    # ------------------------------------------------------------ leases
+
+    async def _ask_witness(self, witness: NodeId, request: Renew | Testify) -> Answer:
+        answer: Answer = await self._network.ask(LEASES, self, witness, lambda node: node.witness(request))
+        if isinstance(request, Testify) and answer.silence is not None:
+            self._tell(self, "testimony")
+        return answer
+
+    def witness(self, request: Renew | Testify) -> Answer:
+        if self.is_old:
+            raise ClusterError("no such service", code=Status.UNIMPLEMENTED)
+        self._answered(self, request, answer := self.directory.witness(request))
+        return answer
+
+    def _lease_lost(self, left: float) -> None:
+        self._ending |= dict.fromkeys(self.actors, self.loop.time() + left)
+        self.actors.clear()
+        self._tell(self, "lease lost")
+
+    # ------------------------------------------------------------ actors
+
+    def call(self, actor: AddressableReference) -> None:
+        """Run a method if the actor lives here, with the checks of a real node. Give it a home if it has none."""
+        directory, activation = self.directory, self.actors.get(actor)
+        if self.is_leaving:
+            return
+        if (permit := directory.permit()) is None or activation is None or activation.permit != permit:
+            if (epoch := directory.epoch_of(actor)) is None:
+                if actor not in self._seeking and directory.known_home(actor) is None:
+                    self._seeking.add(actor)
+                    self._tasks.spawn(self._seek(actor), "find a home")
+                return
+            if activation is None or activation.epoch != epoch:
+                activation = self.actors[actor] = Activation(epoch, permit)
+            activation.permit = permit
+        self._run(self, actor, activation)
+
+    async def _seek(self, actor: AddressableReference) -> None:
+        with contextlib.suppress(OrbitError):
+            await self.directory.resolve_addressable(actor)
+        self._seeking.discard(actor)
+
+    def runs(self, actor: AddressableReference) -> bool:
+        """Return whether the actor could run a method here now, or may still be in `on_deactivate`."""
+        if not self.loop.is_alive:
+            return False
+        is_active = actor in self.actors and self.directory.epoch_of(actor) == self.actors[actor].epoch
+        return is_active or self.loop.time() < self._ending.get(actor, 0.0)

@@ -1,0 +1,296 @@
+"""One seed: a few nodes host actors while processes, disks and connections fail, and the voters change."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Callable
+from itertools import product
+from random import Random
+
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.raft import Member
+from orbit_lite.testing.simulation._leases.cluster import Cluster
+from orbit_lite.testing.simulation._leases.network import LEASES, RAFT, Link
+from orbit_lite.testing.simulation._leases.node import FAILOVER, Node
+from orbit_lite.testing.simulation.faults import Action, draw_weighted
+from orbit_lite.testing.simulation.run import Plan, Report
+from orbit_lite.testing.simulation.simulation_config import SimulationConfig
+from orbit_lite.testing.simulation.world import Violation, World
+
+__all__ = ["LEASE_EFFECTS", "LEASE_RULES", "run_leases"]
+
+LEASE_RULES = {
+    "single activation": "An actor runs on at most one node at a time.",
+    "fresh reads": "A method sees all that earlier methods of its actor have saved, on any node.",
+    "growing epochs": "Each activation of an actor has a larger epoch than the one before.",
+    "stuck actors stay": "While all voters hear that a method blocks its node, its actor starts nowhere else.",
+    "testimony": "A witness states no longer a silence than it has kept, and keeps it while the suspicion lasts.",
+    "verdict": "An expiry takes effect only while its suspicion lasts.",
+    "length": "A node never counts on a longer lease than the log has for it.",
+    "no false failover": "A change of the leader or the voters costs no node its lease.",
+    "liveness": "Some leases after the last fault, each actor answers.",
+    "no crash": "No task of a node ends with an unexpected error.",
+}
+#: The kinds of faults, with their weights.
+_FAULTS = {
+    "kill": 2,
+    "restart": 2,
+    "clean stop": 1,
+    "other release": 1,
+    "pause": 2,
+    "stalled loop": 2,
+    "partition": 2,
+    "one-way partition": 2,
+    "heartbeats lost": 2,
+    "heartbeats late": 2,
+    "heartbeats fade": 2,
+    "bare majority": 4,
+    "log cut off": 2,
+    "slow disk": 1,
+    "slow replica": 2,
+    "leader changes": 2,
+    "voters change": 2,
+}
+#: What a run should reach.
+LEASE_EFFECTS = (
+    *_FAULTS,
+    "suspicion",
+    "testimony",
+    "expiry",
+    "expiry that holds actors",
+    "forgotten by the log's clock",
+    "lease lost",
+    "longer lease",
+    "voter added",
+    "voter removed",
+)
+
+#: Faults that leave all processes and connections intact.
+_HARMLESS = ("leader changes", "voters change")
+#: Seconds: the first fault and the last.
+_BEGIN, _END = 2.0, 7.0
+#: Seconds until a stalled loop is reported, and between two reports.
+_FIRST_REPORT, _REPORT_INTERVAL = 1.0, 0.5
+
+
+def run_leases(
+    seed: int,
+    nodes: int | None = None,
+    *,
+    config: SimulationConfig | None = None,
+    plan: Plan | None = None,
+    traced: bool = False,
+) -> Report:
+    """Run one seed. nodes: the voters at first; None: 5 for every eighth seed, else 3. config: its `steps` count."""
+    config = config or SimulationConfig()
+    world, plan = World(seed, traced=traced), plan or Plan(config.steps, 1)
+    nodes = nodes or (3 if seed % 8 else 5)
+    cluster = Cluster(world, nodes, learners=world.stream("learners").choice((0, 0, 0, 0, 1, 2)) if nodes < 5 else 0)
+    schedule, rule, problem = _Schedule(cluster, plan), "", ""
+    with cluster.running():
+        try:
+            schedule.play()
+        except Violation as violation:
+            rule, problem = violation.rule, violation.message
+        actions, coverage, trace = tuple(schedule.done), dict(+world.coverage), tuple(world.trace or ())
+        steps, digest = world.steps, world.digest
+    return Report(seed, nodes, steps, world.now, digest, plan, rule, problem, actions, coverage, cluster.calls, trace)
+
+
+class _Schedule:
+    def __init__(self, cluster: Cluster, plan: Plan) -> None:
+        self.done: list[Action] = []
+        self._cluster = cluster
+        self._world, self._network = cluster.world, cluster.network
+        self._plan = plan
+        self._ambushes: list[Action] = []
+        self._on_suspicion: dict[str, Callable[[], None]] = {}
+        self._is_intact = True  # no process or connection has failed yet
+        self._is_healing = False
+        self._healed_at = _BEGIN + 1.0
+
+    def play(self) -> None:
+        cluster, world, plan = self._cluster, self._world, self._plan
+        luck = world.stream("setup")
+        old = luck.choice((0.0,) * 7 + (0.4,))
+        for name in cluster.names:
+            cluster.start(name, is_old=luck.random() < old)
+        cluster.watch = self._watch
+        drawn = draw_weighted(world.stream("faults"), _FAULTS, (0.3, 0.6, 1.5), _BEGIN, _END)
+        for action in drawn if plan.actions is None else plan.actions:
+            world.at(action.time, self._prepare, action)
+        cluster.sleep(_BEGIN)
+        if not plan.calm and luck.random() < 0.2:
+            self._network.late, self._is_intact, self._healed_at = 0.1, False, _END
+        while world.now < _END + FAILOVER and world.steps < plan.steps:
+            cluster.sleep(0.5)
+        self._is_healing = True
+        self._network.heal()
+        for node in list(cluster.nodes.values()):
+            self._revive(node)
+        cluster.await_answers(4 * cluster.lease_duration + 10 * FAILOVER)
+
+    def _prepare(self, action: Action) -> None:
+        """Strike now, or at the next step of a failover, where a fault does most harm."""
+        self.done.append(action)
+        if action.draws[0] < 0.3:
+            self._ambushes.append(action)
+        else:
+            self._strike(action, None)
+
+    def _watch(self, node: Node, event: str) -> None:
+        if event == "lease lost" and self._is_intact:
+            self._cluster.fail("no false failover", f"{node.name} has lost its lease")
+        if event == "suspicion" and node.name in self._on_suspicion and not self._is_healing:
+            self._cluster.reported.clear()
+            self._world.after(0.01, self._on_suspicion.pop(node.name))
+        if self._ambushes:
+            action = self._ambushes.pop()
+            if action.kind == "pause":  # between two callbacks
+                self._strike(action, node)
+            else:
+                self._world.after(0.0, self._strike, action, node)
+
+    def _strike(self, action: Action, involved: Node | None) -> None:
+        if self._is_healing:
+            return
+        cluster, world, kind = self._cluster, self._world, action.kind
+        luck, seconds = Random(action.draws[1]), 0.1 + 3 * FAILOVER * action.draws[2]
+        anyone = cluster.nodes[luck.choice(cluster.names)]
+        host = luck.choice([node for node in cluster.nodes.values() if node.actors] or [anyone])
+        node = luck.choice((anyone, host, involved or host, involved or cluster.leader or anyone))
+        world.coverage[kind] += 1
+        world.note(node.name, f"{kind}, {seconds:.2f} s")
+        if kind == "stalled loop":
+            self._stall(node, 2 * seconds, luck)
+        elif kind != "leader changes":
+            cluster.reported.clear()
+        if kind not in _HARMLESS:
+            self._is_intact, self._healed_at = False, max(self._healed_at, world.now + 2 * (seconds + FAILOVER))
+        match kind:
+            case "kill":
+                node.loop.is_alive = False
+                world.after(seconds, self._revive, node)
+            case "restart" | "other release":
+                cluster.start(node.name, is_old=node.is_old != (kind == "other release"))
+            case "clean stop":
+                node.loop.post(node.leave)
+                world.after(seconds, self._revive, node)
+            case "pause":
+                node.loop.pause(seconds, timers_last=luck.random() < 0.5)
+            case "slow disk" | "slow replica":
+                step = "write_time" if kind == "slow disk" else "apply_time"
+                self._slow_down(node, step, seconds * luck.random(), seconds)
+            case "leader changes":
+                if (leader := cluster.leader) is not None:
+                    leader.loop.post(self._transfer, leader, anyone)
+            case "voters change":
+                self._change_voters(luck.sample(cluster.names, luck.randint(1, len(cluster.names))))
+            case "heartbeats fade":
+                others, by = [name for name in cluster.names if name != node.name], luck.uniform(0.2, 0.5) * FAILOVER
+                self._network.delay(product([LEASES], others, [node.name]), by, FAILOVER)
+                links = list(product((RAFT, LEASES), [node.name], others))
+                world.after(by, self._network.delay, links, math.inf, FAILOVER + seconds)
+            case "bare majority":
+                self._leave_bare_majority(node, 2 * FAILOVER + seconds, luck)
+            case "partition" | "one-way partition" | "heartbeats lost" | "heartbeats late" | "log cut off":
+                by = luck.uniform(0.1, 0.9) * FAILOVER if kind == "heartbeats late" else math.inf
+                self._network.delay(self._links(kind, node.name, luck), by, seconds)
+
+    def _revive(self, node: Node) -> None:
+        if self._cluster.nodes[node.name] is node and (node.is_leaving or not node.loop.is_alive):
+            self._cluster.start(node.name, is_old=node.is_old)
+
+    def _links(self, kind: str, name: str, luck: Random) -> list[Link]:
+        """Return the links between the node's side and the rest that such a fault hits."""
+        others = [other for other in self._cluster.names if other != name]
+        luck.shuffle(others)
+        near = luck.randrange(len(others) or 1)
+        side, rest = [name, *(others[:near] if "partition" in kind else ())], others[near:]
+        ways = (RAFT, LEASES) if "partition" in kind else (RAFT,) if kind == "log cut off" else (LEASES,)
+        out, back = list(product(ways, side, rest)), list(product(ways, rest, side))
+        return out + back if kind == "partition" else luck.choice((out, back))
+
+    def _leave_bare_majority(self, node: Node, seconds: float, luck: Random) -> None:
+        """Let the node reach just enough witnesses, but no leader. Disturb them when the leader suspects it."""
+        cluster, leader, voters = self._cluster, self._cluster.leader, node.log.core.configuration.voters
+        if leader is None:
+            return
+        node = node if node is not leader else cluster.nodes[luck.choice(cluster.names)]
+        others = [name for name in cluster.names if name != node.name]
+        near = [name for name in others if name != leader.name and NodeId(name) in voters][: len(voters) // 2]
+        far = [name for name in others if name not in near]
+        links = [*product([RAFT], [node.name], others), *product([RAFT], others, [node.name])]
+        self._network.delay([*links, *product([LEASES], [node.name], far)], math.inf, seconds)
+        twist = luck.choice(("restart", "slow replica", "voters change", "other release"))
+
+        def disturb() -> None:
+            if twist == "restart":
+                for name in near:
+                    cluster.start(name, is_old=cluster.nodes[name].is_old)
+            elif twist == "voters change":
+                self._change_voters([name for name in far if NodeId(name) not in voters] + near)
+
+        if twist == "other release":
+            cluster.start(leader.name, is_old=True)
+        elif twist == "slow replica":
+            for name in near:
+                self._slow_down(cluster.nodes[name], "apply_time", luck.uniform(0.0, FAILOVER), seconds)
+        self._on_suspicion[node.name] = disturb
+
+    def _slow_down(self, node: Node, step: str, by: float, seconds: float) -> None:
+        setattr(node.log, step, by)
+        self._world.after(seconds, setattr, node.log, step, 0.0)
+
+    # ------------------------------------------------------------ stalled loops
+
+    def _stall(self, node: Node, seconds: float, luck: Random) -> None:
+        """Let a method block the node's loop, while a thread reports it."""
+        cluster, world = self._cluster, self._world
+        actors = [actor for actor in node.actors if node.loop.runs and node.runs(actor)][:1]
+        is_heard = world.now > self._healed_at and not any(n.is_old for n in cluster.nodes.values())
+        cluster.reported = dict.fromkeys(actors if is_heard else (), node)
+        node.loop.pause(seconds, timers_last=luck.random() < 0.5)
+        if not node.is_old:
+            world.after(_FIRST_REPORT, self._report, node, actors, world.now + seconds)
+        world.after(seconds, cluster.reported.clear)
+
+    def _report(self, node: Node, actors: list[AddressableReference], until: float) -> None:
+        if node.loop.is_alive and self._world.now < until:
+            for voter in sorted(node.log.core.configuration.voters - {node.log.node_id}):
+                self._network.send((LEASES, node.name, voter.key), self._take_report, voter.key, node, actors)
+            self._world.after(_REPORT_INTERVAL, self._report, node, actors, until)
+
+    def _take_report(self, name: str, stuck: Node, actors: list[AddressableReference]) -> None:
+        voter = self._cluster.nodes[name]
+        voter.loop.post(voter.directory.note_stuck, stuck.log.node_id, actors)
+
+    # ------------------------------------------------------------ the operator
+
+    def _transfer(self, leader: Node, target: Node) -> None:
+        with contextlib.suppress(OrbitError):
+            leader.log.core.transfer(target.log.node_id, leader.loop.time())
+        leader.log.pump()
+
+    def _change_voters(self, names: list[str], attempts: int = 20) -> None:
+        """Turn these voters into learners and these learners into voters, as fast as the cluster allows."""
+        if names and attempts and not self._is_healing:
+            if (leader := self._cluster.leader) is not None and leader.loop.runs:
+                leader.loop.post(self._change_voter, leader, names)
+            self._world.after(0.01 if attempts % 4 else 0.2, self._change_voters, names, attempts - 1)
+
+    def _change_voter(self, leader: Node, names: list[str]) -> None:
+        node_id, core = NodeId(names[0]), leader.log.core
+        is_voter = node_id in core.configuration.voters
+        try:
+            core.change(Member(node_id, voter=not is_voter), node_id, leader.loop.time())
+        except OrbitError:
+            names.append(names.pop(0))
+        else:
+            del names[0]
+            self._cluster.reported.clear()
+            self._world.coverage["voter removed" if is_voter else "voter added"] += 1
+            self._world.note(node_id.key, "votes no more" if is_voter else "votes")
+        leader.log.pump()
