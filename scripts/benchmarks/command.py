@@ -23,6 +23,7 @@ from benchmarks.codec import codec
 from benchmarks.directory import directory
 from benchmarks.durable import durable, records, state_in_database, transactions
 from benchmarks.etcd import etcd
+from benchmarks.failover import CASES, failover
 from benchmarks.foreign import foreign
 from benchmarks.layers import layers
 from benchmarks.memory import memory
@@ -58,6 +59,7 @@ SCENARIOS = {
     "transactions": transactions,
     "records": records,
     "state": state_in_database,
+    "failover": failover,
     "foreign": foreign,
     "balancing": balancing,
     "telemetry": telemetry,
@@ -76,16 +78,25 @@ def arguments() -> argparse.Namespace:
     add("scenarios", nargs="*", metavar="SCENARIO", help="only these; the same as --scenario")
     add("--contender", action="append", choices=(OURS, *PEERS), metavar="NAME", help="only this, may be repeated")
     add("--python", action="append", default=[], metavar="PATH", help="orbit-lite on this interpreter too")
-    add("--etcd", type=Path, metavar="PATH", help="the program for `raft` and `etcd` (default: from PATH)")
+    add("--etcd", type=Path, metavar="PATH", help="the program for `raft`, `etcd` and `failover` (default: from PATH)")
     add("--repeats", type=int, default=5, metavar="N", help="interleaved repeats of everything (default: %(default)s)")
     add("--seconds", type=float, default=1.0, metavar="S", help="of each measurement (default: %(default)s)")
     add("--quick", action="store_true", help="one short repeat of everything: shows that it runs, not how fast")
     add("--json", type=Path, metavar="FILE", help="write all figures of all repeats")
     add("--svg", type=Path, metavar="FILE", help="write a plot")
     add("--markdown", type=Path, metavar="FILE", help="renew the marked tables of this page")
+    add = parser.add_argument_group("the scenario failover").add_argument
+    add("--case", action="append", default=[], metavar="TEXT", help="only cases with this in their name")
+    add("--tls", action="store_true", help="nodes and clients use certificates")
+    add("--load-minutes", type=float, default=1.0, metavar="M", help="of the case with load (default: %(default)s)")
+    add("--against", metavar="PYTHON", help="compare the idle cluster with that of this interpreter's orbit-lite")
     found = parser.parse_args()
-    if found.repeats < 1 or found.seconds <= 0:
-        parser.error("--repeats and --seconds must be positive")
+    if found.repeats < 1 or found.seconds <= 0 or found.load_minutes <= 0:
+        parser.error("--repeats, --seconds and --load-minutes must be positive")
+    if found.against and not shutil.which(found.against):
+        parser.error(f"--against: there is no program {found.against}")
+    if unknown := [text for text in found.case if not any(text in case for case in CASES)]:
+        parser.error(f"no case has {unknown[0]!r} in its name: there are {'; '.join(CASES)}")
     if found.markdown and not found.markdown.is_file():
         parser.error(f"--markdown: there is no page {found.markdown}")
     if unknown := sorted({*found.scenarios} - {*SCENARIOS}):
@@ -129,7 +140,8 @@ def main() -> int:
         return 2
     if options.etcd is None and (found := shutil.which("etcd")) is not None:
         options.etcd = Path(found)
-    run.etcd = options.etcd
+    run.etcd, run.cases, run.tls, run.load_minutes = options.etcd, options.case, options.tls, options.load_minutes
+    run.against = options.against and os.path.abspath(shutil.which(options.against) or "")
     if options.quick:
         run.repeats, run.seconds, run.quick = QUICK_REPEATS, QUICK_SECONDS, True
     before = os.getloadavg()

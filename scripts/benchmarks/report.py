@@ -70,6 +70,12 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("reports", "reports", 0),
         ("mib", "MiB", 1),
     ),
+    "failover": (
+        ("s", "longest wait, s", 2),
+        ("failed", "failed calls", 0),
+        ("lost", "leases that healthy nodes lost", 0),
+    ),
+    "idle": (("percent", "% of a core", 2),),
     "records": (("mib", "MiB", 1), ("s", "restart, s", 2)),
     "scaling": (
         ("cpu_us", "CPU µs/call", 1),
@@ -94,11 +100,12 @@ PEER = {
     "raft": "etcd",
     "etcd": "python-etcd3",
     "actors": "ray",
+    "idle": "the other installation",
     "durable": "a put",
     "transactions": "PostgreSQL",
 }
 #: Scenarios without a peer.
-ALONE = {"balancing", "commands", "page", "layers", "records", "shards", "state", "telemetry"}
+ALONE = {"balancing", "commands", "failover", "page", "layers", "records", "shards", "state", "telemetry"}
 MOST_WARNINGS = 8
 #: A run counts as disturbed if other processes use more cores; kernel threads and the progress line need some.
 FOREIGN = 0.15

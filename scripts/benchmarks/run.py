@@ -34,6 +34,11 @@ class Run:
     pairs: dict[str, Pair] = field(default_factory=dict)
     etcd: Path | None = None
     """The program, for the scenarios `raft` and `etcd`."""
+    cases: Sequence[str] = ()
+    tls: bool = False
+    load_minutes: float = 1.0
+    against: str | None = None
+    """These four are the options of the scenario `failover`."""
     closing: list[Callable[[], None]] = field(default_factory=list)
     """Functions that end scenarios which were interrupted; a second call must have no effect."""
 

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from benchmarks import actors, balancing, durable, etcd, memory, raft, shards, stream, telemetry, tls, unary
+from benchmarks import actors, balancing, durable, etcd, failover, memory, raft, shards, stream, telemetry, tls, unary
 from benchmarks.results import Results
 from benchmarks.run import OURS, REFERENCE, Run
 
@@ -53,6 +53,15 @@ TABLES = {
         Figure("transactions/s across two nodes", "transactions", durable.UNIFORM, peers=(durable.POSTGRES,)),
         Figure("transactions/s with 10 % on one hot actor", "transactions", durable.HOT, peers=(durable.POSTGRES,)),
     ),
+    "failover": (
+        *(Figure(f"{case}, s", "failover", case, "s") for case in failover.WAITS),
+        Figure("calls that failed, in all trials", "failover", failover.ALL, "failed"),
+    ),
+    "leases": (
+        Figure(f"minutes of {failover.LOAD}", "failover", failover.LOAD, "minutes"),
+        Figure("leases lost meanwhile", "failover", failover.LOAD, "lost"),
+    ),
+    "idle": (Figure("CPU of an idle cluster, % of a core", "idle", failover.IDLE, "percent", (failover.OTHER,)),),
     "raft": (
         Figure("puts/s, 64 in flight", "raft", raft.case(64), peers=(raft.ETCD,)),
         Figure("a put alone, p50 in µs", "raft", raft.case(1), "p50_us", (raft.ETCD,)),
@@ -100,6 +109,8 @@ def renewed(page: str, run: Run, caption: str) -> str:
         figures = TABLES[marked[2]]
         if not {figure.scenario for figure in figures} <= {key.scenario for key in run.results.values}:
             return marked[0]
+        if not any(run.results.get(each.scenario, str(each.case), OURS, each.metric) for each in figures):
+            return marked[0]  # --case has left them out
         others = [each.name for each in run.of_kind(OURS) if each.name != OURS]
         rows = "".join(f"| {' | '.join(row)} |\n" for row in _rows(figures, run.results, others))
         return f"{marked[1]}\n{rows}\n{caption}\n\n{marked[3]}"

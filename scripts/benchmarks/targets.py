@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks import balancing, shards
+from benchmarks import balancing, failover, shards
 from benchmarks.operating import PAGE
 from benchmarks.results import Results, Spread, ratio_of
 from benchmarks.run import FLOOR, OURS, REFERENCE
@@ -185,6 +185,7 @@ def targets(pypy: str) -> Iterator[Target]:
     metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))
     yield Target("tiny unary with metrics, against without", metrics, 0.97)
     yield Target("tiny unary with metrics and 1 % of traces, against without", traces, 0.95)
+    yield from failover_targets()
     yield from operating_targets()
     tls, dials = times("tls", TLS_CALLS), times("tls", TLS_CONNECTIONS)
     yield Target("tiny unary with certificates on both sides, 16 in flight, against grpc.aio", tls, 8, 15)
@@ -202,6 +203,19 @@ def directory_targets() -> Iterator[Target]:
     yield Target("simulated nodes on etcd agree after half of them died", agreed, 2, more=False, unit="leases")
     writes = value("directory", "all actors start", "etcd_writes")
     yield Target("writes to etcd while all their actors start", writes, 0, 0, more=False, unit="writes")
+
+
+def failover_targets() -> Iterator[Target]:
+    name = failover.SCENARIO
+    bounds = {failover.FOLLOWER: (3, 1.5), failover.LEADER: (4, 2), failover.BLOCKED: (4, 2)}
+    for case in (failover.FOLLOWER, failover.LEADER, failover.FROZEN, *failover.CUTS, failover.BLOCKED):
+        most, goal = bounds.get(case, (6, 3.5))
+        yield Target(f"longest wait, {case}", value(name, case, "s"), most, goal, more=False, unit="s")
+    failed, lost = value(name, failover.ALL, "failed"), value(name, failover.LOAD, "lost")
+    yield Target("calls that failed in all trials of failover", failed, 0, 0, more=False, unit="calls")
+    yield Target(f"leases lost under {failover.LOAD}", lost, 0, 0, more=False, unit="leases")
+    idle = times("idle", failover.IDLE, "percent", theirs=failover.OTHER)
+    yield Target(f"CPU of an idle cluster, against {failover.OTHER}", idle, 1.5, 1, more=False)
 
 
 def operating_targets() -> Iterator[Target]:
