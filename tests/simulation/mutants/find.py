@@ -33,6 +33,7 @@ class Mutant:
     nodes: int = 0
     actors: bool = False
     directory: bool = False
+    leases: bool = False
 
     def text(self, root: Path) -> str:
         """The file without the rule. Raises LookupError when the rule is not there once."""
@@ -55,6 +56,7 @@ def find(mutant: Mutant) -> tuple[int, float, str]:
         options = ["--nodes", str(mutant.nodes)] if mutant.nodes else []
         options += ["--actors"] if mutant.actors else []
         options += ["--directory"] if mutant.directory else []
+        options += ["--leases"] if mutant.leases else []
         outcome = subprocess.run(
             [sys.executable, "-m", "orbit_lite", "sim", "--json", "--brief", "--seeds", str(MOST_SEEDS), *options],
             cwd=copy,

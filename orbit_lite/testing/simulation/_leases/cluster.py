@@ -108,6 +108,8 @@ class Cluster:
     def await_answers(self, seconds: float) -> None:
         """Let time pass until each actor has run a method. Raises Violation."""
         self.unanswered, end = set(_ACTORS), self.world.now + seconds
+        for node in self.nodes.values():
+            node.loop.post(self._call_all, node)
         while self.unanswered:
             if self.world.now > end:
                 self.fail("liveness", f"{min(self.unanswered)} does not answer for {seconds:g} s")

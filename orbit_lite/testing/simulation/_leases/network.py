@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, Protocol, TypeAlias
 
 from orbit_lite.errors import OrbitError, TimeoutError
@@ -78,13 +79,7 @@ class Network:
     async def ask(self, way: str, caller: Station, to: NodeId, answer: Callable[[Any], object]) -> Any:
         """Return what `answer` returns in the other node, for that node. Raises OrbitError."""
         future: asyncio.Future[Any] = caller.loop.create_future()
-        self.call(
-            way,
-            caller,
-            to,
-            lambda node, reply: reply(answer(node)),
-            lambda got: future.done() or future.set_result(got),
-        )
+        self.call(way, caller, to, lambda node, reply: reply(answer(node)), partial(_settle, future))
         if isinstance(result := await future, OrbitError):
             raise result
         return result
@@ -95,3 +90,8 @@ def _serve(serve: Callable[[Any, Reply], None], station: Station, reply: Reply) 
         serve(station, reply)
     except OrbitError as error:
         reply(error)
+
+
+def _settle(future: asyncio.Future[Any], result: object) -> None:
+    if not future.done():
+        future.set_result(result)

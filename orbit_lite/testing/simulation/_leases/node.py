@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from orbit_lite.background import Tasks
 from orbit_lite.directory import ReplicatedDirectory
@@ -50,10 +50,11 @@ class Node:
         self.is_old = is_old
         self.is_leaving = False
         self.actors: dict[AddressableReference, Activation] = {}
+        self._info = NodeInfo(log.node_id, f"http://{self.name}:50051", 50051, _HOSTED)
         self.directory = ReplicatedDirectory(
             log,
             log.machine,
-            NodeInfo(log.node_id, f"http://{self.name}:50051", 50051, _HOSTED),
+            self._info,
             incarnation=incarnation,
             lease_duration=lease_duration,
             tick_interval=min(1.0, lease_duration / 4),
@@ -74,6 +75,10 @@ class Node:
     def start(self) -> None:
         self.log.pump()
         self._tasks.spawn(self.directory.start(), "start")
+
+    def register_anew(self) -> None:
+        """Register a changed description."""
+        self.directory.announce(replace(self._info, port=self._info.port + 1))
 
     def leave(self) -> None:
         """End the actors, and say goodbye."""

@@ -51,6 +51,10 @@ class Promises:
         if entry is not None and before is not None and is_expiry(entry) and not is_suspected(before):
             self._fail("verdict", f"{node.name} expires, although it has registered again")
         left = (node.directory.lease_ends + GRACE - node.loop.time()) / node.loop.rate
-        for each in (before, entry) if node.loop.is_alive else ():
+        if not node.loop.is_alive:
+            return
+        if left > _ROUNDING and (entry is None or is_expiry(entry)):
+            self._fail("verdict", f"{node.name} expires, although it counts on {left:.2f} s more")
+        for each in (before, entry):
             if each is not None and left > length_of(each) + _ROUNDING:
                 self._fail("length", f"{node.name} counts on {left:.2f} s, and has registered {length_of(each):g} s")

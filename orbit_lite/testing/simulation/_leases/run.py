@@ -27,7 +27,7 @@ LEASE_RULES = {
     "growing epochs": "Each activation of an actor has a larger epoch than the one before.",
     "stuck actors stay": "While all voters hear that a method blocks its node, its actor starts nowhere else.",
     "testimony": "A witness states no longer a silence than it has kept, and keeps it while the suspicion lasts.",
-    "verdict": "An expiry takes effect only while its suspicion lasts.",
+    "verdict": "An expiry takes effect only while its suspicion lasts, and after the end of the lease.",
     "length": "A node never counts on a longer lease than the log has for it.",
     "no false failover": "A change of the leader or the voters costs no node its lease.",
     "liveness": "Some leases after the last fault, each actor answers.",
@@ -47,6 +47,7 @@ _FAULTS = {
     "heartbeats late": 2,
     "heartbeats fade": 2,
     "bare majority": 4,
+    "late registration": 1,
     "log cut off": 2,
     "slow disk": 1,
     "slow replica": 2,
@@ -70,7 +71,7 @@ LEASE_EFFECTS = (
 #: Faults that leave all processes and connections intact.
 _HARMLESS = ("leader changes", "voters change")
 #: Seconds: the first fault and the last.
-_BEGIN, _END = 2.0, 7.0
+_BEGIN, _END = 2.0, 5.5
 #: Seconds until a stalled loop is reported, and between two reports.
 _FIRST_REPORT, _REPORT_INTERVAL = 1.0, 0.5
 
@@ -106,9 +107,10 @@ class _Schedule:
         self._world, self._network = cluster.world, cluster.network
         self._plan = plan
         self._ambushes: list[Action] = []
-        self._on_suspicion: dict[str, Callable[[], None]] = {}
+        self._on_suspicion: dict[str, tuple[float, Callable[[], None]]] = {}
         self._is_intact = True  # no process or connection has failed yet
         self._is_healing = False
+        self._end = _END + 1.25 * FAILOVER
         self._healed_at = _BEGIN + 1.0
 
     def play(self) -> None:
@@ -118,13 +120,13 @@ class _Schedule:
         for name in cluster.names:
             cluster.start(name, is_old=luck.random() < old)
         cluster.watch = self._watch
-        drawn = draw_weighted(world.stream("faults"), _FAULTS, (0.3, 0.6, 1.5), _BEGIN, _END)
+        drawn = draw_weighted(world.stream("faults"), _FAULTS, (0.3, 0.6, 1.2), _BEGIN, _END)
         for action in drawn if plan.actions is None else plan.actions:
             world.at(action.time, self._prepare, action)
         cluster.sleep(_BEGIN)
         if not plan.calm and luck.random() < 0.2:
             self._network.late, self._is_intact, self._healed_at = 0.1, False, _END
-        while world.now < _END + FAILOVER and world.steps < plan.steps:
+        while world.now < self._end and world.steps < plan.steps:
             cluster.sleep(0.5)
         self._is_healing = True
         self._network.heal()
@@ -144,8 +146,7 @@ class _Schedule:
         if event == "lease lost" and self._is_intact:
             self._cluster.fail("no false failover", f"{node.name} has lost its lease")
         if event == "suspicion" and node.name in self._on_suspicion and not self._is_healing:
-            self._cluster.reported.clear()
-            self._world.after(0.01, self._on_suspicion.pop(node.name))
+            self._world.after(*self._on_suspicion.pop(node.name))
         if self._ambushes:
             action = self._ambushes.pop()
             if action.kind == "pause":  # between two callbacks
@@ -168,7 +169,7 @@ class _Schedule:
         elif kind != "leader changes":
             cluster.reported.clear()
         if kind not in _HARMLESS:
-            self._is_intact, self._healed_at = False, max(self._healed_at, world.now + 2 * (seconds + FAILOVER))
+            self._is_intact, self._healed_at = False, max(self._healed_at, world.now + 2 * seconds + 4 * FAILOVER)
         match kind:
             case "kill":
                 node.loop.is_alive = False
@@ -184,8 +185,7 @@ class _Schedule:
                 step = "write_time" if kind == "slow disk" else "apply_time"
                 self._slow_down(node, step, seconds * luck.random(), seconds)
             case "leader changes":
-                if (leader := cluster.leader) is not None:
-                    leader.loop.post(self._transfer, leader, anyone)
+                self._hand_over(anyone.name)
             case "voters change":
                 self._change_voters(luck.sample(cluster.names, luck.randint(1, len(cluster.names))))
             case "heartbeats fade":
@@ -193,6 +193,8 @@ class _Schedule:
                 self._network.delay(product([LEASES], others, [node.name]), by, FAILOVER)
                 links = list(product((RAFT, LEASES), [node.name], others))
                 world.after(by, self._network.delay, links, math.inf, FAILOVER + seconds)
+            case "late registration":
+                self._delay_registration(node, seconds, luck)
             case "bare majority":
                 self._leave_bare_majority(node, 2 * FAILOVER + seconds, luck)
             case "partition" | "one-way partition" | "heartbeats lost" | "heartbeats late" | "log cut off":
@@ -223,22 +225,36 @@ class _Schedule:
         near = [name for name in others if name != leader.name and NodeId(name) in voters][: len(voters) // 2]
         far = [name for name in others if name not in near]
         links = [*product([RAFT], [node.name], others), *product([RAFT], others, [node.name])]
+        learners = [name for name in far if NodeId(name) not in voters]
+        twist = "voters change" if learners else luck.choice(("restart", "slow replica", "other release"))
+        if twist == "other release" and cluster.lease_duration == FAILOVER:  # it can outlast the lease in the log
+            seconds += 2 * FAILOVER
+            self._end = max(self._end, self._world.now + 4 * FAILOVER)
         self._network.delay([*links, *product([LEASES], [node.name], far)], math.inf, seconds)
-        twist = luck.choice(("restart", "slow replica", "voters change", "other release"))
 
         def disturb() -> None:
+            cluster.reported.clear()
             if twist == "restart":
                 for name in near:
                     cluster.start(name, is_old=cluster.nodes[name].is_old)
             elif twist == "voters change":
-                self._change_voters([name for name in far if NodeId(name) not in voters] + near)
+                self._change_voters(learners + near)
 
         if twist == "other release":
             cluster.start(leader.name, is_old=True)
+            self._world.after(FAILOVER, self._hand_over, leader.name)
         elif twist == "slow replica":
             for name in near:
                 self._slow_down(cluster.nodes[name], "apply_time", luck.uniform(0.0, FAILOVER), seconds)
-        self._on_suspicion[node.name] = disturb
+        self._on_suspicion[node.name] = luck.uniform(0.0, 0.3), disturb
+
+    def _delay_registration(self, node: Node, seconds: float, luck: Random) -> None:
+        """Let the node's last registration arrive while the leader waits for testimony."""
+        names = self._cluster.names
+        self._network.delay(product([LEASES], names, names), FAILOVER / 8, 2 * FAILOVER)
+        self._network.delay(product([RAFT], [node.name], names), luck.uniform(1.3, 1.7) * FAILOVER, 0.01)
+        node.loop.post(node.register_anew)
+        node.loop.pause(2 * FAILOVER + seconds, timers_last=False)
 
     def _slow_down(self, node: Node, step: str, by: float, seconds: float) -> None:
         setattr(node.log, step, by)
@@ -269,10 +285,14 @@ class _Schedule:
 
     # ------------------------------------------------------------ the operator
 
-    def _transfer(self, leader: Node, target: Node) -> None:
-        with contextlib.suppress(OrbitError):
-            leader.log.core.transfer(target.log.node_id, leader.loop.time())
-        leader.log.pump()
+    def _hand_over(self, name: str) -> None:
+        def transfer(leader: Node) -> None:
+            with contextlib.suppress(OrbitError):
+                leader.log.core.transfer(NodeId(name), leader.loop.time())
+            leader.log.pump()
+
+        if (leader := self._cluster.leader) is not None:
+            leader.loop.post(transfer, leader)
 
     def _change_voters(self, names: list[str], attempts: int = 20) -> None:
         """Turn these voters into learners and these learners into voters, as fast as the cluster allows."""

@@ -16,7 +16,7 @@ from orbit_lite.testing.simulation.world import Violation, World
 
 __all__ = ["LEASE", "Cluster"]
 
-#: Seconds; the default of real nodes.
+#: Seconds; what a large cluster should have.
 LEASE = 15.0
 
 _HOSTED = NodeCapabilities(("Account",), 100_000)
