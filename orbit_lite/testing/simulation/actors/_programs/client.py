@@ -81,6 +81,9 @@ class _Line:
     def channel(self, _: str, *, retry: bool) -> _Line:
         return self
 
+    def hold(self, _: object) -> _Line:
+        return self
+
     def shard_for(self, _: object) -> _Line:
         return self
 
