@@ -69,6 +69,7 @@ class Node:
         self._answered = answered
         self._tell = tell
         self._tasks = Tasks()
+        self._promised = 0.0  # until when a shard, which hears nothing more, would run the actors
         self._seeking: set[AddressableReference] = set()
         self._ending: dict[AddressableReference, float] = {}  # until when `on_deactivate` may run
 
@@ -100,8 +101,13 @@ class Node:
         self._answered(self, request, answer := self.directory.witness(request))
         return answer
 
+    @property
+    def lease_ends(self) -> float:
+        """The node's own end of the lease. Shards may get an earlier one."""
+        return self.directory._registration.lease.ends
+
     def _lease_lost(self, left: float) -> None:
-        self._ending |= dict.fromkeys(self.actors, self.loop.time() + left)
+        self._ending |= dict.fromkeys(self.actors, max(self.loop.time() + left, self._promised))
         self.actors.clear()
         self._tell(self, "lease lost")
 
@@ -121,6 +127,7 @@ class Node:
             if activation is None or activation.epoch != epoch:
                 activation = self.actors[actor] = Activation(epoch, permit)
             activation.permit = permit
+        self._promised = directory.lease_ends
         self._run(self, actor, activation)
 
     async def _seek(self, actor: AddressableReference) -> None:
@@ -132,5 +139,8 @@ class Node:
         """Return whether the actor could run a method here now, or may still be in `on_deactivate`."""
         if not self.loop.is_alive:
             return False
-        is_active = actor in self.actors and self.directory.epoch_of(actor) == self.actors[actor].epoch
-        return is_active or self.loop.time() < self._ending.get(actor, 0.0)
+        now, activation = self.loop.time(), self.actors.get(actor)
+        is_active = activation is not None and (
+            now < self._promised or self.directory.epoch_of(actor) == activation.epoch
+        )
+        return is_active or now < self._ending.get(actor, 0.0)

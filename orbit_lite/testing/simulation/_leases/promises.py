@@ -50,7 +50,7 @@ class Promises:
         before, self._entries[node.name] = self._entries.get(node.name), entry
         if entry is not None and before is not None and is_expiry(entry) and not is_suspected(before):
             self._fail("verdict", f"{node.name} expires, although it has registered again")
-        left = (node.directory.lease_ends + GRACE - node.loop.time()) / node.loop.rate
+        left = (node.lease_ends + GRACE - node.loop.time()) / node.loop.rate
         if not node.loop.is_alive:
             return
         if left > _ROUNDING and (entry is None or is_expiry(entry)):

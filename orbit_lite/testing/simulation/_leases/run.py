@@ -111,7 +111,6 @@ class _Schedule:
         self._is_intact = True  # no process or connection has failed yet
         self._is_healing = False
         self._end = _END + 1.25 * FAILOVER
-        self._healed_at = _BEGIN + 1.0
 
     def play(self) -> None:
         cluster, world, plan = self._cluster, self._world, self._plan
@@ -125,7 +124,7 @@ class _Schedule:
             world.at(action.time, self._prepare, action)
         cluster.sleep(_BEGIN)
         if not plan.calm and luck.random() < 0.2:
-            self._network.late, self._is_intact, self._healed_at = 0.1, False, _END
+            self._network.late, self._is_intact = 0.1, False
         while world.now < self._end and world.steps < plan.steps:
             cluster.sleep(0.5)
         self._is_healing = True
@@ -158,6 +157,8 @@ class _Schedule:
         if self._is_healing:
             return
         cluster, world, kind = self._cluster, self._world, action.kind
+        if cluster.reported and kind != "leader changes":
+            return  # the voters might miss a report
         luck, seconds = Random(action.draws[1]), 0.1 + 3 * FAILOVER * action.draws[2]
         anyone = cluster.nodes[luck.choice(cluster.names)]
         host = luck.choice([node for node in cluster.nodes.values() if node.actors] or [anyone])
@@ -166,10 +167,7 @@ class _Schedule:
         world.note(node.name, f"{kind}, {seconds:.2f} s")
         if kind == "stalled loop":
             self._stall(node, 2 * seconds, luck)
-        elif kind != "leader changes":
-            cluster.reported.clear()
-        if kind not in _HARMLESS:
-            self._is_intact, self._healed_at = False, max(self._healed_at, world.now + 2 * seconds + 4 * FAILOVER)
+        self._is_intact &= kind in _HARMLESS
         match kind:
             case "kill":
                 node.loop.is_alive = False
@@ -233,7 +231,6 @@ class _Schedule:
         self._network.delay([*links, *product([LEASES], [node.name], far)], math.inf, seconds)
 
         def disturb() -> None:
-            cluster.reported.clear()
             if twist == "restart":
                 for name in near:
                     cluster.start(name, is_old=cluster.nodes[name].is_old)
@@ -266,8 +263,13 @@ class _Schedule:
         """Let a method block the node's loop, while a thread reports it."""
         cluster, world = self._cluster, self._world
         actors = [actor for actor in node.actors if node.loop.runs and node.runs(actor)][:1]
-        is_heard = world.now > self._healed_at and not any(n.is_old for n in cluster.nodes.values())
-        cluster.reported = dict.fromkeys(actors if is_heard else (), node)
+        if (
+            self._is_intact
+            and not world.coverage["voters change"]
+            and not any(n.is_old for n in cluster.nodes.values())
+        ):
+            cluster.reported = dict.fromkeys(actors, node)
+            self._end = max(self._end, world.now + seconds)
         node.loop.pause(seconds, timers_last=luck.random() < 0.5)
         if not node.is_old:
             world.after(_FIRST_REPORT, self._report, node, actors, world.now + seconds)
@@ -310,7 +312,6 @@ class _Schedule:
             names.append(names.pop(0))
         else:
             del names[0]
-            self._cluster.reported.clear()
             self._world.coverage["voter removed" if is_voter else "voter added"] += 1
             self._world.note(node_id.key, "votes no more" if is_voter else "votes")
         leader.log.pump()
