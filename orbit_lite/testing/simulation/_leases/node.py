@@ -98,7 +98,7 @@ class Node:
     def witness(self, request: Renew | Testify) -> Answer:
         if self.is_old:
             raise ClusterError("no such service", code=Status.UNIMPLEMENTED)
-        self._answered(self, request, answer := self.directory.witness(request))
+        self._answered(self, request, answer := self.directory._witness(request))
         return answer
 
     @property

@@ -283,7 +283,7 @@ class _Schedule:
 
     def _take_report(self, name: str, stuck: Node, actors: list[AddressableReference]) -> None:
         voter = self._cluster.nodes[name]
-        voter.loop.post(voter.directory.note_stuck, stuck.log.node_id, actors)
+        voter.loop.post(voter.directory._note_stuck, stuck.log.node_id, actors)
 
     # ------------------------------------------------------------ the operator
 
