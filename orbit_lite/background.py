@@ -10,12 +10,20 @@ import _thread
 import asyncio
 import logging
 import os
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
 from typing import Any
+from weakref import WeakKeyDictionary
 
-__all__ = ["Tasks", "in_forked_child", "report_failure", "spawn", "start_thread"]
+__all__ = ["Tasks", "in_forked_child", "report_failure", "share_gil", "spawn", "start_thread"]
+
+
+#: Seconds for which a thread may keep the GIL while `share_gil` asks for it. Python's default is 5 ms.
+_SHORT_TURN = 0.0002
+_sharing: WeakKeyDictionary[object, float] = WeakKeyDictionary()  # each with the interval from before
+_sharing_lock = threading.RLock()
 
 
 def spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
@@ -31,6 +39,19 @@ def start_thread(work: Callable[[], object], name: str) -> threading.Thread:
     thread = threading.Thread(target=Context().run, args=(work,), name=name, daemon=is_daemon)
     thread.start()
     return thread
+
+
+def share_gil(owner: object, *, is_needed: bool) -> None:
+    """Let threads switch often while any owner needs it.
+
+    An event loop gives up the GIL at each system call, and then waits for a whole turn of each thread that computes.
+    """
+    with _sharing_lock:
+        if is_needed:
+            _sharing.setdefault(owner, usual := next(iter(_sharing.values()), sys.getswitchinterval()))
+            sys.setswitchinterval(min(usual, _SHORT_TURN))
+        elif (before := _sharing.pop(owner, None)) is not None and not _sharing:
+            sys.setswitchinterval(before)
 
 
 def report_failure(task: asyncio.Task[Any]) -> None:

@@ -155,12 +155,11 @@ class Probation:
             if (known := await self._records.recall(mark.id)) is not None:
                 last_id, last, number = mark.id, json.loads(known.result or "{}"), number + 1
                 open_marks = open_marks + 1 if "life" in last else 0
-            elif last.get("refused") == attempt:
-                raise _refusal(call, last["reason"])
+            elif last.get("refused") == attempt and not await self._is_answered(call):
+                _log.error("%s: %s", call, (refusal := _refusal(call, last["reason"])).reason)
+                raise refusal
             elif open_marks and (reason := await self._objection(call, last, last_id, open_marks)):
-                if await self._take(mark, {"refused": attempt, "reason": reason}):
-                    _log.error("%s: %s", call, _refusal(call, reason).reason)
-                    raise _refusal(call, reason)
+                await self._take(mark, {"refused": attempt, "reason": reason})  # a late answer may still precede it
             else:
                 self._write()  # so that the next life knows this one
                 if await self._take(mark, {"node": str(self._node_id), "life": self._life}):
@@ -182,10 +181,14 @@ class Probation:
             raise
         return True
 
+    async def _is_answered(self, call: ActorCall) -> bool:
+        """Return whether an attempt has taken effect after all, so that the call only fetches its answer."""
+        return call.transaction is None and await self._records.answer(call.reference, call.id) is not None
+
     async def _objection(self, call: ActorCall, last: dict[str, str], mark: str, open_marks: int) -> str:
         """Return why the call must not run after an attempt that has left its mark open; empty: it may."""
-        if call.transaction is None and await self._records.answer(call.reference, call.id) is not None:
-            return ""  # it has taken effect, and gets that answer
+        if await self._is_answered(call):
+            return ""
         node, loop = NodeId.parse(last["node"]), asyncio.get_running_loop()
         end = loop.time() + min(_PATIENCE, (call.deadline - loop.time()) * 0.8)
         is_guilty = self.verdict(last["life"], mark)

@@ -6,6 +6,7 @@ actor may need a thread itself. The threads are daemons: nothing can cancel one,
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator
@@ -16,7 +17,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
-from orbit_lite.background import start_thread
+from orbit_lite.background import share_gil, start_thread
 from orbit_lite.errors import CommitRefused, Executed
 from orbit_lite.telemetry import Sample
 
@@ -168,13 +169,14 @@ class Threads:
             _busy[self] = next(iter(self._working)).loop
         else:
             _busy.pop(self, None)
+        share_gil(self, is_needed=bool(self._working))
 
     def _start(self, job: Job) -> None:
         if self._idle:
             self._idle -= 1
         else:
             try:
-                start_thread(self._serve, "orbit-lite blocking")
+                _thread.start_new_thread(self._add_thread, ())
             except RuntimeError as error:  # the system allows no more threads
                 job.fail(error)
                 job.done.set_result(None)
@@ -182,6 +184,13 @@ class Threads:
         self._started[job] = None
         self._working.add(job)
         self._inbox.put(job)
+
+    def _add_thread(self) -> None:
+        """Start a thread and wait until it runs, which takes the event loop too long if others compute."""
+        try:
+            start_thread(self._serve, "orbit-lite blocking")
+        except RuntimeError:
+            self._serve()
 
     def _serve(self) -> None:
         with suppress(RuntimeError):  # the loop is closed
@@ -212,6 +221,7 @@ class Threads:
         self._is_closed = True
         self._shrink()
         _busy.pop(self, None)
+        share_gil(self, is_needed=False)
         for job in self._started:
             _log.error("the thread of %s does not end", job.call)
 

@@ -26,10 +26,11 @@ from typing import Final
 import orbit_lite
 from orbit_lite.actors import ActorSystem
 from orbit_lite.actors._culprit import Culprit, culprit_of
-from orbit_lite.background import start_thread
+from orbit_lite.background import share_gil, start_thread
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference
 from orbit_lite.node.parts import Part
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, PooledChannel
 from orbit_lite.services.admin.diagnosis import Stall
 
@@ -61,24 +62,24 @@ class _Report:
 
 
 class Watchdog:
-    """Watches the event loop of these actors. limit: seconds after which the reports of a stall end.
+    """Watches the event loop of these actors.
 
     These run on other threads while the loop is blocked. note: takes each state of a stall. recipients: returns who
-    else must know. make_pool: connects to them. on_limit: is called when the limit has passed.
+    else must know. make_pool: connects to them. on_limit: is called once `stall_timeout` has passed.
     """
 
     def __init__(
         self,
         actors: ActorSystem,
+        config: NodeConfig,
         *,
-        limit: float,
         note: Callable[[Stall], None] = lambda _: None,
         recipients: Callable[[], Sequence[Recipient]],
         make_pool: Callable[[], ConnectionPool],
         on_limit: Callable[[], None] = lambda: None,
     ) -> None:
         self._actors = actors
-        self._limit = limit
+        self._config = config
         self._note = note
         self._recipients = recipients
         self._make_pool = make_pool
@@ -94,6 +95,8 @@ class Watchdog:
         return Part("watchdog", start=self._start, close=self._close)
 
     def _start(self) -> None:
+        if self._config.shard_carrier == "interpreter" and self._config.shards != 1:
+            return  # Python reads the stacks of all interpreters at once, without holding their GILs
         self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
         self._cpu_time: Callable[[], float] = float  # always 0
         with suppress(AttributeError, OSError):  # not every system tells one thread the CPU time of another
@@ -124,6 +127,7 @@ class Watchdog:
                 if report is not None:
                     report.is_over.set()
                     report = None
+                    share_gil(self, is_needed=False)
             before = culprit
             if culprit is None:
                 seconds = 0.0
@@ -133,6 +137,7 @@ class Watchdog:
             is_sure = looks >= (_LOOKS_AT_OTHER if culprit.call is None else _LOOKS_AT_ACTOR) or slept >= _HELD
             if report is None and is_sure:
                 report = _Report(self._describe(culprit, seconds), self._stuck_actors(culprit))
+                share_gil(self, is_needed=True)  # else the report may come after the lease has ended
                 with suppress(RuntimeError):  # the system allows no more threads, or the process ends
                     start_thread(partial(self._keep_noting, report), "orbit-lite stall")
                     start_thread(partial(self._keep_sending, report), "orbit-lite stall")
@@ -140,11 +145,12 @@ class Watchdog:
                 report.stall, report.actors = replace(report.stall, seconds=seconds), self._stuck_actors(culprit)
                 if culprit.call is not None and self._actors._probation is not None:
                     self._actors._probation.blame(culprit.call)
-                if seconds >= self._limit:
+                if seconds >= self._config.stall_timeout:
                     self._on_limit()
                     report.actors = ()
         if report is not None:
             report.is_over.set()
+            share_gil(self, is_needed=False)
 
     def _sleep(self) -> float | None:
         """Wait for the next look. Return the seconds in which the loop could have run; None: there is no next look."""

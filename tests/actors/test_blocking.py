@@ -1,6 +1,7 @@
 """A `@blocking` method runs on a thread, with the rules of any method."""
 
 import asyncio
+import sys
 import threading
 import time
 from dataclasses import dataclass, field
@@ -100,6 +101,16 @@ async def test_it_runs_on_a_thread_and_saves_its_state_and_recorded_calls(stage)
     assert await alice.read("recorded") == 1
     await asyncio.sleep(90)
     assert await alice.balance() == Balance(5, ["planned"])
+
+
+@virtual_time
+async def test_threads_switch_more_often_only_while_one_works(orbit_node):
+    def interval(_):
+        return sys.getswitchinterval()
+
+    usual = sys.getswitchinterval()
+    assert await hosting(orbit_node, interval).actor(Account, "alice").run("interval") < usual
+    assert sys.getswitchinterval() == pytest.approx(usual, abs=2e-6)
 
 
 @pytest.mark.parametrize("error", [ValueError, StopIteration, SystemExit, asyncio.CancelledError])

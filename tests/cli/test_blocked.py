@@ -18,7 +18,7 @@ ACTORS = """
 import asyncio, os, time
 from dataclasses import dataclass
 from pathlib import Path
-from orbit_lite import ActorContext, actor
+from orbit_lite import ActorContext, actor, blocking
 
 HERE = Path(__file__).parent
 
@@ -37,6 +37,11 @@ class Job:
 
     async def home(self):
         return [self.context.node_id.key, self.context.shard]
+
+    @blocking
+    def pass_on(self, key):
+        self.state.value += 1
+        return asyncio.run(self.context.actor(Job, key).home())
 
     async def value(self):
         return self.state.value
@@ -204,6 +209,7 @@ async def test_a_call_that_merely_meets_two_kills_goes_on(cluster):
 async def test_a_blocked_shard_is_named_while_it_is_blocked_and_a_pause_is_no_stall(cluster):
     async with await cluster.form(1, "--shards", 2, settings="stall_timeout = 1\nexit_on_stall = false") as client:
         shards = {(await call(client, key, "home"))[1]: key for key in range(16)}
+        assert await call(client, shards[1], "pass_on", shards[0]) == ["n0", 0]
         process = cluster.processes["n0"]
         process.send_signal(signal.SIGSTOP)
         await asyncio.sleep(1.5)

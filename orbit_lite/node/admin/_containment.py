@@ -48,7 +48,7 @@ class Containment:
         self._shards = shards
         self.part = Watchdog(
             hosting.actors,
-            limit=config.stall_timeout,
+            config,
             note=stalls.note,
             recipients=self._recipients,
             make_pool=lambda: make_pool(config, protection),
@@ -72,10 +72,10 @@ class Containment:
             self.exit()
 
     def note(self, stall: Stall) -> None:
-        """Take the report of a shard or of another member. A shard that is no process ends only with its node."""
+        """Take the report of a shard or of another member. A shard on a thread ends only with its node."""
         self._stalls.note(stall)
         is_ours = split_shard(NodeId.parse(stall.node_id))[0] == self._hosting.actors.node_id
-        if is_ours and self._config.shard_carrier != "process" and stall.seconds >= self._config.stall_timeout:
+        if is_ours and self._config.shard_carrier == "thread" and stall.seconds >= self._config.stall_timeout:
             self._give_up()
 
     async def judge(self, life: str, mark: str) -> bool | None:

@@ -118,7 +118,7 @@ class Shard:
         actors.transactions.locks.on_first_lock = self._records.watch
         watchdog = Watchdog(  # shard 0 logs its reports: the link to it needs this loop
             actors,
-            limit=config.stall_timeout,
+            config,
             recipients=lambda: [(plan.sockets[0], lambda channel, stall, _: send_stall(channel, stall))],
             make_pool=lambda: make_pool(config, protection),
         )

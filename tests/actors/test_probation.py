@@ -1,0 +1,120 @@
+"""What an attempt does that finds the open mark of a lost one. tests/cli/test_blocked.py has real crashes."""
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+from orbit_lite import InvocationFailed, actor
+from orbit_lite.actors._probation import GIVEN_UP, Probation
+from orbit_lite.errors import ConnectionLost
+from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId
+from orbit_lite.testing import MemoryNode, virtual_time
+
+
+@dataclass
+class Count:
+    value: int = 0
+
+
+@actor("Job")
+class Job:
+    state: Count
+
+    def __init__(self, step):
+        self._step = step
+
+    async def work(self) -> int:
+        await self._step()
+        self.state.value += 1
+        return self.state.value
+
+
+class Lives:
+    """One node whose process ends while it runs a call. The next life finds the file as it was at that moment."""
+
+    def __init__(self, node: MemoryNode, folder):
+        self.node, self.runs, self.is_reachable = node, 0, True
+        self._file, self._ending, self._left = folder / "attempts", "", b""
+        node.register(Job, step=self._step)
+        self._begin(self._file)
+
+    def _begin(self, file):
+        self._probation = Probation(NodeId("other"), self.node.records, self._ask, file)
+        self._probation.load()
+        self.node.system._probation = self._probation
+
+    async def _ask(self, _, life, mark):
+        if not self.is_reachable:
+            raise ConnectionLost("it is down")
+        other = Probation(NodeId("other"), self.node.records, self._ask, self._file)
+        other.load()
+        return other.verdict(life, mark)
+
+    async def _step(self):
+        self.runs += 1
+        if self._ending == "crash":
+            self._left = self._file.read_bytes()
+        if self._ending:
+            await asyncio.sleep(5)
+
+    def attempt(self, attempt=Attempt.IF_DURABLE):
+        request = InvocationRequest(AddressableReference.of("Job", "a"), "work", "[]", call_id="c", attempt=attempt)
+        return self.node.system.handle(request, source=None)
+
+    async def lose(self, ending, *, elsewhere=False):
+        """Run an attempt in which the process ends. elsewhere: the next attempt comes to another node."""
+        self._ending, self._left = ending, b""
+        task = asyncio.ensure_future(self.attempt())
+        await asyncio.sleep(1)
+        left = self._left or self._file.read_bytes()
+        self._probation.end = lambda _: None  # a dead process leaves no mark
+        task.cancel()
+        await asyncio.wait([task])
+        self._file.write_bytes(left)
+        self._ending = ""
+        self._begin(None if elsewhere else self._file)
+
+
+@pytest.mark.parametrize("elsewhere", [False, True])
+@virtual_time
+async def test_a_call_whose_code_ran_when_its_node_ended_is_refused_for_good(orbit_node, tmp_path, elsewhere):
+    lives = Lives(orbit_node, tmp_path)
+    await lives.lose("crash", elsewhere=elsewhere)
+    for _ in range(2):
+        with pytest.raises(InvocationFailed, match=f"has blocked or ended node .*{GIVEN_UP}"):
+            await lives.attempt()
+    assert lives.runs == 1
+
+
+@virtual_time
+async def test_a_call_that_only_waited_goes_on_once_its_node_can_say_so(orbit_node, tmp_path):
+    lives = Lives(orbit_node, tmp_path)
+    await lives.lose("kill", elsewhere=True)
+    lives.is_reachable = False
+    third = asyncio.ensure_future(lives.attempt())
+    await asyncio.sleep(10)
+    assert lives.runs == 1
+    lives.is_reachable = True
+    assert await third == "1"
+
+
+@virtual_time
+async def test_a_call_is_refused_if_nobody_can_tell_unless_it_has_taken_effect(orbit_node, tmp_path):
+    lives = Lives(orbit_node, tmp_path)
+    await lives.lose("kill", elsewhere=True)
+    lives.is_reachable = False
+    with pytest.raises(InvocationFailed, match="cannot tell"):
+        await lives.attempt()
+    assert await lives.attempt(Attempt.FIRST) == "1"  # the first attempt was only slow
+    assert (await lives.attempt(), lives.runs) == ("1", 2)
+
+
+@virtual_time
+async def test_even_a_call_that_seems_innocent_does_not_meet_ends_forever(orbit_node, tmp_path):
+    lives = Lives(orbit_node, tmp_path)
+    for _ in range(3):
+        await lives.lose("kill")
+    with pytest.raises(InvocationFailed, match="4 attempts were lost"):
+        await lives.attempt()
+    assert lives.runs == 3
