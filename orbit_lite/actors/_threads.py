@@ -188,7 +188,7 @@ class Threads:
     def _add_thread(self) -> None:
         """Start a thread and wait until it runs, which takes the event loop too long if others compute."""
         try:
-            start_thread(self._serve, "orbit-lite blocking")
+            start_thread(self._serve, "blocking method")
         except RuntimeError:
             self._serve()
 

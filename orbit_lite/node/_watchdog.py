@@ -102,7 +102,7 @@ class Watchdog:
         with suppress(AttributeError, OSError):  # not every system tells one thread the CPU time of another
             self._cpu_time = partial(time.clock_gettime, time.pthread_getcpuclockid(self._thread))
         self._timer = self._loop.call_later(0, self._beat, context=Context())
-        start_thread(self._watch, "orbit-lite watchdog")
+        start_thread(self._watch, "watchdog")
 
     def _beat(self) -> None:
         self._beaten, self._base = time.monotonic(), sys._getframe(1).f_code
@@ -139,18 +139,22 @@ class Watchdog:
                 report = _Report(self._describe(culprit, seconds), self._stuck_actors(culprit))
                 share_gil(self, is_needed=True)  # else the report may come after the lease has ended
                 with suppress(RuntimeError):  # the system allows no more threads, or the process ends
-                    start_thread(partial(self._keep_noting, report), "orbit-lite stall")
-                    start_thread(partial(self._keep_sending, report), "orbit-lite stall")
+                    start_thread(partial(self._keep_noting, report), "stall report")
+                    start_thread(partial(self._keep_sending, report), "stall report")
             if report is not None:
-                report.stall, report.actors = replace(report.stall, seconds=seconds), self._stuck_actors(culprit)
-                if culprit.call is not None and self._actors._probation is not None:
-                    self._actors._probation.blame(culprit.call)
-                if seconds >= self._config.stall_timeout:
-                    self._on_limit()
-                    report.actors = ()
+                self._renew(report, culprit, seconds)
         if report is not None:
             report.is_over.set()
             share_gil(self, is_needed=False)
+
+    def _renew(self, report: _Report, culprit: Culprit, seconds: float) -> None:
+        is_too_long = seconds >= self._config.stall_timeout
+        report.stall = replace(report.stall, seconds=seconds)
+        report.actors = () if is_too_long else self._stuck_actors(culprit)
+        if culprit.call is not None and self._actors._probation is not None:
+            self._actors._probation.blame(culprit.call)
+        if is_too_long:
+            self._on_limit()
 
     def _sleep(self) -> float | None:
         """Wait for the next look. Return the seconds in which the loop could have run; None: there is no next look."""

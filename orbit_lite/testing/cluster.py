@@ -57,7 +57,7 @@ class MemoryCluster(ActorAccess):
         self._network: Network[Member] = Network(self._world, self._members)
         self._log = Log(self._network, self._names, lambda *_: None)
         self._lives = itertools.count(1)
-        self._processes: list[Process] = []
+        self._started: list[Member] = []
         self._client = _Client(self._network, self._names, self._ensure_started)
         self._has_played = self._is_playing = False
         for cls in actors:
@@ -90,8 +90,11 @@ class MemoryCluster(ActorAccess):
                 return self._watch(self._client.begin(work))
             finally:
                 self._is_playing = False
-                for process in (*self._processes, self._client.process):
-                    process.clean_up()
+                for member in self._started:
+                    member.process.clean_up()
+                    if hasattr(member, "system"):  # it has started
+                        member.system._threads.close()
+                self._client.process.clean_up()
 
     def _watch(self, task: asyncio.Task[_Result]) -> _Result:
         while not task.done():
@@ -103,7 +106,7 @@ class MemoryCluster(ActorAccess):
 
     def _wait_for_threads(self) -> None:
         """Let the next jump take real time while `@blocking` methods work, as in `VirtualTimeLoop`."""
-        busy = [process for process in self._processes if process.runs and has_working_threads(process.loop)]
+        busy = [one.process for one in self._started if one.process.runs and has_working_threads(one.process.loop)]
         while busy and self._waited < self._world.until_next:
             for process in busy:
                 if process.loop._ready:  # type: ignore[attr-defined]  # private to asyncio
@@ -135,7 +138,7 @@ class MemoryCluster(ActorAccess):
             resources={},
             placement={},
         )
-        self._processes.append(member.process)
+        self._started.append(member)
 
     def kill(self, name: str) -> None:
         """Kill a node, as `kill -9` does. Its log stays on its disk."""

@@ -415,6 +415,14 @@ async def test_hooks_and_actors_without_a_state_may_block(orbit_node):
         await orbit_node.actor("Plain").invoke("unmarked")
 
 
+def test_the_threads_end_with_their_nodes(stage):
+    before = set(threading.enumerate())
+    stage.play(hosting(stage).actor(Account, "alice").credit(1))
+    for thread in set(threading.enumerate()) - before:
+        thread.join(PATIENCE)
+        assert not thread.is_alive()
+
+
 async def test_an_instance_that_no_node_hosts_can_be_tested_directly():
     account = Account({})
     account.state = Balance()

@@ -170,6 +170,16 @@ async def test_a_node_that_stays_blocked_exits_and_the_call_gets_no_third_one(cl
     assert (len(cluster.runs("block")), cluster.exits) == (2, [1, 1])
 
 
+async def test_the_actor_of_a_node_that_may_not_exit_moves_when_the_report_ends(cluster):
+    async with await cluster.form(3, settings="stall_timeout = 4\nexit_on_stall = false") as client:
+        home, _ = await call(client, 0, "home")
+        blocked = asyncio.ensure_future(client.actor("Job", 0).invoke("block", timeout=1))
+        await cluster.until(lambda: cluster.runs("block"))
+        await asyncio.gather(blocked, return_exceptions=True)
+        assert (await call(client, 0, "home"))[0] != home
+        assert cluster.processes[home].poll() is None
+
+
 @pytest.mark.parametrize("is_transaction", [False, True])
 async def test_a_call_crashes_two_nodes_at_most(cluster, is_transaction):
     async with await cluster.form(3) as client:
