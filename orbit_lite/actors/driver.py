@@ -94,7 +94,7 @@ _Result = TypeVar("_Result")
 
 #: Retries when the actor's node is shutting down or gone. By default they take a few seconds, in which a
 #: restarting node hands off its actors. Calls that may have run, and calls to durable actors, are retried until their
-#: deadline: the cluster finds a new home when a dead node's lease expires.
+#: deadline: the cluster finds a new home when a dead node's lease expires. So are calls that a failed store refuses.
 _RETRIES = 6
 #: Before the only retry of a call in a transaction.
 _PAUSE = Backoff(0.05, low=0.5, high=1.0)
@@ -499,7 +499,7 @@ class ActorSystem:
         pause = self._backoff.after(failures + 1, random.random())
         keeps_state = self._keeps_state(call)
         if doubt is None:
-            is_over = failures >= _RETRIES and not keeps_state
+            is_over = failures >= _RETRIES and not keeps_state and not isinstance(error, StorageError)
         else:
             is_over = call.attempt is Attempt.IF_DURABLE and keeps_state is False
         is_useless = is_over or isinstance(error, OverloadedError | DeadlockError)

@@ -97,15 +97,19 @@ class RecordsMachine:
                     self._write_soon()
         except (Damaged, sqlite3.Error, OSError) as error:
             self._fail(error)
+        self._tell_ends(index, entry, reply)
+        if self.on_recorded is not None and (entry.updates or self.state.head.last_number != last_number):
+            self.on_recorded()
+        return reply
+
+    def _tell_ends(self, index: int, entry: lite.RecordsEntry, reply: bytes) -> None:
+        """Tell the listeners which of their transactions an entry has ended."""
         for listener, wanted in self._listeners:
             commits = [(at, commit) for at, commit in enumerate(entry.commits) if commit.transaction in wanted]
             aborts = [(at, transaction) for at, transaction in enumerate(entry.aborts) if transaction in wanted]
             if commits or aborts:
                 for end in _ends(index, commits, aborts, lite.RecordsReply.FromString(reply)):
                     listener(end)
-        if self.on_recorded is not None and (entry.updates or self.state.head.last_number != last_number):
-            self.on_recorded()
-        return reply
 
     def ask(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """Run a query function on the state. Raises as `apply` does."""

@@ -178,7 +178,9 @@ class Locks:
                 is_wanted = any(cell.mailbox.is_wanted for cell in holding.cells)
                 if is_wanted:
                     holding.patience = age + min(age, _SHORT)
-                is_urgent = holding.lost is not None or any(cell.mailbox.depth for cell in holding.cells)
+                is_urgent = holding.lost is not None or any(
+                    cell.mailbox.depth or cell.mailbox.is_moving for cell in holding.cells
+                )
                 if is_wanted or age >= holding.asked + (_SHORT if is_urgent else _LONG):
                     holding.is_asked, holding.asked = True, age
                     self._spawn(self._follow_up(attempt, holding, is_wanted), f"ask for {attempt.id}")

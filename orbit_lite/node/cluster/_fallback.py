@@ -26,8 +26,9 @@ from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.parts import Part
 from orbit_lite.raft import StoreFailed
-from orbit_lite.records import HoldingJournal
+from orbit_lite.records import ACTORS, HoldingJournal
 from orbit_lite.services._fallback import HealthyMembers
+from orbit_proto.orbit import lite
 
 __all__ = ["Fallback", "FallbackJournal"]
 
@@ -168,6 +169,8 @@ class Fallback:
             if home != self._node.node_id:
                 self._urls[home] = url
                 return home
+            if self._directory.permit() is None:  # the others may give this node up now, and cut off what waits here
+                raise _moving()
             await asyncio.sleep(_PAUSE)
 
     async def _unless_failed(self, ask: Callable[[], Awaitable[NodeId | None]]) -> NodeId | None:
@@ -190,6 +193,7 @@ class _Log:
         #: An entry that the other member had applied.
         self.index = 0
         self._consensus = raft.consensus
+        self._records = raft.records
         self._fallback = fallback
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
@@ -200,6 +204,10 @@ class _Log:
                 if not self._fallback.check():
                     raise
         reply, self.index = await self._fallback.others.decide(machine, data, version)  # a duplicate has no effect
+        if machine == ACTORS and reply:  # actors here still wait for their transactions
+            self._records._tell_ends(
+                lite.RecordsReply.FromString(reply).epoch, lite.RecordsEntry.FromString(data), reply
+            )
         return reply
 
 
@@ -239,8 +247,12 @@ class FallbackJournal(HoldingJournal):
 
     def _refuse_if_failed(self) -> None:
         if self._fallback.check():
-            problem = "this node cannot keep the log any more, so its actors move to other nodes"
-            raise StoreFailed(problem, executed=Executed.NO, retryable=True)
+            raise _moving()
+
+
+def _moving() -> StoreFailed:
+    problem = "this node cannot keep the log any more, so its actors move to other nodes"
+    return StoreFailed(problem, executed=Executed.NO, retryable=True)
 
 
 def _has_room(folder: Path) -> bool:

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite import OrbitClient, OrbitNode, actor
+from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
 from orbit_lite.errors import OrbitError
 from orbit_lite.node.cluster import _fallback
 from orbit_lite.raft import RaftConfig, StoreFailed
@@ -32,10 +32,18 @@ class Balance:
 @actor("Purse")
 class Purse:
     state: Balance
+    context: ActorContext
 
     async def add(self) -> None:
         self.state.cents += 1
         self.state.filler = os.urandom(4000).hex()
+
+    async def add_with(self, other: str) -> None:
+        async def both() -> None:
+            await self.context.actor(Purse, other).add()
+            self.state.cents += 1
+
+        await self.context.transact(both)
 
     async def cents(self) -> int:
         return self.state.cents
@@ -97,8 +105,9 @@ class Callers:
         self.added = Counter[str]()
         self.is_over = False
         self._rounds = Counter[str]()
+        kinds = self._call, self._transact, self._transact_with_id, self._transact_within, self._stream, self._work
         for number, caller in enumerate(callers):
-            for kind in (self._call, self._transact, self._transact_with_id, self._stream, self._work):
+            for kind in kinds:
                 name = f"{number}{kind.__name__}"
                 self._rounds[name] = 0
                 group.create_task(self._repeat(kind, caller, name))
@@ -129,6 +138,10 @@ class Callers:
     async def _transact_with_id(self, caller: Any, key: str) -> None:
         await self._transact(caller, key, f"{key}/{self.added[key]}")
 
+    async def _transact_within(self, caller: Any, key: str) -> None:
+        await caller.actor(Purse, key).add_with(f"{key}'s")
+        self.added.update([key, f"{key}'s"])
+
     async def _stream(self, caller: Any, key: str) -> None:
         assert [cents async for cents in caller.actor(Purse, key).once()] == [0]
 
@@ -136,7 +149,7 @@ class Callers:
         await caller.actor(Clerk, key).work()
 
 
-@pytest.mark.parametrize("fault", ["follower", "leader", "records", "snapshot", "shards"])
+@pytest.mark.parametrize("fault", ["follower", "leader", "records", "snapshot", "shards", "removed"])
 async def test_no_call_fails_or_runs_twice_when_a_node_leaves_consensus(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
