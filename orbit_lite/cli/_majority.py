@@ -27,7 +27,8 @@ async def keep_majority(endpoint: str, timeout: float, *, removed: NodeId | None
         try:
             report = await RaftAdminClient(channel).status(timeout=timeout)
         except OrbitError as error:
-            if error.code is Status.UNIMPLEMENTED:  # the node takes no part in consensus
+            # The node takes no part in consensus, or will refuse the change itself, which needs the same role.
+            if error.code in (Status.UNIMPLEMENTED, Status.PERMISSION_DENIED):
                 return
             raise
     leaving = removed or report.node_id
@@ -63,7 +64,7 @@ async def _state(node_id: NodeId, url: str) -> str | None:
     try:
         async with connected(url, _PATIENCE) as channel:
             report = await RaftAdminClient(channel).status()
-            status = (await AdminClient(channel).identify()).node.status
+            status = (await AdminClient(channel).status()).node.status
     except OrbitError:
         return None
     if report.node_id != node_id:

@@ -9,7 +9,14 @@ from typing import TypeVar
 from orbit_lite.converters.participation import MAX_ID, OutcomeConverter
 from orbit_lite.converters.presence import fields, flag, octets, text, uint64
 from orbit_lite.converters.records import actor_from_text, actor_to_text
-from orbit_lite.errors import AddressableNotFound, Executed, OrbitError, OverloadedError, TransactionAborted
+from orbit_lite.errors import (
+    AddressableNotFound,
+    ConnectError,
+    Executed,
+    OrbitError,
+    OverloadedError,
+    TransactionAborted,
+)
 from orbit_lite.model import AddressableReference, Directory, LiteKind, NodeId, Outcome, Records
 from orbit_lite.raft import MachineMissing, RaftConsensus, StoreFailed
 from orbit_lite.rpc import ConnectionPool, current_call
@@ -103,9 +110,9 @@ class HealthyMembers:
                 raise
             except OrbitError as error:
                 self._turn = turn + 1
-                if not error.retryable:  # an earlier release, or its store has failed, too
+                if not error.retryable or isinstance(error, ConnectError):  # it is old, has failed, or is away
                     refused.add(url)
                 if len(refused) == len(urls) or loop.time() >= deadline:
                     problem = f"this node cannot keep the log, and no other member answers for it: {error}"
-                    raise StoreFailed(problem, executed=executed, retryable=True) from error
+                    raise StoreFailed(problem, executed=executed, retryable=executed is Executed.NO) from error
             await asyncio.sleep(_PAUSE)

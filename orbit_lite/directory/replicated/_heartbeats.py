@@ -45,6 +45,8 @@ class Heartbeats:
         ask: Ask,
         ask_witness: AskWitness,
     ) -> None:
+        #: Whether another member proposes for this node, which then needs no messages of the leader.
+        self.has_stand_in = False
         self._log = log
         self._machine = machine
         self._registration = registration
@@ -158,7 +160,7 @@ class Heartbeats:
 
     def _unheard_leader(self) -> NodeId | None:
         """Return a leader that answers, but whose own messages do not arrive. Actors could save nothing here then."""
-        if self._log.get_leader() is not None:
+        if self._log.get_leader() is not None or self.has_stand_in:
             self._missed = None
         if self._missed is None:
             return None

@@ -161,7 +161,6 @@ class ReplicatedDirectory:
             raise ConfigurationError(f"grace={grace}: must be less than the lease of {shortest:g} seconds")
         self.machine = machine
         self._log = log
-        #: Proposes in place of the log, for a node that has left consensus and must still say that it has stopped.
         self._stand_in: Callable[..., Coroutine[Any, Any, bytes]] | None = None
         self._registration = Registration(
             self._ask,
@@ -247,6 +246,12 @@ class ReplicatedDirectory:
             if had_lease:
                 reason = str(error) or f"the cluster did not confirm it within {timeout:g} s"
                 _log.warning("%s could not be deregistered; its lease runs out by itself: %s", info.id, reason)
+
+    def _use_stand_in(self, propose: Callable[..., Coroutine[Any, Any, bytes]] | None) -> None:
+        """Propose by this function instead of the log: a node that has left consensus keeps its lease to `leave`."""
+        self._stand_in = propose
+        if self._heartbeats is not None:
+            self._heartbeats.has_stand_in = propose is not None
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
         task = asyncio.create_task(work, name=name)

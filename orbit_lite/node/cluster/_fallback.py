@@ -20,7 +20,7 @@ from typing import Any
 
 from orbit_lite.background import Tasks
 from orbit_lite.directory import ReplicatedDirectory
-from orbit_lite.errors import ClusterError, Executed, OrbitError
+from orbit_lite.errors import ClusterError, Executed, OrbitError, StateUnknown
 from orbit_lite.model import AddressableReference, Directory, Life, NodeId, Outcome, RecordedCall
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.cluster.ports import LocalNode
@@ -40,7 +40,7 @@ _LAST_CALLS = 3.0
 _LEAVING = 10.0
 #: Seconds between two checks whether actors have ended here, or have got another home.
 _PAUSE = 0.1
-#: Seconds before the first look for room, which limits how often a node restarts, and between two looks.
+#: Seconds before the first look for room, which limits how often a node restarts, and between two looks at anything.
 _FIRST_LOOK, _LOOK = 5.0, 1.0
 #: Bytes that count as room: the records are written in pieces of this size.
 _ROOM = 4 << 20
@@ -57,6 +57,8 @@ class Fallback:
     ) -> None:
         #: Whether the other members answer for this node.
         self.is_on = False
+        #: Limits of the proposals that wait for this node's log. A removed node would never apply them.
+        self.waiting: set[asyncio.Timeout] = set()
         self.others = HealthyMembers(node.pool, self._addresses)
         # The directory's own methods, which saves a call on the hot path.
         self.permit, self.members, self.next_change = directory.permit, directory.members, directory.next_change
@@ -73,7 +75,14 @@ class Fallback:
 
     def part(self, *services: Any) -> Part:
         """Return the part of the node that ends before its directory does."""
-        return Part("fallback", services=services, close=self._close)
+        return Part("fallback", services=services, start=self._start, close=self._close)
+
+    def _start(self) -> None:
+        self._tasks.spawn(self._await_removal(), "notice a removal")
+
+    async def _await_removal(self) -> None:
+        while not self.check():  # noqa: ASYNC110  # consensus reports no commit of a configuration
+            await asyncio.sleep(_LOOK)
 
     async def _close(self) -> None:
         self._is_closed = True
@@ -88,6 +97,8 @@ class Fallback:
         """Return whether the other members answer for this node. The first time they do, begin to end its actors."""
         if not self.is_on and not self._is_closed and self._is_out() and self._addresses():
             self.is_on = True
+            for limit in self.waiting:
+                limit.reschedule(0)
             self._tasks.spawn(self._end_actors(), "end the actors of a node outside consensus")
         return self.is_on
 
@@ -110,6 +121,9 @@ class Fallback:
 
     async def _end_actors(self) -> None:
         actors = self._node.actors
+        replicated = self._directory if isinstance(self._directory, ReplicatedDirectory) else None
+        if replicated is not None:
+            replicated._use_stand_in(_Log(self._raft, self).propose)
         with suppress(builtins.TimeoutError):
             async with asyncio.timeout(_LAST_CALLS):
                 while active := await self._active():
@@ -117,10 +131,10 @@ class Fallback:
                     await asyncio.sleep(_PAUSE)
         self._has_left, self.permit = True, lambda: None
         await actors.give_way()
-        # An actor that does not end must stay unplaced until the lease is over.
-        if isinstance(self._directory, ReplicatedDirectory) and not await self._active():
-            self._directory._stand_in = _Log(self._raft, self).propose
-            await self._directory.leave(_LEAVING)
+        if replicated is not None:
+            if not await self._active():  # an actor that does not end must stay unplaced until the lease is over
+                await replicated.leave(_LEAVING)
+            replicated._use_stand_in(None)
         await self._leave()
         _log.warning("node %s hosts no actors until it restarts, and forwards all calls", self._node.node_id)
 
@@ -199,15 +213,19 @@ class _Log:
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
         if not self._fallback.is_on:
             try:
-                return await self._consensus.propose(machine, data, version=version, timeout=timeout)
-            except OrbitError:
+                async with asyncio.timeout(None) as limit:
+                    self._fallback.waiting.add(limit)
+                    try:
+                        return await self._consensus.propose(machine, data, version=version, timeout=timeout)
+                    finally:
+                        self._fallback.waiting.remove(limit)
+            except (OrbitError, builtins.TimeoutError):
                 if not self._fallback.check():
                     raise
         reply, self.index = await self._fallback.others.decide(machine, data, version)  # a duplicate has no effect
         if machine == ACTORS and reply:  # actors here still wait for their transactions
-            self._records._tell_ends(
-                lite.RecordsReply.FromString(reply).epoch, lite.RecordsEntry.FromString(data), reply
-            )
+            index = lite.RecordsReply.FromString(reply).epoch
+            self._records._tell_ends(index, lite.RecordsEntry.FromString(data), reply)
         return reply
 
 
@@ -244,6 +262,13 @@ class FallbackJournal(HoldingJournal):
     async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
         self._refuse_if_failed()
         return await super().recorded(actor)
+
+    async def _decide(self, data: bytes) -> lite.RecordsReply:
+        try:
+            return await super()._decide(data)
+        except StateUnknown as error:
+            error.retryable |= self._fallback.is_on  # another node can tell
+            raise
 
     def _refuse_if_failed(self) -> None:
         if self._fallback.check():

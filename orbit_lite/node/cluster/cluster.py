@@ -45,7 +45,7 @@ class Cluster:
         try:
             self.membership = _membership(node, raft, lambda: self.storage.identity)
             self.directory = self.membership.directory
-            leave = Parts(*self.membership.foundation).close
+            leave = Parts(*(part for part in self.membership.foundation if part.name == "directory")).close
             fallback = self._fallback = None if raft is None else Fallback(node, raft, self.directory, leave)
             #: The directory for the node's actors and calls.
             self.homes: Directory = fallback or self.directory

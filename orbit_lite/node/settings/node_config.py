@@ -219,7 +219,7 @@ class NodeConfig(Config):
     its supervisor restarts it. A node in a program of your own never exits."""
 
     drain_timeout: float = seconds(30.0, 0.0, 86_400.0, key="drain.timeout")
-    """Time that a stopping node gets to finish in-flight work."""
+    """Time that a stopping node gets to finish in-flight work. Streams get 2 s, a node outside consensus 3 s."""
 
     allow_remote_drain: bool = flag(False, key="drain.allow_remote", variable="ORBIT_DRAIN_ALLOW_REMOTE")
     """Let other machines ask this node to drain and stop."""

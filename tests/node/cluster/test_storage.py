@@ -31,7 +31,7 @@ class Group:
 
     def member(self, name: str) -> Journal:
         node: Any = SimpleNamespace(node_id=name, incarnation=1, config=NodeConfig())
-        healthy: Any = SimpleNamespace(is_on=False, check=lambda: False)
+        healthy: Any = SimpleNamespace(is_on=False, waiting=set(), check=lambda: False)
         return RaftStorage(node, self.raft, healthy).records
 
 
