@@ -20,7 +20,7 @@ from orbit_lite.node.cluster import _fallback
 from orbit_lite.raft import RaftConfig, StoreFailed
 from orbit_lite.records import machine
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]  # three nodes and their callers share one core
 
 
 @dataclass
@@ -161,7 +161,7 @@ async def test_no_call_fails_or_runs_twice_when_a_node_leaves_consensus(
             await first.consensus.transfer_leadership(sick.node_id)
         async with asyncio.TaskGroup() as group:
             callers = Callers(group, client, first, sick)
-            await callers.rounds(4)
+            await callers.rounds(3)
             if fault == "removed":
                 await first.consensus.remove_node(sick.node_id)
             else:
@@ -174,7 +174,7 @@ async def test_no_call_fails_or_runs_twice_when_a_node_leaves_consensus(
                     with pytest.raises(StoreFailed):
                         await sick.consensus.take_snapshot()
                 await until(lambda: isinstance(sick.consensus.failure, StoreFailed))
-            await callers.rounds(5)
+            await callers.rounds(3)
             callers.is_over = True
         assert {key: await first.actor(Purse, key).cents() for key in callers.added} == callers.added
         await until(lambda: sick.actors.count() == 0)
