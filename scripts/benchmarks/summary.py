@@ -102,9 +102,16 @@ def renewed(page: str, run: Run, caption: str) -> str:
             return marked[0]
         others = [each.name for each in run.of_kind(OURS) if each.name != OURS]
         rows = "".join(f"| {' | '.join(row)} |\n" for row in _rows(figures, run.results, others))
-        return f"{marked[1]}\n{rows}\n{caption}\n\n{marked[3]}"
+        return f"{marked[1]}\n{rows}\n{_caption_of(figures, caption)}\n\n{marked[3]}"
 
     return _MARKED.sub(replace, page)
+
+
+def _caption_of(figures: Sequence[Figure], caption: str) -> str:
+    """Return the caption with only what the command needs to measure these figures."""
+    scenarios = " ".join(dict.fromkeys(figure.scenario for figure in figures))
+    shortened = re.sub(r" --(contender|markdown) [^ `]+", "", caption)
+    return re.sub(r"(?<=scripts/bench )[a-z ]+(?= --|`)", scenarios, shortened)
 
 
 def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) -> Iterator[list[str]]:
