@@ -232,6 +232,7 @@ class _Schedule:
 
         def disturb() -> None:
             if twist == "restart":
+                self._network.delay(product([RAFT], far, near), math.inf, luck.choice((0.0, FAILOVER / 2)))
                 for name in near:
                     cluster.start(name, is_old=cluster.nodes[name].is_old)
             elif twist == "voters change":
@@ -243,7 +244,7 @@ class _Schedule:
         elif twist == "slow replica":
             for name in near:
                 self._slow_down(cluster.nodes[name], "apply_time", luck.uniform(0.0, FAILOVER), seconds)
-        self._on_suspicion[node.name] = luck.uniform(0.0, 0.3), disturb
+        self._on_suspicion[node.name] = luck.uniform(0.0, 0.3 * FAILOVER), disturb
 
     def _delay_registration(self, node: Node, seconds: float, luck: Random) -> None:
         """Let the node's last registration arrive while the leader waits for testimony."""
