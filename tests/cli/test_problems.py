@@ -70,7 +70,7 @@ def test_a_hint_says_that_a_call_may_have_run_only_if_it_may(kind: type[OrbitErr
 
 
 def test_the_hint_for_a_full_disk_is_not_to_try_again() -> None:
-    assert "restart the node" in Problem.of(StoreFailed("no space left")).hint
+    assert "make room" in Problem.of(StoreFailed("no space left")).hint
 
 
 def test_a_mistyped_path_is_no_broken_disk() -> None:

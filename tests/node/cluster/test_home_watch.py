@@ -244,7 +244,7 @@ def test_a_node_without_a_majority_ends_its_actors_before_others_may_run_them() 
             await asyncio.sleep(GRACE)
             assert RECORD.put_away == [key]
             with pytest.raises(LeaseExpired, match="may not run") as refused:
-                await alone.call(key)
+                await alone.call(key, timeout=0.01)  # with more time it would wait for the actor's next home
             assert refused.value.executed is Executed.NO
             other = next(node for node in town.nodes.values() if node is not alone)
             assert home in other.directory.machine.nodes  # the others have not yet given it up
@@ -258,7 +258,7 @@ def test_a_node_without_a_majority_ends_its_actors_before_others_may_run_them() 
     run(scenario())
 
 
-def test_a_node_that_stood_still_begins_no_call_and_answers_none() -> None:
+def test_a_node_that_stood_still_answers_no_call_and_begins_none_in_its_old_life() -> None:
     """As after SIGSTOP and SIGCONT: all missed timers fire at once, and other nodes may already run the actors."""
 
     async def scenario() -> None:
@@ -273,11 +273,10 @@ def test_a_node_that_stood_still_begins_no_call_and_answers_none() -> None:
             loop = asyncio.get_running_loop()
             assert isinstance(loop, VirtualTimeLoop)
             loop.jump(2 * LEASE)
-            outcomes = await asyncio.gather(running, waiting, return_exceptions=True)
-            assert [type(outcome) for outcome in outcomes] == [LeaseExpired, LeaseExpired]
-            assert [outcome.executed for outcome in outcomes] == [Executed.MAYBE, Executed.NO]  # type: ignore[union-attr]
-            await asyncio.sleep(LEASE)
-            await node.call(key)
+            with pytest.raises(LeaseExpired) as cut:
+                await running
+            assert cut.value.executed is Executed.MAYBE
+            await waiting  # it had not begun, so it follows the actor
             assert RECORD.epochs[key] > epoch
 
     random.seed(5)
