@@ -154,7 +154,7 @@ class Registration:
                 raise self.failure
             self._move_end()  # the lease may be over before its timer has run
             wait = self.lease.vacant_from - asyncio.get_running_loop().time()
-            if wait > 0 and info.status is not NodeStatus.STOPPED:
+            if wait > 0:  # before a goodbye, too: it frees the actors at once
                 await asyncio.sleep(wait)
             if self.has_begun.is_set() and not self.has_lease and info.status is not NodeStatus.STOPPED:
                 await self._await_support()
