@@ -161,6 +161,12 @@ class Reader:
         command = next(command for command in self._running if f"--node-id {name}" in command)
         self._running.pop(command).stop(signal.SIGKILL)
 
+    def restart(self, name: str) -> None:
+        """Start a node again that a command has stopped."""
+        command = next(command for command in self._running if f"--node-id {name}" in command)
+        self._running.pop(command).stop(signal.SIGTERM)
+        self.run(name, command, None)
+
     # ------------------------------------------------------------ blocks
 
     def save(self, name: str, code: str) -> None:

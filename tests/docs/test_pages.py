@@ -21,6 +21,7 @@ with ^C below it. Comments say what happens between the blocks:
     <!-- etcd runs -->          at localhost:2379; without the program, the rest of the page is skipped
     <!-- PostgreSQL runs -->    at postgresql://orbit@db/shop
     <!-- node-3 is lost -->     its process is killed
+    <!-- node-3 is back -->     it starts again, after a command has stopped it
     <!-- the programs below are one coroutine -->       they share their names and an event loop, and may `await`
 
 `conftest.py` is the reader, and has stand-ins for a few programs, such as pip.
@@ -63,7 +64,7 @@ NEEDS = {
 _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _ONE_COROUTINE = "the programs below are one coroutine"
 _EVENT = re.compile(
-    rf"^<!-- (a cluster runs|PostgreSQL runs|etcd runs|\S+ is lost|{_ONE_COROUTINE}) -->$", re.MULTILINE
+    rf"^<!-- (a cluster runs|PostgreSQL runs|etcd runs|\S+ is (?:lost|back)|{_ONE_COROUTINE}) -->$", re.MULTILINE
 )
 
 
@@ -149,6 +150,8 @@ def happen(reader: Any, event: str, request: pytest.FixtureRequest) -> None:
         reader.begin_a_coroutine()
     elif event.endswith(" is lost"):
         reader.lose(event.removesuffix(" is lost"))
+    elif event.endswith(" is back"):
+        reader.restart(event.removesuffix(" is back"))
 
 
 def is_program(text: str) -> bool:
