@@ -176,7 +176,7 @@ class _Schedule:
                 cluster.start(node.name, is_old=node.is_old != (kind == "other release"))
             case "clean stop":
                 node.loop.post(node.leave)
-                world.after(seconds, self._revive, node)
+                node.loop.post(world.after, seconds, self._revive, node)  # a paused node leaves later
             case "pause":
                 node.loop.pause(seconds, timers_last=luck.random() < 0.5)
             case "slow disk" | "slow replica":
