@@ -103,7 +103,8 @@ def types(session: nox.Session) -> None:
 def tests(session: nox.Session) -> None:
     """Run the quick tests on the installed package; `-- tests/rpc` runs all of a folder, slow ones too."""
     session.install(".[testing,generate]", *groups("test", "peers"))
-    run_in_workers(session, session.posargs or ["-m", QUICK, *NOT_RELEASED])
+    workers = str(2 * (os.cpu_count() or 1) + 1)  # these tests wait as long as they compute
+    run_in_workers(session, session.posargs or ["-m", QUICK, *NOT_RELEASED], workers)
 
 
 @nox.session
@@ -114,12 +115,12 @@ def slow(session: nox.Session) -> None:
     run_in_workers(session, ["-m", SLOW, *NOT_RELEASED, *session.posargs])
 
 
-def run_in_workers(session: nox.Session, arguments: list[str]) -> None:
+def run_in_workers(session: nox.Session, arguments: list[str], workers: str = "auto") -> None:
     if not session.posargs:
         # Import the test files once and collect nothing. Else all workers rewrite the same assertions at the same time.
         nothing = ("-o", "python_functions=", "-o", "python_classes=")
         session.run("pytest", "--collect-only", *nothing, silent=True, success_codes=[0, NO_TESTS])
-    session.run("pytest", "-n", "auto", "--dist", "worksteal", *arguments)
+    session.run("pytest", "-n", workers, "--dist", "worksteal", *arguments)
 
 
 @nox.session(python=False)

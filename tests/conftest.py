@@ -106,8 +106,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(optionalhook=True)  # without pytest-xdist there is no such hook
 def pytest_xdist_auto_num_workers() -> int:
-    """Run two workers for each processor, and one more: many tests wait for processes and timers."""
-    return 2 * (os.cpu_count() or 1) + 1
+    """Run one worker more than there are processors: many tests wait for processes and timers."""
+    return (os.cpu_count() or 1) + 1
 
 
 def pytest_report_header(config: pytest.Config) -> str:
