@@ -120,7 +120,7 @@ def renewed(page: str, run: Run, caption: str) -> str:
 
 def _caption_of(figures: Sequence[Figure], caption: str) -> str:
     """Return the caption with only what the command needs to measure these figures."""
-    scenarios = " ".join(dict.fromkeys(figure.scenario for figure in figures))
+    scenarios = " ".join(dict.fromkeys(figure.scenario.replace("idle", failover.SCENARIO) for figure in figures))
     shortened = re.sub(r" --(contender|markdown) [^ `]+", "", caption)
     return re.sub(r"(?<=scripts/bench )[a-z ]+(?= --|`)", scenarios, shortened)
 
