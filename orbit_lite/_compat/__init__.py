@@ -20,6 +20,7 @@ from types import FrameType, ModuleType
 from typing import Any, TypeVar
 
 from orbit_lite._compat import table
+from orbit_lite._compat.relocated import RELOCATED
 
 _Entry = TypeVar("_Entry")
 
@@ -90,7 +91,10 @@ def _old_name(module: str, names: Mapping[str, str], name: str) -> object:
 
 
 class _Modules:
-    """Lets old module paths give the names of their packages. Python asks it only for modules that have no file."""
+    """Keeps old module paths importable. Python asks it only for modules that have no file.
+
+    A module that has moved is the new module. One that is gone gives the names of its package.
+    """
 
     def __init__(self) -> None:
         self._gone: set[str] = set()
@@ -100,18 +104,27 @@ class _Modules:
             self._forward(sys.modules[path])
             return
         self._gone.add(path)
-        if self not in sys.meta_path:
-            sys.meta_path.append(self)
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        return ModuleSpec(name, self) if name in self._gone else None  # type: ignore[arg-type]  # a Loader by its methods
+        if name not in self._gone and _new_path(name) is None:
+            return None
+        return ModuleSpec(name, self, is_package=True)  # type: ignore[arg-type]  # a Loader by its methods
 
     def create_module(self, spec: ModuleSpec) -> None:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        vars(module)["__all__"] = sys.modules[module.__name__.rpartition(".")[0]].__all__
-        self._forward(module)
+        name = module.__name__
+        if (path := _new_path(name)) is None:
+            vars(module)["__all__"] = sys.modules[name.rpartition(".")[0]].__all__
+            self._forward(module)
+            return
+        warn(f"the module {name}", f"its code is in {path}, which is private: import public names from orbit_lite")
+        new = importlib.import_module(path)
+        if hasattr(new, "__path__"):  # in a real package Python would find the files, and run them a second time
+            vars(module)["__getattr__"] = functools.partial(getattr, new)
+        else:
+            sys.modules[name] = new
 
     def _forward(self, module: ModuleType) -> None:
         package = sys.modules[module.__name__.rpartition(".")[0]]
@@ -126,7 +139,13 @@ class _Modules:
         vars(module)["__getattr__"] = find
 
 
+def _new_path(name: str) -> str | None:
+    package, _, old = name.partition(".")
+    return f"{package}.{RELOCATED[old]}" if package == "orbit_lite" and old in RELOCATED else None
+
+
 _MODULES = _Modules()
+sys.meta_path.append(_MODULES)
 
 
 def _moved(old: str, place: str) -> property:

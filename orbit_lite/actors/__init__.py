@@ -3,13 +3,13 @@
 from orbit_lite import _compat
 from orbit_lite.actors._blocking import blocking
 from orbit_lite.actors.actor_config import ActorConfig
-from orbit_lite.actors.arguments import parse_arguments, parse_result, render_arguments
 from orbit_lite.actors.driver import ActorSystem
 from orbit_lite.actors.methods import read_only
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.reference import ActorAccess, ActorContext, ActorRef
 from orbit_lite.actors.registry import ActorOptions, ActorRegistry, ActorType, actor, actor_type_of
 from orbit_lite.actors.views import ActorsDrained, ActorView
+from orbit_lite.values._arguments import parse_arguments, parse_result, render_arguments
 
 __all__ = [
     "ActorAccess",

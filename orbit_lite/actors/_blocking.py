@@ -14,9 +14,9 @@ from functools import partial, wraps
 from typing import Any, ParamSpec, TypeVar, cast
 
 from orbit_lite.actors._threads import Threads
-from orbit_lite.actors._turns import current_turn
 from orbit_lite.actors.calls import ActorCall, current_call
 from orbit_lite.actors.driver import ActorSystem
+from orbit_lite.durable._turns import current_turn
 from orbit_lite.errors import ConfigurationError
 
 __all__ = ["blocking"]

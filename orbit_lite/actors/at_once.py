@@ -13,7 +13,6 @@ from collections.abc import Generator
 from time import monotonic
 from typing import Any
 
-from orbit_lite.actors.arguments import render_json
 from orbit_lite.actors.calls import ActorCall, current_call
 from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.failures import failure_kind, lease_over, method_failed
@@ -23,6 +22,7 @@ from orbit_lite.fast import FAST
 from orbit_lite.model import AddressableReference, JsonText
 from orbit_lite.model.json import parse_strictly
 from orbit_lite.telemetry import CallStats
+from orbit_lite.values._arguments import render_json
 
 __all__ = ["AtOnce"]
 

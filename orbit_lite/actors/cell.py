@@ -18,7 +18,6 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from orbit_lite.actors.actor_config import ActorConfig
-from orbit_lite.actors.arguments import parse_arguments, parsed_size, render_json
 from orbit_lite.actors.calls import RUNNING, ActorCall, Stage, current_call
 from orbit_lite.actors.failures import lease_over, method_failed
 from orbit_lite.actors.in_flight import InFlight
@@ -44,6 +43,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, Change, Held, NodeId, Tentative, TransactionContext
 from orbit_lite.telemetry.tracing import step
+from orbit_lite.values._arguments import parse_arguments, parsed_size, render_json
 
 __all__ = ["Cell", "Surroundings"]
 

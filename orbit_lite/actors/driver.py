@@ -21,14 +21,11 @@ from time import monotonic
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from orbit_lite.actors._enlistment import transact_in
 from orbit_lite.actors._fairness import Fairness
 from orbit_lite.actors._home_loop import HomeLoop
 from orbit_lite.actors._probation import Probation
 from orbit_lite.actors._threads import Threads
-from orbit_lite.actors._turns import current_turn
 from orbit_lite.actors.actor_config import ActorConfig
-from orbit_lite.actors.arguments import hold_arguments, json_copy, parse_result, render_arguments, render_json
 from orbit_lite.actors.at_once import AtOnce
 from orbit_lite.actors.calls import ActorCall, Stage, call_ids, current_call
 from orbit_lite.actors.cell import Cell
@@ -49,6 +46,8 @@ from orbit_lite.actors.transactions.running import run_nested
 from orbit_lite.actors.values import values_of
 from orbit_lite.actors.views import ActorsDrained, ActorView
 from orbit_lite.backoff import FAILOVER, Backoff
+from orbit_lite.durable._enlistment import transact_in
+from orbit_lite.durable._turns import current_turn
 from orbit_lite.errors import (
     ConfigurationError,
     DeadlockError,
@@ -85,6 +84,7 @@ from orbit_lite.model import (
 from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry import OTHER_METHOD, CallStats, Sample
+from orbit_lite.values._arguments import hold_arguments, json_copy, parse_result, render_arguments, render_json
 
 __all__ = ["ActorSystem"]
 

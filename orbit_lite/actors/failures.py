@@ -7,7 +7,7 @@ import secrets
 
 from orbit_lite.actors.raised import registered_class, write_exception
 from orbit_lite.actors.registry import ActorType
-from orbit_lite.actors.state import BadState
+from orbit_lite.durable._state import BadState
 from orbit_lite.errors import Executed, InvocationFailed, LeaseExpired, NetworkError, quote
 from orbit_lite.model import AddressableReference, NodeId
 

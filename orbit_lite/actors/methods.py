@@ -10,9 +10,9 @@ from types import FunctionType, SimpleNamespace
 from typing import Any, TypeVar, get_args, get_type_hints
 
 from orbit_lite import _compat
-from orbit_lite.actors.forms import Form, form_of
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, SerializationError, Status, quote
 from orbit_lite.model import Json
+from orbit_lite.values._forms import Form, form_of
 
 __all__ = ["Method", "read_only", "refusal"]
 

@@ -16,7 +16,6 @@ from typing import Any
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.calls import ActorCall, Stage
 from orbit_lite.actors.cell import Cell, Surroundings
-from orbit_lite.actors.durable_cell import DurableCell
 from orbit_lite.actors.in_flight import InFlight
 from orbit_lite.actors.places import Places
 from orbit_lite.actors.ports import ActorCaller
@@ -26,6 +25,7 @@ from orbit_lite.actors.transactions.circles import Circles
 from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.actors.views import ActorView
 from orbit_lite.background import Tasks
+from orbit_lite.durable._turn import DurableCell
 from orbit_lite.errors import ConfigurationError, LeaseExpired, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference, NodeId, Records
 

@@ -14,12 +14,12 @@ from contextlib import suppress
 from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any, get_type_hints
 
-from orbit_lite.actors._conversion.fields import hint_of
-from orbit_lite.actors._conversion.texts import TEXTS
-from orbit_lite.actors.arguments import json_copy
-from orbit_lite.actors.forms import form_of
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model.json import parse_strictly
+from orbit_lite.values._arguments import json_copy
+from orbit_lite.values._fields import hint_of
+from orbit_lite.values._forms import form_of
+from orbit_lite.values._texts import TEXTS
 
 __all__ = ["read_exception", "registered_class", "write_exception"]
 

@@ -8,17 +8,17 @@ from typing import Any, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
 from uuid import UUID
 
 from orbit_lite import _compat
-from orbit_lite.actors.arguments import render_arguments
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.proxy import Proxy, proxy_to
 from orbit_lite.actors.registry import ActorType
 from orbit_lite.actors.routing import check_names
-from orbit_lite.actors.schedule import arguments_for, check_name, first_time, rule_of
 from orbit_lite.config import Duration, limit_of, seconds_of
+from orbit_lite.durable._schedule import arguments_for, check_name, first_time, rule_of
 from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId, Outcome, RecordedCall
 from orbit_lite.model._limits import LONGEST_ID
 from orbit_lite.model.shards import split_shard
+from orbit_lite.values._arguments import render_arguments
 
 __all__ = ["ActorAccess", "ActorContext", "ActorRef", "transaction_id"]
 

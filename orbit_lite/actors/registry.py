@@ -15,10 +15,10 @@ from types import FunctionType
 from typing import Any, TypedDict, TypeVar, Unpack, cast
 
 from orbit_lite.actors.actor_config import ActorConfig
-from orbit_lite.actors.held import PREPARE, prepare_method
 from orbit_lite.actors.methods import Method, refusal
-from orbit_lite.actors.state import StateType, Upgrade, state_type
 from orbit_lite.config import Duration
+from orbit_lite.durable._prepared import PREPARE, prepare_method
+from orbit_lite.durable._state import StateType, Upgrade, state_type
 from orbit_lite.errors import ConfigurationError, ParseError, Status, quote
 from orbit_lite.model import AddressableReference, Int32Key, Int64Key, KeyKind
 

@@ -11,6 +11,7 @@ from typing import Any
 
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.actors._probation import Probation
+from orbit_lite.actors._tracing import traced
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import NodeId, Records
 from orbit_lite.model._limits import STREAM_GRACE
@@ -19,7 +20,6 @@ from orbit_lite.node.parts import Part
 from orbit_lite.node.protection import Protection
 from orbit_lite.node.routes import Located, Routes
 from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.node.tracing import traced
 from orbit_lite.rpc import ConnectionPool, DrainResult, Server, ServerCall
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.services import (

@@ -4,12 +4,12 @@
 without consensus has a log of its own, `LoneLog`. The package `postgres` replaces both log and machine with a database.
 """
 
+from orbit_lite.durable._deliveries import Deliveries
+from orbit_lite.durable._journal import Journal
+from orbit_lite.durable._lone import LoneLog
+from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.records.administration import RecordsAdministration
-from orbit_lite.records.deliveries import Deliveries
 from orbit_lite.records.holds import ActorResource, HoldingJournal
-from orbit_lite.records.journal import Journal
-from orbit_lite.records.lone import LoneLog
-from orbit_lite.records.machine import ACTORS, RecordsMachine
 
 __all__ = [
     "ACTORS",

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from dataclasses import astuple
 
 from orbit_lite.converters.records import actor_from_text, actor_to_text, call_from_proto
+from orbit_lite.durable._journal import Journal
+from orbit_lite.durable._rules import Record
+from orbit_lite.durable._store import Store
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, RecordedCall, Resolution, StringKey
-from orbit_lite.records.journal import Journal
-from orbit_lite.records.ports import Store
-from orbit_lite.records.state import Record
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
 

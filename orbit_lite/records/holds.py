@@ -9,12 +9,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from orbit_lite.actors.held import PREPARE, held_state
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.converters.records import actor_to_text
+from orbit_lite.durable._journal import Journal
+from orbit_lite.durable._prepared import PREPARE, held_state
 from orbit_lite.errors import CommitRefused, InvocationFailed
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Json, Life, TransactionOperation
-from orbit_lite.records.journal import Journal
 
 __all__ = ["ActorResource", "HoldingJournal"]
 

@@ -21,7 +21,6 @@ from typing import Any, TypeVar, cast
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem, render_arguments
 from orbit_lite.actors._threads import has_working_threads
-from orbit_lite.actors.arguments import parse_result
 from orbit_lite.actors.transactions._scope import current_scope
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, Json, NodeId, Outcome
@@ -31,6 +30,7 @@ from orbit_lite.testing.simulation.actors.member import Member, call_actor
 from orbit_lite.testing.simulation.actors.network import Carried, Network
 from orbit_lite.testing.simulation.process import Process, repeatable
 from orbit_lite.testing.simulation.world import World
+from orbit_lite.values._arguments import parse_result
 
 __all__ = ["MemoryCluster"]
 

@@ -25,8 +25,8 @@ from benchmarks.side import Command, serve, usage
 from orbit_lite import ActorContext, NodeId, OrbitClient, OrbitNode, actor
 from orbit_lite.actors import ActorAccess
 from orbit_lite.cli.pauses import limit_pauses
-from orbit_lite.records.state import Recent
-from orbit_lite.records.tables import SqliteTables, dump_head
+from orbit_lite.durable._rules import Recent
+from orbit_lite.durable._sqlite import SqliteTables, dump_head
 from orbit_lite.rpc import Server
 from orbit_lite.testing.processes.service import MACHINE
 

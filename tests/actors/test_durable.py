@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from orbit_lite.actors.durable import DurableLife
+from orbit_lite.durable._activation import DurableLife
 from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Change, Life
 
 ALICE = AddressableReference.of("Account", "alice")

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit_lite.actors import ActorContext, ActorRef, ActorSystem, actor, durable_cell
+from orbit_lite.actors import ActorContext, ActorRef, ActorSystem, actor
 from orbit_lite.actors.calls import current_call
+from orbit_lite.durable import _turn as durable_cell
 from orbit_lite.errors import (
     CommitRefused,
     ConfigurationError,

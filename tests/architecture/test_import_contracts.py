@@ -20,25 +20,32 @@ CONTRACTS: dict[str, dict[str, Any]] = {
 }
 
 # Packages that decide. Every file of them is pure, except the shells: they wait, read clocks and draw randomness.
-CORES = {"actors", "codec", "converters", "directory", "errors", "http2", "model", "raft", "rpc", "transactions"}
+CORES = {
+    "actors",
+    "codec",
+    "converters",
+    "directory",
+    "errors",
+    "http2",
+    "model",
+    "raft",
+    "rpc",
+    "transactions",
+    "values",
+}
 SHELLS = {
     "orbit_lite.actors._blocking",
-    "orbit_lite.actors._frozen",
     "orbit_lite.actors._culprit",
-    "orbit_lite.actors._enlistment",
     "orbit_lite.actors._fairness",
     "orbit_lite.actors._home_loop",
     "orbit_lite.actors._probation",
-    "orbit_lite.actors._state_attribute",
     "orbit_lite.actors._threads",
-    "orbit_lite.actors._turns",
-    "orbit_lite.actors._working_state",
+    "orbit_lite.actors._tracing",
     "orbit_lite.actors.transactions._scope",
     "orbit_lite.actors.at_once",
     "orbit_lite.actors.calls",
     "orbit_lite.actors.cell",
     "orbit_lite.actors.driver",
-    "orbit_lite.actors.durable_cell",
     "orbit_lite.actors.failures",
     "orbit_lite.actors.in_flight",
     "orbit_lite.actors.population",
@@ -166,7 +173,7 @@ def test_every_file_of_a_core_package_is_pure_or_named_as_a_shell() -> None:
 
 @pytest.mark.parametrize(
     ("contract", "packages"),
-    [("domain", {"actors", "model", "raft", "transactions"}), ("transport", {"codec", "http2", "rpc"})],
+    [("domain", {"actors", "model", "raft", "transactions", "values"}), ("transport", {"codec", "http2", "rpc"})],
 )
 def test_both_walls_have_every_package_behind_them(contract: str, packages: set[str]) -> None:
     assert covered(CONTRACTS[contract]["source_modules"]) == modules(*(f"orbit_lite.{name}" for name in packages))

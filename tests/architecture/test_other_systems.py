@@ -19,8 +19,9 @@ import pytest
 
 import orbit_lite
 from orbit_lite import OrbitNode, actor
+from orbit_lite.durable import _sqlite as tables
 from orbit_lite.errors import ConfigurationError, ConnectError, IoError
-from orbit_lite.records import RecordsMachine, tables
+from orbit_lite.records import RecordsMachine
 from orbit_lite.rpc import Channel, Server
 from orbit_lite.storage import mark
 from orbit_proto.orbit import lite

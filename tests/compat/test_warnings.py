@@ -11,6 +11,7 @@ import pytest
 
 import orbit_lite.rpc
 from orbit_lite._compat import table
+from orbit_lite._compat.relocated import RELOCATED
 
 HERE = Path(__file__).parent
 TESTS = "\n".join(file.read_text(encoding="utf-8") for file in HERE.glob("test_*.py"))
@@ -39,7 +40,10 @@ from orbit_lite.services import *
 def test_a_new_program_gets_no_warning_and_loads_no_old_code(tmp_path):
     command = [sys.executable, "-W", "error::DeprecationWarning:__main__", "-c", NEW_PROGRAM]
     outcome = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
-    assert (outcome.stdout, outcome.stderr) == ("orbit_lite._compat orbit_lite._compat.table\n", "")
+    assert (outcome.stdout, outcome.stderr) == (
+        "orbit_lite._compat orbit_lite._compat.relocated orbit_lite._compat.table\n",
+        "",
+    )
 
 
 def test_restoring_old_forms_imports_nothing():
@@ -90,3 +94,12 @@ def test_each_call_that_no_signature_can_show_names_its_test():
     assert all(exceptions["gone"].values())
     for reason in exceptions["works"].values():
         assert f"def {reason.split()[-1]}(" in TESTS, reason
+
+
+@pytest.mark.parametrize("old", RELOCATED)
+def test_a_module_that_has_moved_gives_the_same_objects_under_its_old_path(old: str) -> None:
+    new = importlib.import_module(f"orbit_lite.{RELOCATED[old]}")
+    sys.modules.pop(f"orbit_lite.{old}", None)
+    with pytest.warns(DeprecationWarning, match="is deprecated: its code is in"):
+        module = importlib.import_module(f"orbit_lite.{old}")
+    assert module is new or all(getattr(module, name) is value for name, value in vars(new).items() if name[0] != "_")

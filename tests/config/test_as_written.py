@@ -15,13 +15,13 @@ from orbit_lite.cli.call import read_data
 from orbit_lite.cli.demo.rows import read_sheet
 from orbit_lite.cli.main import main
 from orbit_lite.config import DURATION, SIZE
+from orbit_lite.durable._postgres._credentials import read_password
+from orbit_lite.durable._postgres.address import Address
 from orbit_lite.etcd import EtcdConfig
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, load_config
 from orbit_lite.node.settings.naming import KeptName, identified, keep_name
 from orbit_lite.node.settings.table import SETTINGS
-from orbit_lite.records.postgres._credentials import read_password
-from orbit_lite.records.postgres.address import Address
 from orbit_lite.rpc.client.balance.service_config import read_service_config
 from orbit_lite.security.bearer import TokenFile
 from orbit_lite.security.cluster_file import ClusterFile

@@ -7,11 +7,11 @@ from typing import TypeAlias
 
 import pytest
 
+from orbit_lite.durable._postgres.address import Address
+from orbit_lite.durable._postgres.database import Database
+from orbit_lite.durable._postgres.moving import open_store
+from orbit_lite.durable._postgres.store import PostgresStore
 from orbit_lite.records import Journal
-from orbit_lite.records.postgres.address import Address
-from orbit_lite.records.postgres.database import Database
-from orbit_lite.records.postgres.moving import open_store
-from orbit_lite.records.postgres.store import PostgresStore
 
 Connect: TypeAlias = Callable[..., Awaitable[tuple[Journal, PostgresStore]]]
 

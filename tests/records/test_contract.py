@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitNode
+from orbit_lite.durable._journal import Log
+from orbit_lite.durable._rules import delivery_id
+from orbit_lite.durable._store import Store
 from orbit_lite.errors import CommitRefused, TransactionAborted
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Life, Outcome, StringKey
 from orbit_lite.model.records import NestedTransaction
 from orbit_lite.records import ACTORS, Journal, LoneLog, RecordsAdministration, RecordsMachine
-from orbit_lite.records.journal import Log
-from orbit_lite.records.ports import Store
-from orbit_lite.records.state import delivery_id
 from orbit_proto.orbit import lite
 
 

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from orbit_lite.actors import ActorContext, ActorRegistry, ActorSystem, actor
+from orbit_lite.durable._rules import SPAN_MS
 from orbit_lite.errors import InvocationFailed, TimeoutError
 from orbit_lite.model import AddressableReference, Json, NodeId, TransactionOperation
 from orbit_lite.records import LoneLog, RecordsMachine
 from orbit_lite.records.holds import ActorResource, HoldingJournal
-from orbit_lite.records.state import SPAN_MS
 from orbit_lite.testing.clock import VirtualTimeLoop
 
 ALICE = AddressableReference.of("Account", "alice")

@@ -11,14 +11,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_lite.durable import _journal as journal_module
+from orbit_lite.durable._rules import SPAN_MS
 from orbit_lite.errors import CommitRefused, DrainingError, ParseError, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Outcome
 from orbit_lite.model.records import NestedTransaction
 from orbit_lite.raft import NotLeader, ProposalLost
 from orbit_lite.raft.core.errors import MachineMissing
 from orbit_lite.records import Journal, LoneLog, RecordsMachine
-from orbit_lite.records import journal as journal_module
-from orbit_lite.records.state import SPAN_MS
 from orbit_proto.orbit import lite
 
 ALICE = AddressableReference.of("Account", "alice")

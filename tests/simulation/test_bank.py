@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.actors.durable_cell import DurableCell
+from orbit_lite.durable._turn import DurableCell
 from orbit_lite.testing.simulation import run_seeds
 from orbit_lite.testing.simulation.actors import BANK_FAULTS, run_bank
 

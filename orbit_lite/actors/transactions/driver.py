@@ -13,7 +13,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
-from orbit_lite.actors.arguments import parse_result, render_arguments
 from orbit_lite.actors.calls import current_call
 from orbit_lite.actors.transactions._scope import Joined
 from orbit_lite.actors.transactions.coordinator import CANCELLED, Coordinator, State
@@ -48,6 +47,7 @@ from orbit_lite.model import (
     TransactionView,
 )
 from orbit_lite.telemetry import Sample
+from orbit_lite.values._arguments import parse_result, render_arguments
 
 __all__ = ["LocalRun", "RemoteRun", "Transactions"]
 

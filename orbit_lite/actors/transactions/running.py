@@ -11,13 +11,13 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any, Protocol, TypeVar, cast, get_type_hints
 
-from orbit_lite.actors.arguments import parse_result, render_json
-from orbit_lite.actors.forms import Form, form_of
 from orbit_lite.actors.transactions._scope import Joined, Scope, current_scope
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError, StateUnavailable, TransactionAborted, TransactionInDoubt
 from orbit_lite.model import Outcome
 from orbit_lite.model._limits import outcome_problem
+from orbit_lite.values._arguments import parse_result, render_json
+from orbit_lite.values._forms import Form, form_of
 
 __all__ = ["Run", "run_nested", "run_transaction"]
 

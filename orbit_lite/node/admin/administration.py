@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import orbit_lite
 from orbit_lite.actors import ActorSystem, ActorView
-from orbit_lite.actors.held import held_state
-from orbit_lite.actors.state import show_state
+from orbit_lite.durable._prepared import held_state
+from orbit_lite.durable._state import show_state
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, quote
 from orbit_lite.model import AddressableReference, Directory, NodeInfo, NodeStatus, Resolution, TransactionView
 from orbit_lite.node.parts import DrainReport

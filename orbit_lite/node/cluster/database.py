@@ -10,6 +10,11 @@ from itertools import chain
 
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
+from orbit_lite.durable._postgres.address import Address
+from orbit_lite.durable._postgres.database import Database
+from orbit_lite.durable._postgres.moving import move_records, open_store
+from orbit_lite.durable._postgres.store import PostgresStore
+from orbit_lite.durable._postgres.upkeep import Upkeep
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
 from orbit_lite.model._limits import LARGEST_ENTRY
 from orbit_lite.node.cluster.consensus import NodeConsensus
@@ -19,11 +24,6 @@ from orbit_lite.node.cluster.storage import delivering
 from orbit_lite.node.parts import Part
 from orbit_lite.node.readiness import Facts
 from orbit_lite.records import Deliveries, HoldingJournal, RecordsAdministration
-from orbit_lite.records.postgres.address import Address
-from orbit_lite.records.postgres.database import Database
-from orbit_lite.records.postgres.moving import move_records, open_store
-from orbit_lite.records.postgres.store import PostgresStore
-from orbit_lite.records.postgres.upkeep import Upkeep
 
 __all__ = ["PostgresStorage"]
 

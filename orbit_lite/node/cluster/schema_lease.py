@@ -11,11 +11,11 @@ import random
 from contextlib import suppress
 from typing import Final, NoReturn
 
+from orbit_lite.durable._postgres.database import Database
+from orbit_lite.durable._postgres.schema import NOW_MS
 from orbit_lite.errors import ConfigurationError, OrbitError, StateUnavailable, quote
 from orbit_lite.model import Directory, NodeInfo
 from orbit_lite.node.cluster.ports import LocalNode
-from orbit_lite.records.postgres.database import Database
-from orbit_lite.records.postgres.schema import NOW_MS
 
 __all__ = ["SchemaLease"]
 

@@ -6,6 +6,7 @@ import logging
 import time
 from dataclasses import replace
 
+from orbit_lite.durable._journal import MOVED
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory
 from orbit_lite.model._limits import LARGEST_ENTRY
@@ -21,7 +22,6 @@ from orbit_lite.records import (
     RecordsAdministration,
     RecordsMachine,
 )
-from orbit_lite.records.journal import MOVED
 
 __all__ = ["NO_STORAGE", "MemoryStorage", "RaftStorage", "delivering"]
 

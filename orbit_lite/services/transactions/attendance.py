@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from time import monotonic
 from typing import Any, Protocol, TypeVar
 
-from orbit_lite.actors.arguments import parse_result, render_arguments
 from orbit_lite.background import Tasks
 from orbit_lite.converters.actors import write_call
 from orbit_lite.converters.participation import OutcomeConverter
@@ -32,6 +31,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, Json, Outcome
 from orbit_lite.rpc import Channel, Method, PooledChannel
+from orbit_lite.values._arguments import parse_result, render_arguments
 from orbit_proto.orbit import lite
 
 __all__ = ["Attendance", "ClientRun", "CoordinatingNode", "ask_to_nest"]

@@ -269,7 +269,7 @@ async def test_another_node_at_the_address_of_a_home_gets_no_call(start: Any, ca
 async def test_a_home_that_could_not_be_met_is_forgotten_until_it_is_named_again(
     start: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite.node.client.nodes._MEETINGS", 0)
+    monkeypatch.setattr("orbit_lite.client._nodes._MEETINGS", 0)
     entrance, home = await start("entrance"), await start("home")
     entrance.home = home
     async with OrbitClient(entrance.url) as client:

@@ -6,8 +6,8 @@ from math import inf
 
 import pytest
 
-from orbit_lite.node.client import homes as client_homes
-from orbit_lite.node.client.homes import KnownHomes, Way
+from orbit_lite.client import _homes as client_homes
+from orbit_lite.client._homes import KnownHomes, Way
 from orbit_lite.rpc import Endpoint
 
 KEY = "Account:a"

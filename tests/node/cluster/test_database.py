@@ -103,7 +103,7 @@ async def test_two_phase_commit_holds_and_releases_actors(database_url: str, tmp
 async def test_an_operator_frees_the_actors_of_a_transaction_that_hangs(
     database_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite.records.postgres.upkeep._PROBE", 0.02)
+    monkeypatch.setattr("orbit_lite.durable._postgres.upkeep._PROBE", 0.02)
     async with node_with(database_url) as node:
         is_holding = asyncio.Event()
 
@@ -141,7 +141,7 @@ async def test_an_actor_that_has_missed_a_commit_until_it_was_forgotten_reads_it
 async def test_the_records_of_a_log_move_to_the_database_for_good(
     database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite.records.deliveries._TURN", 0.02)
+    monkeypatch.setattr("orbit_lite.durable._deliveries._TURN", 0.02)
     async with node_with(None, data_dir=tmp_path) as node:
         await node.transact(transfer, node, 5, id="once")
         await node.actor(Purse, "alice").promise(100)
@@ -224,7 +224,7 @@ async def test_a_version_that_a_transaction_is_refused_ends_the_activation_on_an
         runs.append(None)
         return await transfer(one, 1) if is_retried or len(runs) == 1 else 0
 
-    monkeypatch.setattr("orbit_lite.records.postgres.upkeep._PROBE", 0.02)
+    monkeypatch.setattr("orbit_lite.durable._postgres.upkeep._PROBE", 0.02)
     placement, records, runs = {"Purse:alice": "b", "Purse:bob": "a"}, f"{database_url.rpartition('=')[2]}.records", []
     async with (
         node_with(database_url, node_id="a", data_dir=tmp_path / "a", placement=placement) as one,

@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
+from orbit_lite.durable import _machine as machine
 from orbit_lite.errors import OrbitError
 from orbit_lite.node.cluster import _fallback
 from orbit_lite.raft import RaftConfig, StoreFailed
-from orbit_lite.records import machine
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]  # three nodes and their callers share one core
 

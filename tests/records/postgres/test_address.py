@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_lite.durable._postgres.address import Address
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.node import NodeConfig
-from orbit_lite.records.postgres.address import Address
 
 
 def test_a_url_counts_more_than_the_variables() -> None:

@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
+from orbit_lite.durable._postgres.address import Address
+from orbit_lite.durable._postgres.connection import Connection
 from orbit_lite.errors import Executed, StateUnavailable
-from orbit_lite.records.postgres.address import Address
-from orbit_lite.records.postgres.connection import Connection
 
 
 async def test_a_socket_that_breaks_before_the_login_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,11 +5,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from orbit_lite.durable._postgres.moving import _copy, move_records, open_store
+from orbit_lite.durable._rules import Recent
 from orbit_lite.errors import CommitRefused, StateUnavailable
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Life
 from orbit_lite.records import Journal, LoneLog, RecordsMachine
-from orbit_lite.records.postgres.moving import _copy, move_records, open_store
-from orbit_lite.records.state import Recent
 
 if TYPE_CHECKING:
     from tests.records.conftest import Connect

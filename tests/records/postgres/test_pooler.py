@@ -19,10 +19,10 @@ import pytest
 
 from orbit_lite import OrbitNode
 from orbit_lite.cli.demo.bank import Account, transfer
+from orbit_lite.durable._postgres.address import Address
+from orbit_lite.durable._postgres.connection import Connection
+from orbit_lite.durable._postgres.database import Database
 from orbit_lite.errors import ConfigurationError, StateUnavailable
-from orbit_lite.records.postgres.address import Address
-from orbit_lite.records.postgres.connection import Connection
-from orbit_lite.records.postgres.database import Database
 from orbit_lite.testing.postgres import LocalPostgres
 
 CONFIG = """

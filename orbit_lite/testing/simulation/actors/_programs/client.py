@@ -13,9 +13,10 @@ from weakref import WeakKeyDictionary
 
 from orbit_lite.actors.calls import call_ids
 from orbit_lite.backoff import FAILOVER
+from orbit_lite.client import _client as client
+from orbit_lite.client import _nodes as nodes
 from orbit_lite.converters.actors import read_call, write_result
 from orbit_lite.model import NodeId
-from orbit_lite.node.client import client, nodes
 from orbit_lite.services.transactions import attendance
 from orbit_lite.services.transactions.coordination import TransactionsService
 from orbit_lite.testing.simulation.actors.member import Member, call_actor, stream_actor

@@ -1,0 +1,1 @@
+"""Everything about saving an actor: its turns, its state and rows, and the stores that commit them."""

@@ -1,0 +1,77 @@
+"""Opens a database for use, and first moves the records of a Raft log into it.
+
+1. The Raft group reserves the new store, so that nobody uses it while it is incomplete.
+2. An entry seals the records in the log: it names the store, and they never change again.
+3. Members copy the sealed records. All have the same ones, so any of them can finish what another has begun.
+4. The first to finish opens the store. From then on it refuses copies, which could bring deleted rows back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from orbit_lite.durable._journal import Log
+from orbit_lite.durable._machine import ACTORS, RecordsMachine
+from orbit_lite.durable._postgres.database import Database
+from orbit_lite.durable._postgres.excerpt import rows_of
+from orbit_lite.durable._postgres.schema import Row, Table, import_statement
+from orbit_lite.durable._rules import SPAN_MS
+from orbit_lite.errors import ConfigurationError, StateUnavailable
+from orbit_proto.orbit import lite
+
+__all__ = ["move_records", "open_store"]
+
+_log = logging.getLogger("orbit_lite.records")
+
+
+async def open_store(database: Database, importer: str = "") -> None:
+    """Let all nodes use the store. Raises StateUnavailable while another importer has reserved it."""
+    statement = "UPDATE $schema.store SET is_open = true WHERE NOT is_open AND importer = :importer"
+    await database.writer.run(statement, importer=importer)
+    if await database.read_clock("is_open") != [True]:
+        raise StateUnavailable(f"the nodes with the Raft log have not finished copying its records to {database}")
+
+
+async def move_records(database: Database, log: Log, machine: RecordsMachine, group: str) -> None:
+    """Move the machine's records, unless that is done, and open the store. Call it again after any other failure.
+
+    group: the id of the Raft group. Raises ConfigurationError if the records cannot be in this database.
+    """
+    await database.read_clock()
+    if machine.state.head.moved_to in ("", database.identity):
+        reserve = "UPDATE $schema.store SET importer = :ours WHERE NOT is_open AND importer IN ('', :ours) RETURNING 1"
+        is_reserved = bool(await database.writer.run(reserve, ours=group))
+        if not machine.state.head.moved_to:
+            move = lite.RecordsMove(database.identity, only_if_empty=not is_reserved)
+            await log.propose(ACTORS, bytes(lite.RecordsEntry(move=move)))
+        if machine.state.head.moved_to == database.identity:
+            if is_reserved:
+                await _copy(database, machine)
+            return await open_store(database, group)
+    if moved_to := machine.state.head.moved_to:
+        raise ConfigurationError(
+            f"{database} does not hold this cluster's records ({moved_to}): give all nodes the same `state`"
+        )
+    raise ConfigurationError(
+        f"the Raft log has records of actors, and {database} is in use already: nothing was moved. "
+        "Add ?schema=NAME to `state` for a new schema, or drop this one"
+    )
+
+
+async def _copy(database: Database, machine: RecordsMachine) -> None:
+    batches = machine.export()
+    while (recent := await asyncio.to_thread(next, batches, None)) is not None:
+        span = database.now_ms // SPAN_MS  # the log has a different clock, so retention restarts
+        for actor, answers in recent.repeated.items():
+            recent.repeated[actor] = [(span, call, result) for _, call, result in answers]
+        tables: dict[Table, list[Row]] = {}
+        for table, _, row in rows_of(recent, 1, span):
+            if row is not None:
+                tables.setdefault(table, []).append(row)
+        for table, rows in tables.items():
+            statement, values = import_statement(table, rows)
+            if not await database.writer.run(statement, **values):
+                return  # another member has finished
+    head = machine.state.head
+    _log.info("moved %d records and %d recorded calls to %s", head.records, head.calls, database)

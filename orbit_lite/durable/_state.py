@@ -1,0 +1,287 @@
+"""The state of a durable actor as bytes: JSON for a class with fields, its own form for a message.
+
+What is written can be read again, and is then equal. The converters see to that; where reading runs the user's code,
+such as a validator, a state that has changed is read back before anyone may commit it.
+
+A record outlives the class that wrote it, and during an upgrade old and new nodes run side by side. One rule covers
+both: a class keeps the fields that it does not know, and a name never gets another meaning.
+
+- A field that was added takes its default in older records.
+- A field that was removed stays in the record, unused.
+- Everything else is an upgrade: a function that turns old fields into new ones. The record counts its upgrades, and a
+  node whose class has fewer refuses it.
+"""
+
+from __future__ import annotations
+
+import inspect
+import warnings
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from types import CodeType
+from typing import Any, get_origin
+
+from orbit_lite.durable._prepared import HeldState, Prepared
+from orbit_lite.errors import ClusterError, ConfigurationError, SerializationError, quote
+from orbit_lite.model.json import parse_strictly, write_json
+from orbit_lite.values._base import STATE, Run, placed, refused
+from orbit_lite.values._build import Conversion, conversion_of
+from orbit_lite.values._defaults import has_constant_hooks, instructions, is_constant
+from orbit_lite.values._fields import annotations_of, fields_of, hint_of, hooks_of, is_record
+from orbit_lite.values._messages import MessageCodec, codec_of
+from orbit_lite.values._notes import detach, difference
+from orbit_lite.values._plain import Misfit, name_of, shown
+from orbit_lite.values._record import UPGRADES, Upgrade, pack, unpack, upgraded
+from orbit_lite.values._unknown import inherit
+
+__all__ = ["BadState", "StateCodec", "StateType", "Upgrade", "show_state", "state_type"]
+
+_NAME = "the state"
+
+
+class BadState(SerializationError):
+    """A state cannot be written or read. The message names the field, and is meant for the actor's caller."""
+
+
+@dataclass(frozen=True, slots=True)
+class StateType:
+    """How the states of one actor class are made, written and read.
+
+    new: returns the state of an actor without a record. default: the bytes of that state; None: they may differ from
+    run to run. is_init_constant: the actor's `__init__` does the same in every run.
+    """
+
+    cls: type
+    new: Callable[[], Any]
+    form: Conversion | MessageCodec
+    upgrades: tuple[Upgrade, ...] = ()
+    default: bytes | None = None
+    is_init_constant: bool = False
+
+    def dump(self, state: Any) -> bytes:
+        """See `StateCodec.write`."""
+        return StateCodec(self).write(state, None)
+
+    def load(self, record: bytes) -> Any:
+        """See `StateCodec.read`."""
+        return StateCodec(self).read(record)
+
+
+class StateCodec:
+    """Reads and writes the state of one active actor, and keeps the fields that its classes do not know."""
+
+    __slots__ = ("_has_unknown_notes", "_is_active", "_previous", "_run", "_type")
+
+    def __init__(self, states: StateType) -> None:
+        self._type = states
+        self._run = Run(STATE)
+        self._previous: Any = None  # the JSON that was last written, while there are unknown fields
+        self._has_unknown_notes = self._is_active = False
+
+    def begin(self, record: bytes | None, initial: object) -> tuple[Any, bytes | None]:
+        """Return the actor's first state, and its bytes; None instead of them: it must be saved before anyone sees it.
+
+        record: the saved state, if any. initial: the value that the actor's `__init__` has given to `state`, if any.
+        """
+        states = self._type
+        if record is not None:
+            state = self.read(record)
+            is_generated = self._run.has_generated
+            written = self.write(state, record)
+            is_lasting = written == record or not is_generated
+        elif isinstance(initial, states.cls):
+            written = self.write(initial, states.default)
+            state = self.read(written)  # a copy, since actors may share that object
+            is_lasting = written == states.default or states.is_init_constant
+        else:
+            state = states.new()
+            written = self.write(state, states.default)
+            is_lasting = written == states.default
+        self._is_active = True
+        return state, written if is_lasting else None
+
+    def read(self, record: bytes | None) -> Any:
+        """Return the state that these bytes stand for; None stands for a new one.
+
+        Raises SerializationError, or ClusterError if a newer class wrote them. After `begin` it is a rollback, which
+        succeeds even if a validator has changed its mind, as one may that looks at the clock.
+        """
+        states, form = self._type, self._type.form
+        run = self._run = Run(STATE)
+        run.is_forced = self._is_active
+        self._previous, self._has_unknown_notes = None, False
+        if record is None:
+            return states.new()
+        if not isinstance(form, Conversion):
+            return form.decode(states.cls, record)
+        try:
+            fields = self._fields(record)
+        except Misfit as error:
+            raise BadState(refused(_NAME, error).message) from error
+        try:
+            return self._load(form, fields)
+        except Exception as error:  # the constructors of users' classes may raise anything
+            hint = "to repair it, change its fields by a function in `@actor(…, upgrades=[…])`"
+            raise BadState(f"{refused(_NAME, error).message}; {hint}") from error
+
+    def _load(self, form: Conversion, fields: dict[str, Any]) -> Any:
+        run = self._run
+        state = form.load(fields, run)
+        if run.unknown:
+            self._has_unknown_notes = run.has_notes and any(detach(kept) for _, kept in run.unknown.values())
+            self._previous = form.dump(state, run)
+        return state
+
+    def _fields(self, record: bytes) -> dict[str, Any]:
+        """Return the record's fields as today's class has them."""
+        cls, upgrades, run = self._type.cls, self._type.upgrades, self._run
+        fields, done = unpack(record, run)
+        if done > len(upgrades):
+            problem = f"{cls.__name__} has had {done} upgrades, and this node knows {len(upgrades)}: update the node"
+            raise ClusterError(problem, retryable=True)
+        for upgrade in upgrades[done:]:
+            fields = upgraded(fields, upgrade, [field.name for field in fields_of(cls)])
+            run.has_generated |= not is_constant(upgrade)
+        return fields
+
+    def write(self, state: Any, last: bytes | None) -> bytes:
+        """Return the bytes of a state, the same for equal states whose dicts have the same order.
+
+        last: the bytes of the state before it. Raises SerializationError if it would not be read back equal.
+        """
+        states, form = self._type, self._type.form
+        if type(state) is Prepared:
+            return HeldState(state.transaction, last or b"", self.write(state.state, last)).to_bytes()
+        if not isinstance(form, Conversion):
+            if not isinstance(state, states.cls):
+                raise BadState(f"{_NAME} must be {states.cls.__name__}, not {shown(state)}")
+            return form.encode(state)
+        try:
+            written = self._dump(form, state)
+        except Exception as error:  # a value of another class may raise anything
+            raise BadState(refused(_NAME, error).message) from error
+        return self._checked(form, state, written, last) if form.has_hooks and written != last else written
+
+    def _dump(self, form: Conversion, state: Any) -> bytes:
+        run = self._run
+        run.has_notes, run.depth = self._has_unknown_notes, 0
+        if not run.unknown:
+            fields = form.dump(state, run)
+        if run.unknown:  # also if they have just come with an argument
+            run.seen = set()
+            fields = form.dump(state, run)
+            if len(run.seen) < len(run.unknown) and inherit(self._previous, fields, run):
+                fields = form.dump(state, run)
+            self._previous = fields
+        return pack(fields, len(self._type.upgrades), run)
+
+    def _checked(self, form: Conversion, state: Any, written: bytes, last: bytes | None) -> bytes:
+        """Read the bytes back, and return them, or others if the state's constructors must not change its fields."""
+        other = StateCodec(self._type)
+        try:
+            back = other._dump(form, other._load(form, unpack(written, other._run)[0]))
+            if back != written and self._run.is_verbatim:
+                place = [*_changes(written, back), ""][0]
+                raise placed(Misfit("would be changed by its class when it is read"), place)
+        except Exception as error:  # the constructors of users' classes may raise anything
+            changed = quote(", ".join(place[1:] for place in _changes(last, written)), 200) if last else ""
+            raise BadState(refused(_NAME, error).message + (changed and f" (changed: {changed})")) from error
+        if back == written:
+            return written
+        self._run.is_verbatim = True
+        return self.write(state, last)
+
+
+def _changes(one: bytes, other: bytes) -> list[str]:
+    return difference(unpack(one, Run(STATE))[0], unpack(other, Run(STATE))[0])
+
+
+def show_state(data: bytes, states: StateType | None) -> str:
+    """Return a saved state as JSON text; empty if it cannot be read. states: its StateType; None: unknown here."""
+    if states is not None and not isinstance(states.form, Conversion):
+        return write_json(states.form.to_json(states.load(data)))
+    try:
+        fields = parse_strictly(data)
+    except (ValueError, RecursionError):
+        return ""  # a message, whose class nobody here knows
+    if isinstance(fields, dict) and fields.get(UPGRADES) == 0:
+        del fields[UPGRADES]
+    return write_json(fields)
+
+
+def state_type(
+    actor: type, upgrades: Sequence[Upgrade] = (), given: Mapping[str, Any] | None = None
+) -> StateType | None:
+    """Return the StateType for an actor class's `state`; None: it has none, or one that is a plain attribute.
+
+    given: the arguments of its constructor. A `state` that cannot be saved is a plain attribute, with a warning.
+    Raises ConfigurationError instead if the class can only have meant it to be saved.
+    """
+    if not any("state" in annotations_of(base) for base in actor.__mro__):
+        value = getattr(actor, "state", None)
+        cls = value if isinstance(value, type) else type(value)
+        if is_record(cls):
+            _warn(actor, f"it has no annotation, such as `state: {cls.__name__}`")
+        return None
+    annotation = None
+    try:
+        annotation = hint_of(actor, "state")
+        return _saved(actor, annotation, tuple(upgrades), given or {})
+    except ConfigurationError as error:
+        members = [member for base in actor.__mro__ for member in vars(base).values()]
+        is_own = _sets_state(members) or any("state" in vars(base) for base in actor.__mro__)
+        may_be_durable = annotation is None or is_record(get_origin(annotation) or annotation)
+        if upgrades or (may_be_durable and not is_own):
+            raise
+        _warn(actor, error.message)
+        return None
+
+
+def _warn(actor: type, reason: str) -> None:
+    warnings.warn(
+        f"{actor.__name__}.state is a plain attribute, and is lost when the actor ends: {reason}", stacklevel=2
+    )
+
+
+def _sets_state(functions: Iterable[Any]) -> bool:
+    """Return whether one of these functions assigns to an attribute `state`."""
+    codes = [
+        getattr(inspect.unwrap(function), "__code__", None) for function in functions if inspect.isfunction(function)
+    ]
+    return any(("STORE_ATTR", "state") in instructions(code) for code in codes if isinstance(code, CodeType))
+
+
+def _saved(actor: type, annotation: Any, upgrades: tuple[Upgrade, ...], given: Mapping[str, Any]) -> StateType:
+    cls = get_origin(annotation) or annotation
+    is_init_constant = not given and has_constant_hooks(actor)
+    if (codec := codec_of(cls)) is not None:
+        if upgrades:
+            raise ConfigurationError(f"{actor.__name__}: a message has no upgrades; it evolves by its schema's rules")
+        return StateType(cls, cls, codec, default=b"", is_init_constant=is_init_constant)
+    if not is_record(cls):
+        kinds = "a dataclass, an attrs class, a pydantic model or a protobuf message"
+        raise ConfigurationError(f"the state of {actor.__name__} must be {kinds}, not {name_of(annotation)}")
+    conversion = conversion_of(annotation)
+    if getattr(cls, "__pydantic_root_model__", False):
+        conversion = _as_field(conversion)
+    states = StateType(cls, cls, conversion, upgrades, is_init_constant=is_init_constant)
+    try:
+        first = cls()
+    except (TypeError, ValueError) as error:
+        if _sets_state(hooks_of(actor)):
+            return replace(states, new=lambda: actor(**given).state)
+        problem = f"{cls.__name__}: every field of a state needs a default, or {actor.__name__}.__init__ must set it"
+        raise ConfigurationError(f"{problem} ({quote(str(error), 200)})") from error
+    with suppress(BadState):  # each activation will say so
+        return replace(states, default=states.dump(first) if is_constant(cls) else None)
+    return states
+
+
+def _as_field(whole: Conversion) -> Conversion:
+    """Make an object of a state whose JSON may be anything."""
+    return Conversion(
+        lambda state, run: {"root": whole.dump(state, run)},
+        lambda fields, run: whole.load(fields["root"], run),
+        whole.has_hooks,
+    )

@@ -1,0 +1,121 @@
+"""The state of one activation as its methods see it: a Python object, which can be written, compared and put back."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, NamedTuple, Protocol
+
+from orbit_lite.actors.cell import Cell
+from orbit_lite.durable._activation import DurableLife
+from orbit_lite.durable._frozen import thaw
+from orbit_lite.durable._prepared import held_state
+from orbit_lite.durable._state import StateCodec, StateType
+from orbit_lite.errors import InvocationFailed, OrbitError
+from orbit_lite.model import Life
+from orbit_lite.model._limits import LARGEST_STATE
+
+__all__ = ["Savepoint", "WorkingState"]
+
+
+class Attribute(Protocol):
+    """Where an instance keeps its state."""
+
+    def get(self, instance: Any) -> Any: ...
+
+    def set(self, instance: Any, state: Any) -> None: ...
+
+
+class Savepoint(NamedTuple):
+    """What a running method has done so far: its state, and how many calls it has recorded."""
+
+    state: bytes | None
+    recorded: int
+
+
+class WorkingState:
+    """Gives the cell's new instance the state of the claimed record. Raises OrbitError if that does not load.
+
+    life: what has been committed. must_save: the next activation would begin with other defaults.
+    """
+
+    __slots__ = ("_attribute", "_blank", "_cell", "_codec", "_type", "life", "must_save")
+
+    def __init__(self, cell: Cell, attribute: Attribute, states: StateType, claimed: Life) -> None:
+        self._cell = cell
+        self._attribute = attribute
+        self._type = states
+        self._codec = StateCodec(states)
+        self._blank: bytes | None = None
+        state, written = self._codec.begin(claimed.state, self.value)
+        attribute.set(cell.instance, state)
+        self.life = DurableLife(cell.reference, claimed, written or b"", now=cell.loop.time())
+        self.must_save = written is None
+
+    @property
+    def value(self) -> Any:
+        """The actor's `state`; None if it has deleted it."""
+        return self._get(None)
+
+    def _get(self, default: object) -> Any:
+        try:
+            return self._attribute.get(self._cell.instance)
+        except AttributeError:
+            return default
+
+    def written(self) -> bytes | None:
+        """Return the state in the form in which it is saved; None: the actor has deleted it. Raises OrbitError."""
+        if (state := self._get(self)) is self:
+            return None
+        written = self._codec.write(state, self.life.state)
+        if len(written) > LARGEST_STATE:
+            problem = f"the state would have {len(written):,} bytes, and at most {LARGEST_STATE:,} are possible"
+            raise InvocationFailed.because(f"{problem}: give large things actors of their own")
+        return written
+
+    def savepoint(self) -> Savepoint:
+        """Return what the running method has done so far. Raises OrbitError if that cannot be saved."""
+        return Savepoint(self.written(), self.life.count_recorded())
+
+    def try_savepoint(self) -> Savepoint | None:
+        """Like `savepoint`, but return None if the state cannot be saved as it is."""
+        try:
+            return self.savepoint()
+        except OrbitError:
+            return None
+
+    def return_to(self, savepoint: Savepoint) -> None:
+        """Undo what the running method has done since a savepoint."""
+        self.life.forget_recorded(savepoint.recorded)
+        self._attribute.set(self._cell.instance, self._codec.read(savepoint.state))
+
+    def is_changed(self) -> bool:
+        """Return whether anything was done since the last call that succeeded."""
+        now = self.try_savepoint()
+        return now is None or now.state != self.life.state or self.life.has_recorded()
+
+    def clear(self) -> None:
+        """Give the instance a new state, because its record is deleted and `on_deactivate` may still look at it."""
+        self._attribute.set(self._cell.instance, blank := self._type.new())
+        self._blank = self.bytes_of(blank)
+
+    def is_blank(self) -> bool:
+        """Return whether the record is deleted, and nothing was done since."""
+        return self.life.saved is None and self.written() in (None, self._blank)
+
+    def bytes_of(self, state: object) -> bytes | None:
+        """Return the bytes of any state of the actor's class; None if it has none."""
+        try:
+            return self._type.dump(state)
+        except OrbitError:
+            return None
+
+    def thaw(self) -> None:
+        """Replace the parts of frozen copies that a task has put into the state."""
+        with suppress(RecursionError):  # `written` refuses a state that contains itself
+            if (state := self.value) is not (thawed := thaw(state)):
+                self._attribute.set(self._cell.instance, thawed)
+
+    def saved_copy(self) -> Any:
+        """Return the last committed state as an object that belongs to nobody."""
+        saved = self.life.saved
+        return self._type.new() if saved is None or held_state(saved) else self._type.load(saved)
