@@ -22,7 +22,7 @@ from orbit_lite.values._scalars import SCALARS, of_enum, of_literal, of_scalar
 from orbit_lite.values._texts import TEXTS, of_text
 from orbit_lite.values._unions import of_union
 
-__all__ = ["Conversion", "conversion_of"]
+__all__ = ["Conversion", "conversion_of", "members_of"]
 
 _Default = Callable[[], Any] | None
 
@@ -65,7 +65,7 @@ class _Builder:
         if origin is Literal:
             return of_literal(annotation)
         if origin in (Union, UnionType):
-            return of_union(annotation, list(dict.fromkeys(_members(annotation))), self, default)
+            return of_union(annotation, list(dict.fromkeys(members_of(annotation))), self, default)
         if origin in ARRAYS:
             return self._array(annotation, origin, default)
         if origin in MAPS:
@@ -181,13 +181,14 @@ def _value_of(alias: Any) -> Any:
     return substituted(origin.__value__, dict(zip(origin.__type_params__, get_args(alias), strict=False)))
 
 
-def _members(annotation: Any) -> Iterator[Any]:
+def members_of(annotation: Any) -> Iterator[Any]:
+    """Yield the members of a union, or else the annotation itself, without aliases and what only type checkers need."""
     annotation = _unwrapped(annotation)
     if _is_alias(get_origin(annotation) or annotation):
-        yield from _members(_value_of(annotation))
+        yield from members_of(_value_of(annotation))
     elif get_origin(annotation) in (Union, UnionType):
         for arg in get_args(annotation):
-            yield from _members(arg)
+            yield from members_of(arg)
     else:
         yield annotation
 
