@@ -2,6 +2,7 @@
 
 RELOCATED = {
     "actors.arguments": "values._arguments",
+    "actors.driver": "actors._system",
     "actors.durable": "durable._activation",
     "actors.durable_cell": "durable._turn",
     "actors.forms": "values._forms",
@@ -9,7 +10,10 @@ RELOCATED = {
     "actors.messages": "values._messages",
     "actors.plain": "values._plain",
     "actors.schedule": "durable._schedule",
+    "actors.seeking": "actors._locator",
     "actors.state": "durable._state",
+    "actors.tenancy": "actors._ownership",
+    "actors.transactions.circles": "actors.transactions._deadlocks",
     "node.client.client": "client._client",
     "node.client.homes": "client._homes",
     "node.client.idempotent": "client._idempotent",
@@ -32,4 +36,7 @@ RELOCATED = {
     "records.postgres.upkeep": "durable._postgres.upkeep",
     "records.state": "durable._rules",
     "records.tables": "durable._sqlite",
+    "security.renewal": "client._renewal",
+    "services.actors.sharded_peer": "client._sharded_peer",
+    "services.transactions.attendance": "client._transactions",
 }

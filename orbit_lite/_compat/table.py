@@ -49,6 +49,7 @@ MODULES = {
 
 #: Attributes, and where their values are now.
 MOVED = {
+    "actors": {"ActorSystem.circles": "deadlocks"},
     "node": {"NodeConfig.actors": "actor_system"},
     "pool": {"ConnectionPool.metadata": "credentials.metadata"},
     "raft": {

@@ -2,8 +2,8 @@
 
 from orbit_lite import _compat
 from orbit_lite.actors._blocking import blocking
+from orbit_lite.actors._system import ActorSystem
 from orbit_lite.actors.actor_config import ActorConfig
-from orbit_lite.actors.driver import ActorSystem
 from orbit_lite.actors.methods import read_only
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.reference import ActorAccess, ActorContext, ActorRef

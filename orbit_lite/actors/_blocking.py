@@ -13,9 +13,9 @@ from collections.abc import Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, ParamSpec, TypeVar, cast
 
+from orbit_lite.actors._system import ActorSystem
 from orbit_lite.actors._threads import Threads
 from orbit_lite.actors.calls import ActorCall, current_call
-from orbit_lite.actors.driver import ActorSystem
 from orbit_lite.durable._turns import current_turn
 from orbit_lite.errors import ConfigurationError
 

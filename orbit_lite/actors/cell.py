@@ -17,6 +17,7 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from orbit_lite.actors._ownership import Ownership
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.calls import RUNNING, ActorCall, Stage, current_call
 from orbit_lite.actors.failures import lease_over, method_failed
@@ -27,8 +28,7 @@ from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.reference import ActorContext
 from orbit_lite.actors.registry import ActorRegistry, ActorType, Method
 from orbit_lite.actors.routing import Moved
-from orbit_lite.actors.tenancy import Tenancy
-from orbit_lite.actors.transactions.circles import Circles
+from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
 from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.errors import (
     ClusterError,
@@ -60,8 +60,8 @@ class Surroundings:
     """What the cells of a node share.
 
     spawn: runs a coroutine as a task, and logs its failure. on_gone: is called once for each cell, when it has closed:
-    forget the cell, and let no call enter it. tenancy: says which actors may run here. locks: knows which of them
-    transactions hold. circles: checks waiting calls for deadlocks.
+    forget the cell, and let no call enter it. ownership: says which actors may run here. locks: knows which of them
+    transactions hold. deadlocks: checks waiting calls for deadlocks.
     """
 
     node_id: NodeId
@@ -72,9 +72,9 @@ class Surroundings:
     places: Places[Cell]
     spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]
     on_gone: Callable[[Cell], None]
-    tenancy: Tenancy
+    ownership: Ownership
     locks: Locks | None
-    circles: Circles
+    deadlocks: DeadlockDetector
 
 
 class Cell:
@@ -213,7 +213,7 @@ class Cell:
     async def _wait_turn(self, call: ActorCall) -> None:
         turn = call.turn = self.loop.create_future()
         call.stage = Stage.WAITING
-        self.around.circles.watch(self, call)
+        self.around.deadlocks.watch(self, call)
         if self.mailbox.state is MailboxState.NEW:
             self._open(call)
         elif self.actor_type.is_reentrant and call.circle() is not None:
@@ -399,12 +399,12 @@ class Cell:
 
     def may_run(self) -> bool:
         """Return whether this node may run the actor now, under its epoch."""
-        tenancy = self.around.tenancy
-        permit = tenancy.permit()
+        ownership = self.around.ownership
+        permit = ownership.permit()
         if permit is None:
             return False
         if permit != self._permit:
-            if tenancy.epoch_of(self.reference) != self.epoch:
+            if ownership.epoch_of(self.reference) != self.epoch:
                 return False
             self._permit = permit
         return True

@@ -18,7 +18,7 @@ younger one waits. All other calls keep their place: a transaction overtakes the
 
 An actor that calls itself, directly or through other actors of the node, would wait until a time limit ends the call.
 Each call knows its caller, so `Call.circle` finds the cycle, and the call is refused. Cycles through other nodes are
-left to `transactions.circles`.
+left to `transactions._deadlocks`.
 """
 
 from __future__ import annotations

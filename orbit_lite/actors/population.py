@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from itertools import islice
 from typing import Any
 
+from orbit_lite.actors._ownership import Ownership
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.calls import ActorCall, Stage
 from orbit_lite.actors.cell import Cell, Surroundings
@@ -20,8 +21,7 @@ from orbit_lite.actors.in_flight import InFlight
 from orbit_lite.actors.places import Places
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.registry import ActorRegistry, ActorType
-from orbit_lite.actors.tenancy import Tenancy
-from orbit_lite.actors.transactions.circles import Circles
+from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
 from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.actors.views import ActorView
 from orbit_lite.background import Tasks
@@ -46,7 +46,7 @@ _MOVE_PATIENCE = 2.0
 
 
 class Population:
-    """The cells of one node. caller: makes the calls of its actors. tenancy: says which actors may run here. records:
+    """The cells of one node. caller: makes the calls of its actors. ownership: says which actors may run here. records:
     keep the state of durable actors; None: this node hosts none.
 
     cells: by reference; only `open` adds to them. keeps_homes: set while the node drains, because it gives all its
@@ -59,13 +59,13 @@ class Population:
         caller: ActorCaller,
         config: ActorConfig,
         in_flight: InFlight,
-        tenancy: Tenancy,
+        ownership: Ownership,
         *,
         registry: ActorRegistry,
         cells: dict[AddressableReference, Cell],
         records: Records | None,
         locks: Locks | None,
-        circles: Circles,
+        deadlocks: DeadlockDetector,
     ) -> None:
         self.cells = cells
         #: The number of cells by type.
@@ -76,7 +76,7 @@ class Population:
         self._node_id = node_id
         self._config = config
         self._in_flight = in_flight
-        self._tenancy = tenancy
+        self._ownership = ownership
         self._records = records
         self._places: Places[Cell] = Places(config.max_addressables)
         self._around = Surroundings(
@@ -88,9 +88,9 @@ class Population:
             self._places,
             self.spawn,
             self._forget,
-            tenancy,
+            ownership,
             locks,
-            circles,
+            deadlocks,
         )
         self._evictions = asyncio.Semaphore(_HOOKS_AT_ONCE)
         self._leaving: set[asyncio.Task[None]] = set()  # hooks of actors whose places others wait for
@@ -103,7 +103,7 @@ class Population:
         """Return a new cell for the actor; None if there is no place, see `make_room`. Raises LeaseExpired."""
         if len(self.cells) >= self._places.limit:
             return None
-        if (epoch := self._tenancy.epoch_of(reference)) is None:
+        if (epoch := self._ownership.epoch_of(reference)) is None:
             raise self.not_ours(reference)
         cell = self.cells[reference] = self._make(actor_type, reference, epoch)
         self.by_type[reference.addressable_type] += 1
@@ -196,7 +196,7 @@ class Population:
         self.by_type[cell.reference.addressable_type] -= 1
         move = self._moving.pop(cell, None)
         # A node that drains gives all its homes back together.
-        if cell.epoch and not self.keeps_homes and self._tenancy.give_up(cell.reference, cell.epoch):
+        if cell.epoch and not self.keeps_homes and self._ownership.give_up(cell.reference, cell.epoch):
             release = self.spawn(self._release(cell.reference), f"release {cell.reference}")
             if move is not None:
                 release.add_done_callback(lambda _: move.set_result(None))
@@ -205,14 +205,14 @@ class Population:
 
     async def release_late(self) -> None:
         """Retry the releases of homes that failed earlier."""
-        for reference in self._tenancy.given_up:
+        for reference in self._ownership.given_up:
             await self._release(reference)
-        if not self.cells and not self._tenancy.given_up:
+        if not self.cells and not self._ownership.given_up:
             self.is_busy.clear()
 
     async def _release(self, reference: AddressableReference) -> None:
         try:
-            await self._tenancy.release(reference)
+            await self._ownership.release(reference)
         except OrbitError as error:
             _log.debug("= %s is to be released later: %s", quote(str(reference)), error)
 
@@ -222,7 +222,7 @@ class Population:
 
     async def retire_where(self, is_due: Callable[[Cell], bool]) -> int:
         """Deactivate the idle actors for which `is_due` is true; see `retire`."""
-        if self._tenancy.permit() is None:
+        if self._ownership.permit() is None:
             return 0  # others may run the actors: `give_way` ends them
         return await self.retire(cell for cell in list(self.cells.values()) if cell.mailbox.is_idle and is_due(cell))
 
@@ -272,7 +272,7 @@ class Population:
         lost = {
             reference: cell
             for reference, cell in self.cells.items()
-            if cell.epoch and cell.epoch != self._tenancy.epoch_of(reference)
+            if cell.epoch and cell.epoch != self._ownership.epoch_of(reference)
         }
         if not lost:
             return 0

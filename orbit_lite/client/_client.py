@@ -21,7 +21,10 @@ from orbit_lite.actors.transactions._scope import current_scope, refuse_stream, 
 from orbit_lite.actors.transactions.running import run_nested, run_transaction
 from orbit_lite.client._homes import Way
 from orbit_lite.client._nodes import Failover, Nodes
+from orbit_lite.client._renewal import FileRenewal
 from orbit_lite.client._sessions import Session, Sessions
+from orbit_lite.client._sharded_peer import ShardedPeer
+from orbit_lite.client._transactions import ClientRun, Coordinator, Coordinators
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.converters.actors import read_result, with_attempt, write_call
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
@@ -32,11 +35,8 @@ from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security.bookmarks import local_node
 from orbit_lite.security.clusters import credentials_of, nearby
-from orbit_lite.security.renewal import FileRenewal
 from orbit_lite.services.actors.peer import STREAM
-from orbit_lite.services.actors.sharded_peer import ShardedPeer
 from orbit_lite.services.actors.shards import Probes
-from orbit_lite.services.transactions.attendance import Attendance, ClientRun, CoordinatingNode
 from orbit_lite.telemetry.tracing import Tracing
 from orbit_lite.values._arguments import parse_result
 
@@ -191,8 +191,8 @@ class OrbitClient(ActorAccess):
         return self._sessions.current().nodes
 
     @property
-    def _attendance(self) -> Attendance:
-        return self._sessions.current().attendance
+    def _coordinators(self) -> Coordinators:
+        return self._sessions.current().coordinators
 
     def _way(self) -> ActorCaller:
         return self
@@ -328,7 +328,7 @@ class OrbitClient(ActorAccess):
                 known, _ = await self._ask_any(partial(self._begin, run, first), deadline)
                 first = run.begun if first is None else first
                 return known if known.is_committed else run
-            if not self._attendance:
+            if not self._coordinators:
                 await self.coordinator(None, deadline)  # so that the function does not run if no node can be reached
             return run
 
@@ -336,11 +336,11 @@ class OrbitClient(ActorAccess):
         return await run_transaction(begin, function, args, id=id, settle=settle, timeout=limit)
 
     async def _begin(self, run: ClientRun, first: int | None, url: str, timeout: float) -> Outcome:
-        return await run.begin(await self._attendance.find(url, timeout), first)
+        return await run.begin(await self._coordinators.find(url, timeout), first)
 
-    async def coordinator(self, key: Hashable, deadline: float) -> tuple[CoordinatingNode, Callable[[str, str], None]]:
-        """Return a node that coordinates transactions; see `attendance.Client`."""
-        found, way = await self._ask_any(self._attendance.find, deadline, key)
+    async def coordinator(self, key: Hashable, deadline: float) -> tuple[Coordinator, Callable[[str, str], None]]:
+        """Return a node that coordinates transactions; see `_transactions.Client`."""
+        found, way = await self._ask_any(self._coordinators.find, deadline, key)
         return found, partial(self._nodes.passed_on, key, way)
 
     async def outcome(self, id: str | UUID | int) -> Outcome:
@@ -348,7 +348,7 @@ class OrbitClient(ActorAccess):
         return await self._settle(transaction_id(id), is_final=True)
 
     async def _settle(self, id: str, *, is_final: bool = False) -> Outcome:
-        ask = partial(self._attendance.settle, id, is_final=is_final)
+        ask = partial(self._coordinators.settle, id, is_final=is_final)
         found, _ = await self._ask_any(ask, monotonic() + self._request_timeout)
         return found
 

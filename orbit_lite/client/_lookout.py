@@ -15,9 +15,9 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from orbit_lite.background import Tasks
 from orbit_lite.client._homes import Way
+from orbit_lite.client._sharded_peer import ShardedPeer
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services.actors.sharded_peer import ShardedPeer
 from orbit_proto.orbit import lite
 
 __all__ = ["Lookout"]

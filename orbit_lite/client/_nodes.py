@@ -16,6 +16,7 @@ from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.client._homes import KnownHomes, Way
 from orbit_lite.client._lookout import Lookout
+from orbit_lite.client._sharded_peer import ShardedPeer
 from orbit_lite.converters import ConnectionInfoResponseConverter
 from orbit_lite.errors import (
     BreakerOpen,
@@ -35,7 +36,6 @@ from orbit_lite.errors import (
 )
 from orbit_lite.rpc import ConnectionPool, Endpoint, PooledChannel, current_deadline
 from orbit_lite.services.actors.peer import INVOKE
-from orbit_lite.services.actors.sharded_peer import ShardedPeer
 from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
 
 if TYPE_CHECKING:

@@ -17,10 +17,10 @@ from orbit_lite.actors.calls import call_ids
 from orbit_lite.actors.transactions._scope import current_scope
 from orbit_lite.background import Tasks, in_forked_child, spawn
 from orbit_lite.client._nodes import Nodes
+from orbit_lite.client._transactions import Coordinators
 from orbit_lite.errors import ConnectError
 from orbit_lite.rpc.client._loops import before_close
 from orbit_lite.services.actors.shards import Probes
-from orbit_lite.services.transactions.attendance import Attendance
 
 __all__ = ["Session", "Sessions"]
 
@@ -37,7 +37,7 @@ class Session:
         self.loop = asyncio.get_running_loop()
         self.nodes = nodes
         self.ids = call_ids()
-        self.attendance = Attendance(nodes.pool)
+        self.coordinators = Coordinators(nodes.pool)
         self._probes = probes
         self._on_upkeep = on_upkeep
         self._tasks = Tasks()
@@ -66,7 +66,7 @@ class Session:
         self._timer.cancel()
         await self._tasks.cancel()
         await self._probes.close()
-        await self.attendance.close()
+        await self.coordinators.close()
         await self.nodes.close()
         await self.nodes.pool.close()
         self._unhook()

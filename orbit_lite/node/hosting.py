@@ -103,7 +103,7 @@ class Hosting:
         self._connections = OrbitConnectionService(shard, self.actors, relay=self.peers, allow=allow)
         self._transactions: list[Any] = [
             self._coordination,
-            TransactionPeerService(self.actors, transactions, self.actors.circles),
+            TransactionPeerService(self.actors, transactions, self.actors.deadlocks),
         ]
         if count > 1 and shard == node_of(shard):
             self._transactions = [Relaying(service, shard, routes, pool) for service in self._transactions]

@@ -211,7 +211,7 @@ def other_node(system: ActorSystem, answer: str) -> PassOn:
         assert (node_id, attempts) == (OTHER, 1)
         assert timeout == pytest.approx(5.0)
         # The search for a deadlock follows the call through this node.
-        assert [(call.id, call.away) for call in system.circles._calls_of("call-1")] == [("call-1", OTHER)]
+        assert [(call.id, call.away) for call in system.deadlocks._calls_of("call-1")] == [("call-1", OTHER)]
         await asyncio.sleep(0)
         if answer == "late":
             await asyncio.sleep(timeout)

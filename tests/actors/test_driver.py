@@ -11,7 +11,8 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.actors import ActorConfig, ActorsDrained, ActorSystem, actor, driver
+from orbit_lite.actors import ActorConfig, ActorsDrained, ActorSystem, actor
+from orbit_lite.actors import _system as driver
 from orbit_lite.actors.routing import refuse_repeat
 from orbit_lite.directory import Placement
 from orbit_lite.errors import (

@@ -14,7 +14,7 @@ from dataclasses import replace
 from time import monotonic
 from typing import Final
 
-from orbit_lite.actors.tenancy import Tenancy
+from orbit_lite.actors._ownership import Ownership
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, Directory, NodeId, Outcome, Records, TransactionEnd
 from orbit_lite.model.shards import shard_of, split_shard
@@ -38,7 +38,7 @@ class Proxy:
         self._directory = directory
         self._records = records
         self._silence = silence
-        self._tenancy = Tenancy(self._node_id, directory)
+        self._ownership = Ownership(self._node_id, directory)
         self._link: Link | None = None
         self._granted: dict[AddressableReference, int] = {}
         self._unchecked: list[AddressableReference] = []
@@ -64,21 +64,21 @@ class Proxy:
         """Give up the homes of a shard that has certainly ended; `release_lost` must follow."""
         for reference, epoch in self._granted.items():
             if epoch:
-                self._tenancy.give_up(reference, epoch)
+                self._ownership.give_up(reference, epoch)
         self._link = None
         self._granted.clear()
         self._watched.clear()
 
     async def release_lost(self) -> None:
         """Release the homes that were given up. After a failure, the next call or the actor's next use retries."""
-        lost = self._tenancy.given_up
+        lost = self._ownership.given_up
         for start in range(0, len(lost), _RELEASED_AT_ONCE):
             if not all(await asyncio.gather(*map(self._try_release, lost[start : start + _RELEASED_AT_ONCE]))):
                 return
 
     async def _try_release(self, reference: AddressableReference) -> bool:
         try:
-            await self._tenancy.release(reference)
+            await self._ownership.release(reference)
         except OrbitError as error:
             _log.debug("= a home of shard %d is released later: %s", self._index, error)
             return False
@@ -111,7 +111,7 @@ class Proxy:
             self._checked_permit, self._unchecked = permit, list(self._granted)
 
     def _check(self, references: Iterable[AddressableReference]) -> None:
-        granted, epoch_of = self._granted, self._tenancy.epoch_of
+        granted, epoch_of = self._granted, self._ownership.epoch_of
         if ended := [one for one in references if one in granted and granted[one] != epoch_of(one)]:
             self.give_back(ended)
 
@@ -138,10 +138,10 @@ class Proxy:
 
         The grant is a message of its own, so that it keeps its place in the order of grants and revocations.
         """
-        home = await self._tenancy.home_of(reference, was_forwarded=False)
+        home = await self._ownership.home_of(reference, was_forwarded=False)
         if home != self._node_id or not self._is_its(reference):
             self._tell("set_home", reference, home)
-        elif (epoch := self._tenancy.epoch_of(reference)) is not None:
+        elif (epoch := self._ownership.epoch_of(reference)) is not None:
             self._granted[reference] = epoch
             self._tell("grant", reference, epoch)
         return home
@@ -150,8 +150,8 @@ class Proxy:
         """See `Homes`."""
         if self._granted.get(reference) == epoch:
             self.give_back([reference])
-        self._tenancy.give_up(reference, epoch)
-        await self._tenancy.release(reference)
+        self._ownership.give_up(reference, epoch)
+        await self._ownership.release(reference)
 
     def give_back(self, references: Collection[AddressableReference]) -> None:
         """End the grants of these actors."""

@@ -52,7 +52,7 @@ class ShardActors(ActorSystem):
     async def _invoke_elsewhere(
         self, reference: AddressableReference, method: str, args: Sequence[Json], timeout: float | None
     ) -> Json:
-        if (home := self._tenancy.known_home(reference)) is not None and node_of(home) == node_of(self.node_id):
+        if (home := self._ownership.known_home(reference)) is not None and node_of(home) == node_of(self.node_id):
             raise self._draining()
         return await super().invoke(reference, method, args, timeout=timeout)
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Protocol
 
-from orbit_lite.actors.transactions.circles import Circles
+from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
 from orbit_lite.actors.transactions.coordinator import State
 from orbit_lite.converters.participation import (
     HeldConverter,
+    OutcomeConverter,
     TrailConverter,
     TransactedCallConverter,
     TransactedResultConverter,
@@ -16,7 +17,7 @@ from orbit_lite.converters.participation import (
 )
 from orbit_lite.converters.presence import build, each, fields, flag, optional, required, text
 from orbit_lite.converters.records import actor_to_text, change_from_proto, change_to_proto
-from orbit_lite.errors import InternalError, OrbitError
+from orbit_lite.errors import InternalError, OrbitError, Status, TransactionAborted
 from orbit_lite.model import (
     Change,
     Held,
@@ -33,10 +34,9 @@ from orbit_lite.rpc.wire.details import StatusDetail
 from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import addressed_to, caller_metadata, check_node
-from orbit_lite.services.transactions.attendance import ask_to_nest
 from orbit_proto.orbit import lite
 
-__all__ = ["TransactionPeerService", "TransactionPeers", "TransactionsHere"]
+__all__ = ["TransactionPeerService", "TransactionPeers", "TransactionsHere", "ask_to_nest"]
 
 _HELD = "type.googleapis.com/orbit.lite.Held"
 
@@ -54,9 +54,9 @@ class TransactionsHere(Protocol):
 class TransactionPeerService(lite.TransactionPeerBase):
     """Dispatches requests from other nodes to the actors and the transactions of this one."""
 
-    def __init__(self, handler: InvocationHandler, transactions: TransactionsHere, circles: Circles) -> None:
+    def __init__(self, handler: InvocationHandler, transactions: TransactionsHere, circles: DeadlockDetector) -> None:
         self._handler = handler
-        self._circles = circles
+        self._deadlocks = circles
         self._transactions = transactions
 
     def __guard__(self, call: ServerCall[Any, Any]) -> None:
@@ -99,9 +99,9 @@ class TransactionPeerService(lite.TransactionPeerBase):
         trail = required(state, "trail", TrailConverter.from_proto)
         transaction = optional(state, "transaction", TransactionContextConverter.from_proto)
         if transaction is None:
-            circle = await self._circles.follow(text(state, "call_id"), trail)
+            circle = await self._deadlocks.follow(text(state, "call_id"), trail)
         else:
-            circle = await self._circles.follow_transaction(transaction, trail)
+            circle = await self._deadlocks.follow_transaction(transaction, trail)
         return build(lite.FollowResponse, circle=None if circle is None else TrailConverter.to_proto(circle))
 
 
@@ -199,6 +199,17 @@ class TransactionPeers:
         protos = [change_to_proto(change, actor_to_text(change.actor)) for change in changes]
         request = build(lite.FinishRequest, transaction=TransactionContextConverter.to_proto(attempt), changes=protos)
         await (await self._peer(home)).finish(request, timeout=_PATIENCE)
+
+
+async def ask_to_nest(stub: lite.TransactionsStub, request: lite.NestRequest) -> Outcome:
+    """Send a coordinator the beginning or the end of a nested transaction. Raises OrbitError."""
+    try:
+        return OutcomeConverter.from_proto(await stub.nest(request))
+    except OrbitError as error:
+        if error.code is not Status.UNIMPLEMENTED:
+            raise
+        problem = "a nested transaction with an id needs a newer release on all members"
+        raise TransactionAborted(problem, retryable=False) from error
 
 
 #: Seconds that a node may take to answer a question about a transaction.

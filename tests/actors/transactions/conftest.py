@@ -251,11 +251,11 @@ class Network:
         await self._carry(home, finish)
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
-        return await self._carry(node_id, lambda system: system.circles.follow(call_id, trail))
+        return await self._carry(node_id, lambda system: system.deadlocks.follow(call_id, trail))
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
         return await self._carry(
-            transaction.coordinator, lambda system: system.circles.follow_transaction(transaction, trail)
+            transaction.coordinator, lambda system: system.deadlocks.follow_transaction(transaction, trail)
         )
 
     async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:

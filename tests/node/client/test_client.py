@@ -499,7 +499,7 @@ async def test_the_pool_forgets_the_ports_of_replaced_shards_and_nodes(
             await asyncio.sleep(0.005)
 
     monkeypatch.setattr("orbit_lite.rpc.client.pool.LINGER", 0.0)
-    monkeypatch.setattr("orbit_lite.services.actors.sharded_peer.PROBE_INTERVAL", 0.0)
+    monkeypatch.setattr("orbit_lite.client._sharded_peer.PROBE_INTERVAL", 0.0)
     entrance, home = await start("entrance"), await start("home")
     entrance.home, home.home = home, Node("home/shard-1")
     home.home.url = "http://127.0.0.1:1"

@@ -145,7 +145,7 @@ async def bank(serve: Serve, stack: AsyncExitStack) -> AsyncIterator[Bank]:
         server = await serve(
             ActorsService(node_id, system, peers),
             service,
-            TransactionPeerService(system, system.transactions, system.circles),
+            TransactionPeerService(system, system.transactions, system.deadlocks),
         )
         Homes.urls[node_id] = f"http://127.0.0.1:{server.port}"
         if name == "node-1":

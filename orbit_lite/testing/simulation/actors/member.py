@@ -162,13 +162,13 @@ class Calls:
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
         """See OtherTrails."""
-        return await self._ask(node_id, lambda member: member.system.circles.follow(call_id, trail), _PATIENCE)
+        return await self._ask(node_id, lambda member: member.system.deadlocks.follow(call_id, trail), _PATIENCE)
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
         """See OtherTrails."""
         return await self._ask(
             transaction.coordinator,
-            lambda member: member.system.circles.follow_transaction(transaction, trail),
+            lambda member: member.system.deadlocks.follow_transaction(transaction, trail),
             _PATIENCE,
         )
 

@@ -98,7 +98,7 @@ class Cluster:
     # ------------------------------------------------------------ actors
 
     def call(self, node: Node, actor: AddressableReference, forwards: int = 0) -> None:
-        """Send a call to a node, which runs or forwards it as `Tenancy` does."""
+        """Send a call to a node, which runs or forwards it as `Ownership` does."""
         node.spawn(partial(self._serve, node, actor, forwards))
 
     def call_all(self, leases: float) -> None:

@@ -15,9 +15,9 @@ from orbit_lite.actors.calls import call_ids
 from orbit_lite.backoff import FAILOVER
 from orbit_lite.client import _client as client
 from orbit_lite.client import _nodes as nodes
+from orbit_lite.client import _transactions
 from orbit_lite.converters.actors import read_call, write_result
 from orbit_lite.model import NodeId
-from orbit_lite.services.transactions import attendance
 from orbit_lite.services.transactions.coordination import TransactionsService
 from orbit_lite.testing.simulation.actors.member import Member, call_actor, stream_actor
 from orbit_lite.testing.simulation.actors.network import Carried, Network
@@ -34,7 +34,7 @@ _REQUEST_TIMEOUT, _FOREVER = 10.0, 1e6
 def virtual_clock(world: World) -> Iterator[None]:
     """Give clients the world's clock."""
     with ExitStack() as patches:
-        for module in (client, nodes, attendance):
+        for module in (client, nodes, _transactions):
             patches.enter_context(patch.object(module, "monotonic", lambda: world.now))
         yield
 
@@ -55,7 +55,7 @@ class Clients:
         if node_id not in self._clients:
             line: Any = _Line(self, node_id)
             entrance = nodes.Nodes(line.url, line, lambda _: line, _REQUEST_TIMEOUT)
-            session = SimpleNamespace(nodes=entrance, ids=call_ids(), attendance=attendance.Attendance(line))
+            session = SimpleNamespace(nodes=entrance, ids=call_ids(), coordinators=_transactions.Coordinators(line))
             made = self._clients[node_id] = client.OrbitClient(line.url, request_timeout=_REQUEST_TIMEOUT)
             made._sessions.current = lambda: session  # type: ignore[method-assign,assignment,return-value]
         return self._clients[node_id]

@@ -1,6 +1,6 @@
 """ActorSystem: the actors of one node, and the route to all others.
 
-A call for an actor that is active here runs in its `Cell` at once. For any other call, `Seeker` finds the place: a new
+A call for an actor that is active here runs in its `Cell` at once. For any other call, `Locator` finds the place: a new
 cell here, or another node, to which the Invoker sends the call.
 """
 
@@ -23,6 +23,8 @@ from typing import Any, Self, TypeVar
 
 from orbit_lite.actors._fairness import Fairness
 from orbit_lite.actors._home_loop import HomeLoop
+from orbit_lite.actors._locator import Locator
+from orbit_lite.actors._ownership import Ownership
 from orbit_lite.actors._probation import Probation
 from orbit_lite.actors._threads import Threads
 from orbit_lite.actors.actor_config import ActorConfig
@@ -36,10 +38,8 @@ from orbit_lite.actors.ports import OtherNodes
 from orbit_lite.actors.reference import ActorRef
 from orbit_lite.actors.registry import ActorRegistry
 from orbit_lite.actors.routing import Forward, Moved, refuse_repeat
-from orbit_lite.actors.seeking import Seeker
-from orbit_lite.actors.tenancy import Tenancy
+from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
 from orbit_lite.actors.transactions._scope import Scope, current_scope, refuse_stream, scope_of
-from orbit_lite.actors.transactions.circles import Circles
 from orbit_lite.actors.transactions.driver import RemoteRun, Transactions
 from orbit_lite.actors.transactions.ports import OtherCoordinators
 from orbit_lite.actors.transactions.running import run_nested
@@ -111,9 +111,10 @@ class ActorSystem:
     of a call to another node; None: no retries. idempotent: the methods, as `/Type/method`, that are retried even if
     they may have run.
 
-    `start` begins the sweep for idle actors, `drain` and `close` end the system; or use `async with`.
+    deadlocks: finds calls that wait for each other. `start` begins the sweep for idle actors, `drain` and `close`
+    end the system; or use `async with`.
 
-    A node with shards has subclasses. They extend `_call` and `_note_forward`, read `_cells`, `_tenancy` and
+    A node with shards has subclasses. They extend `_call` and `_note_forward`, read `_cells`, `_ownership` and
     `_in_flight`, refuse calls by `_is_draining` and `_draining`, and wait for the others by `_quiet`.
     """
 
@@ -137,7 +138,7 @@ class ActorSystem:
         self._backoff = backoff
         self._moved = asyncio.Event()
         self._idempotent = idempotent
-        self._tenancy = Tenancy(node_id, directory)
+        self._ownership = Ownership(node_id, directory)
         self._in_flight = InFlight(self.config.call_memory_bytes)
         self._transactions = (
             None
@@ -149,7 +150,7 @@ class ActorSystem:
         locks = None if self._transactions is None else self._transactions.locks
         self._cells: dict[AddressableReference, Cell] = {}
         #: Detects deadlocks between calls.
-        self.circles = Circles(
+        self.deadlocks = DeadlockDetector(
             node_id, self._cells, self._in_flight, coordinators, wound=self._wound, spawn=self._spawn
         )
         self._population = Population(
@@ -157,14 +158,14 @@ class ActorSystem:
             self,
             self.config,
             self._in_flight,
-            self._tenancy,
+            self._ownership,
             registry=registry,
             cells=self._cells,
             records=records,
             locks=locks,
-            circles=self.circles,
+            deadlocks=self.deadlocks,
         )
-        self._seeker = Seeker(node_id, registry, self._tenancy, self._population, self._in_flight)
+        self._locator = Locator(node_id, registry, self._ownership, self._population, self._in_flight)
         self._streams_cut = 0
         self._ids = call_ids()
         self._home: HomeLoop | None = None
@@ -211,8 +212,8 @@ class ActorSystem:
                 if cell is None or not cell.may_run():
                     found = None
                     try:
-                        known = None if failures else self._seeker.known_way(call, 0)
-                        found = known or await self._seeker.seek(call, 0)
+                        known = None if failures else self._locator.known_way(call, 0)
+                        found = known or await self._locator.seek(call, 0)
                         if isinstance(found, Forward):
                             return await self._invoke_there(call, args, found.node_id)
                         cell = found
@@ -288,7 +289,7 @@ class ActorSystem:
     async def _produce_once(
         self, call: ActorCall, args: Sequence[Json], sink: Callable[[Json], Awaitable[None]]
     ) -> None:
-        while not isinstance(found := await self._seeker.seek(call, 0), Forward):
+        while not isinstance(found := await self._locator.seek(call, 0), Forward):
             if self._is_draining and call.parent is None:
                 raise self._draining()
             with contextlib.suppress(Moved):
@@ -335,7 +336,7 @@ class ActorSystem:
                 self._in_flight.grow(call, len(request.arguments))  # the message that brought them is kept, too
             while True:
                 if cell is None or not cell.may_run():
-                    found = self._seeker.known_way(call, attempts) or await self._seeker.seek_in_time(call, attempts)
+                    found = self._locator.known_way(call, attempts) or await self._locator.seek_in_time(call, attempts)
                     if isinstance(found, Forward):
                         if pass_on is not None:
                             return await pass_on(found.node_id, found.attempts, self._hand_on(call, found.node_id))
@@ -392,7 +393,7 @@ class ActorSystem:
         """Forward a call whose actor is known to live elsewhere; see `PassingHandler`."""
         if not FAST or self._is_draining or self._gate is not None or current_call.get() is not None:
             return None
-        if reference in self._cells or (home := self._seeker.other_home(reference)) is None:
+        if reference in self._cells or (home := self._locator.other_home(reference)) is None:
             return None
         if (call := self._in_flight.pass_on(call_id, home)) is None:
             return None
@@ -727,7 +728,7 @@ class ActorSystem:
         for stuck in self._in_flight:
             _log.error("%s was cut off and does not end", stuck)
         self._in_flight.close()
-        self.circles.close()
+        self.deadlocks.close()
         if self._transactions is not None:
             self._transactions.locks.close()
         finished = self._in_flight.ended - before + len(self._in_flight) - cut

@@ -8,17 +8,17 @@ from __future__ import annotations
 import asyncio
 import logging
 
+from orbit_lite.actors._ownership import Ownership
 from orbit_lite.actors.calls import ActorCall, Stage
 from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.in_flight import InFlight
 from orbit_lite.actors.population import Population
 from orbit_lite.actors.registry import ActorRegistry, ActorType
 from orbit_lite.actors.routing import Forward, check_names, route
-from orbit_lite.actors.tenancy import Tenancy
 from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId
 
-__all__ = ["Seeker"]
+__all__ = ["Locator"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -28,20 +28,20 @@ _SEEKING = 0.5
 _CHECK = 0.05
 
 
-class Seeker:
+class Locator:
     """Finds where one node's calls run."""
 
     def __init__(
         self,
         node_id: NodeId,
         registry: ActorRegistry,
-        tenancy: Tenancy,
+        ownership: Ownership,
         population: Population,
         in_flight: InFlight,
     ) -> None:
         self._node_id = node_id
         self._registry = registry
-        self._tenancy = tenancy
+        self._ownership = ownership
         self._population = population
         self._in_flight = in_flight
 
@@ -65,7 +65,7 @@ class Seeker:
     def _explained(self, call: ActorCall, ending: OrbitError) -> OrbitError:
         """Add to the error what the call waited for, if it did not find the actor's home in time."""
         if call.stage is Stage.SEEKING:
-            awaited = self._tenancy.awaited(call.reference.addressable_type)
+            awaited = self._ownership.awaited(call.reference.addressable_type)
             if awaited is not None:
                 ending.message += f": {awaited}"
                 ending.args = (ending.message,)
@@ -83,14 +83,14 @@ class Seeker:
 
     async def _seek_or_yield(self, call: ActorCall, attempts: int) -> Cell | Forward:
         """Like `seek`, but do not wait for a failover: the call's transaction must release its locks, and run again."""
-        loop, tenancy = asyncio.get_running_loop(), self._tenancy
+        loop, ownership = asyncio.get_running_loop(), self._ownership
         timer: asyncio.TimerHandle
 
         def check() -> None:
             nonlocal timer
             timer = loop.call_later(_CHECK, check)
-            is_seeking = call.stage is Stage.SEEKING and tenancy.permit() is not None
-            if is_seeking and tenancy.awaited(call.reference.addressable_type):
+            is_seeking = call.stage is Stage.SEEKING and ownership.permit() is not None
+            if is_seeking and ownership.awaited(call.reference.addressable_type):
                 call.cut("it has none yet", ClusterError)
 
         timer = loop.call_later(_CHECK, check)
@@ -109,7 +109,7 @@ class Seeker:
 
     def other_home(self, reference: AddressableReference) -> NodeId | None:
         """Return the other node that is the actor's home, if we know it without waiting."""
-        home = self._tenancy.known_home(reference)
+        home = self._ownership.known_home(reference)
         return None if home == self._node_id else home
 
     async def _find_place(self, call: ActorCall, actor_type: ActorType | None, attempts: int) -> Cell | Forward:
@@ -134,9 +134,9 @@ class Seeker:
 
     async def _route(self, call: ActorCall, is_hosted: bool, attempts: int) -> Forward | None:
         """Return the node to forward the call to; None: run it here, as this node may run the actor now."""
-        reference, tenancy = call.reference, self._tenancy
+        reference, ownership = call.reference, self._ownership
         while True:
-            epoch = tenancy.epoch_of(reference)
+            epoch = ownership.epoch_of(reference)
             cell = self._population.cells.get(reference)
             if epoch is not None and (cell is None or cell.epoch == epoch):
                 return None
@@ -145,7 +145,7 @@ class Seeker:
                 await self._hand_over(cell, call)
                 continue
             try:
-                home = await tenancy.home_of(reference, was_forwarded=attempts > 0)
+                home = await ownership.home_of(reference, was_forwarded=attempts > 0)
             except OrbitError as error:
                 error.executed = Executed.NO  # the home lookup may have run, but not the call
                 raise
@@ -154,7 +154,7 @@ class Seeker:
                 if cell is not None and not cell.epoch:
                     await self._hand_over(cell, call)  # nothing else ends the cell before the actor lives elsewhere
                 return forward
-            if tenancy.epoch_of(reference) is None:
+            if ownership.epoch_of(reference) is None:
                 raise self._population.not_ours(reference)
 
     async def _hand_over(self, cell: Cell, call: ActorCall) -> None:

@@ -11,10 +11,10 @@ from __future__ import annotations
 from orbit_lite.model import AddressableReference, Homes, NodeId
 from orbit_lite.model.shards import node_of
 
-__all__ = ["Tenancy"]
+__all__ = ["Ownership"]
 
 
-class Tenancy:
+class Ownership:
     """Knows which actors one node may run."""
 
     def __init__(self, node_id: NodeId, homes: Homes) -> None:

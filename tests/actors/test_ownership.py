@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Callable
 import pytest
 
 from orbit_lite.actors import ActorConfig, ActorContext, ActorSystem, actor
-from orbit_lite.actors.tenancy import Tenancy
+from orbit_lite.actors._ownership import Ownership
 from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, LeaseExpired, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId
 
@@ -244,17 +244,17 @@ async def test_a_release_that_failed_may_have_happened(system: ActorSystem, agre
 
 
 async def test_a_home_that_is_no_longer_ours_is_not_released(agreement: Agreement) -> None:
-    tenancy = Tenancy(ME, agreement)
-    await tenancy.home_of(ALICE, was_forwarded=False)
+    ownership = Ownership(ME, agreement)
+    await ownership.home_of(ALICE, was_forwarded=False)
     agreement.has_lease = False
-    assert not tenancy.give_up(ALICE, 1)
+    assert not ownership.give_up(ALICE, 1)
     agreement.has_lease = True
-    assert tenancy.epoch_of(ALICE) == 1
-    assert tenancy.give_up(ALICE, 1)
-    assert tenancy.epoch_of(ALICE) is None
-    assert list(tenancy.given_up) == [ALICE]
-    await tenancy.release(ALICE)
-    assert not tenancy.given_up
+    assert ownership.epoch_of(ALICE) == 1
+    assert ownership.give_up(ALICE, 1)
+    assert ownership.epoch_of(ALICE) is None
+    assert list(ownership.given_up) == [ALICE]
+    await ownership.release(ALICE)
+    assert not ownership.given_up
 
 
 async def test_a_search_for_a_home_ends_with_the_calls_time(system: ActorSystem, agreement: Agreement) -> None:

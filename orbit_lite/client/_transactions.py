@@ -23,7 +23,6 @@ from orbit_lite.errors import (
     Executed,
     NetworkError,
     OrbitError,
-    Status,
     TimeoutError,
     TransactionAborted,
     TransactionInDoubt,
@@ -31,10 +30,11 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, Json, Outcome
 from orbit_lite.rpc import Channel, Method, PooledChannel
+from orbit_lite.services.transactions.participation import ask_to_nest
 from orbit_lite.values._arguments import parse_result, render_arguments
 from orbit_proto.orbit import lite
 
-__all__ = ["Attendance", "ClientRun", "CoordinatingNode", "ask_to_nest"]
+__all__ = ["ClientRun", "Coordinator", "Coordinators"]
 
 _log = logging.getLogger("orbit_lite.services.attendance")
 
@@ -49,11 +49,11 @@ class ChannelSource(Protocol):
     def channel(self, endpoint: str, *, retry: bool = True) -> Channel | PooledChannel: ...
 
 
-class CoordinatingNode:
+class Coordinator:
     """A node that knows that this client is alive. hello: its answer to Attend."""
 
     def __init__(
-        self, attendance: Attendance, url: str, stub: lite.TransactionsStub, hello: lite.AttendResponse
+        self, coordinators: Coordinators, url: str, stub: lite.TransactionsStub, hello: lite.AttendResponse
     ) -> None:
         state = fields(hello)
         self.stub = stub
@@ -61,7 +61,7 @@ class CoordinatingNode:
         self.may_roll_back_late = flag(state, "may_roll_back_late")
         self.numbers = itertools.count(1)
         self._ahead = uint64(state, "now") / 1000 - monotonic()
-        self._attendance = attendance
+        self._coordinators = coordinators
         self._url = url
 
     def now(self) -> int:
@@ -70,7 +70,7 @@ class CoordinatingNode:
 
     def undo(self, number: int) -> None:
         """Tell the node in the background that an attempt has ended."""
-        self._attendance.spawn(self._undo(number), f"undo transaction at {self._url}")
+        self._coordinators.spawn(self._undo(number), f"undo transaction at {self._url}")
 
     async def _undo(self, number: int) -> None:
         try:
@@ -79,22 +79,22 @@ class CoordinatingNode:
             pass  # it had ended
         except OrbitError as error:
             _log.info("%s does not undo a transaction: %s", self._url, error, extra={"code": error.orb_code})
-            self._attendance.leave(self._url)  # the node then rolls back all attempts
+            self._coordinators.leave(self._url)  # the node then rolls back all attempts
 
 
-class Attendance:
+class Coordinators:
     """The nodes that coordinate transactions of one client."""
 
     def __init__(self, pool: ChannelSource) -> None:
         self._pool = pool
-        self._found: dict[str, asyncio.Future[CoordinatingNode]] = {}
+        self._found: dict[str, asyncio.Future[Coordinator]] = {}
         self._calls: dict[str, asyncio.Task[None]] = {}
         self._tasks = Tasks()
 
     def __len__(self) -> int:
         return len(self._found)
 
-    async def find(self, url: str, timeout: float) -> CoordinatingNode:
+    async def find(self, url: str, timeout: float) -> Coordinator:
         """Return the node at this address as a coordinator. Raises OrbitError: then nothing has begun."""
         found = self._found.get(url)
         if found is None:
@@ -106,7 +106,7 @@ class Attendance:
                 raise TimeoutError(f"{url} did not answer in {timeout:.1f} s", executed=Executed.NO)
         return found.result()
 
-    async def _attend(self, url: str, found: asyncio.Future[CoordinatingNode]) -> None:
+    async def _attend(self, url: str, found: asyncio.Future[Coordinator]) -> None:
         problem: OrbitError = ConnectError(f"{url} has left", executed=Executed.NO)
         channel = self._pool.channel(url, retry=False)
         try:
@@ -114,7 +114,7 @@ class Attendance:
                 await call.send_message(lite.AttendRequest(), end=True)
                 async for reply in call:
                     if not found.done():
-                        found.set_result(CoordinatingNode(self, url, lite.TransactionsStub(channel), reply))
+                        found.set_result(Coordinator(self, url, lite.TransactionsStub(channel), reply))
         except OrbitError as error:
             problem = error
             problem.executed = Executed.NO
@@ -152,7 +152,7 @@ class Attendance:
 class Client(Protocol):
     """The client whose function runs. Its calls of actors belong to the transaction."""
 
-    async def coordinator(self, key: Hashable, deadline: float) -> tuple[CoordinatingNode, Callable[[str, str], None]]:
+    async def coordinator(self, key: Hashable, deadline: float) -> tuple[Coordinator, Callable[[str, str], None]]:
         """Return a coordinator: the home of the actor `key`, if it is known. Raises OrbitError.
 
         Call the function with the id and URL of the home if the coordinator names another one.
@@ -184,12 +184,12 @@ class ClientRun:
         self._id = transaction or secrets.token_hex(12)
         self._deadline = deadline
         self._flaw = ""
-        self._node: CoordinatingNode | None = None  # from the beginning until it has confirmed the end
+        self._node: Coordinator | None = None  # from the beginning until it has confirmed the end
         self._number = 0
         self._is_over = False
         self._beginning: asyncio.Lock | None = asyncio.Lock()  # None: the attempt has begun
 
-    async def begin(self, node: CoordinatingNode, first: int | None = None) -> Outcome:
+    async def begin(self, node: Coordinator, first: int | None = None) -> Outcome:
         """Begin before the first call. Return the transaction's outcome: if it has committed, nothing has begun.
 
         first: see `Records.begin`. Raises OrbitError: then ask another node.
@@ -206,7 +206,7 @@ class ClientRun:
         self._beginning, self.begun = None, reply.begun
         return OutcomeConverter.from_proto(reply)
 
-    def _use(self, node: CoordinatingNode) -> None:
+    def _use(self, node: Coordinator) -> None:
         if self._is_over:
             raise _ended()
         self._node, self._number = node, next(node.numbers)
@@ -310,14 +310,3 @@ class ClientRun:
 
 def _ended() -> TransactionAborted:
     return TransactionAborted("the transaction has ended", retryable=True)
-
-
-async def ask_to_nest(stub: lite.TransactionsStub, request: lite.NestRequest) -> Outcome:
-    """Send a coordinator the beginning or the end of a nested transaction. Raises OrbitError."""
-    try:
-        return OutcomeConverter.from_proto(await stub.nest(request))
-    except OrbitError as error:
-        if error.code is not Status.UNIMPLEMENTED:
-            raise
-        problem = "a nested transaction with an id needs a newer release on all members"
-        raise TransactionAborted(problem, retryable=False) from error

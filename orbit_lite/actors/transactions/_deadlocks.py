@@ -26,7 +26,7 @@ from orbit_lite.actors.transactions.ports import OtherTrails
 from orbit_lite.errors import DeadlockError, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId, Trail, TransactionContext, Wait
 
-__all__ = ["Circles", "victim_of"]
+__all__ = ["DeadlockDetector", "victim_of"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -52,9 +52,9 @@ class Busy(Protocol):
         ...
 
 
-def victim_of(circle: Trail) -> Wait:
+def victim_of(cycle: Trail) -> Wait:
     """Return the wait that has to end: the youngest transaction's, or else the one that began last."""
-    return max(circle.waits, key=_priority)
+    return max(cycle.waits, key=_priority)
 
 
 def _priority(wait: Wait) -> tuple[int, str, float, str, int]:
@@ -75,7 +75,7 @@ class _Look:
     is_searched: bool = False
 
 
-class Circles:
+class DeadlockDetector:
     """The searches of one node.
 
     cells: its actors. others: None if there are no other nodes. wound: asks a transaction to yield. spawn: runs a task,
@@ -137,26 +137,26 @@ class Circles:
 
     async def _search(self, actor: Busy, look: _Look) -> None:
         try:
-            circle = await self._behind(actor, Trail(actor.reference))
-            if circle is None:
+            cycle = await self._behind(actor, Trail(actor.reference))
+            if cycle is None:
                 return
-            victim = victim_of(circle)
+            victim = victim_of(cycle)
             if victim.transaction is not None:
                 await self._wound(victim.transaction)
-            self.end_victim(circle)
+            self.end_victim(cycle)
         except OrbitError as error:
             _log.info("the search for a cycle at %s failed: %s", quote(str(actor.reference)), error)
         finally:
             look.is_searched = False
 
-    def end_victim(self, circle: Trail) -> None:
+    def end_victim(self, cycle: Trail) -> None:
         """End the call that has to fail, if it waits on this node and belongs to no transaction."""
-        victim = victim_of(circle)
+        victim = victim_of(cycle)
         if victim.node_id != self._node_id or victim.transaction is not None:
             return
         for call in self._in_flight:
             if id(call) == victim.number and call.stage is Stage.WAITING:
-                call.cut(f"it would wait in a cycle: {circle}", DeadlockError)
+                call.cut(f"it would wait in a cycle: {cycle}", DeadlockError)
 
     # ------------------------------------------------------------ the trail
 
@@ -165,8 +165,8 @@ class Circles:
         if actor.mailbox.holder is not None:
             return await self.follow_transaction(actor.mailbox.holder, trail)
         for call in actor.mailbox.running:
-            if (circle := await self._after(call, trail)) is not None:
-                return circle
+            if (cycle := await self._after(call, trail)) is not None:
+                return cycle
         return None
 
     def _calls_of(self, whom: ActorCall | TransactionContext | str) -> Sequence[ActorCall | Passing]:
@@ -189,8 +189,8 @@ class Circles:
     async def _after(self, call: ActorCall, trail: Trail) -> Trail | None:
         """Follow the calls that a running method awaits."""
         for nested in self._calls_of(call):
-            if (circle := await self._follow(nested, trail)) is not None:
-                return circle
+            if (cycle := await self._follow(nested, trail)) is not None:
+                return cycle
         return None
 
     async def _follow(self, call: ActorCall | Passing, trail: Trail) -> Trail | None:
@@ -216,9 +216,9 @@ class Circles:
     async def follow(self, call_id: str, trail: Trail) -> Trail | None:
         """Follow a call that another node has sent here. Return the cycle, if there is one. Raises OrbitError."""
         for call in self._calls_of(call_id):
-            if (circle := await self._follow(call, trail)) is not None:
-                self.end_victim(circle)
-                return circle
+            if (cycle := await self._follow(call, trail)) is not None:
+                self.end_victim(cycle)
+                return cycle
         return None
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
@@ -226,9 +226,9 @@ class Circles:
         if transaction.coordinator != self._node_id:
             return None if self._others is None else await self._others.follow_transaction(transaction, trail)
         for call in self._calls_of(transaction):
-            if (circle := await self._follow(call, trail)) is not None:
-                self.end_victim(circle)
-                return circle
+            if (cycle := await self._follow(call, trail)) is not None:
+                self.end_victim(cycle)
+                return cycle
         return None
 
     def close(self) -> None:
