@@ -67,7 +67,7 @@ from orbit_lite.services import (
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.logs import change_level
 from orbit_lite.telemetry.tracing import untraced
-from orbit_lite.transactions import TwoPhaseCommit
+from orbit_lite.two_phase._driver import TwoPhaseCommit
 
 if TYPE_CHECKING:
     from orbit_lite.node.shards.supervisor import Supervisor

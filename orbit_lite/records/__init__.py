@@ -9,7 +9,7 @@ from orbit_lite.durable._journal import Journal
 from orbit_lite.durable._lone import LoneLog
 from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.records.administration import RecordsAdministration
-from orbit_lite.records.holds import ActorResource, HoldingJournal
+from orbit_lite.two_phase._holds import ActorResource, HoldingJournal
 
 __all__ = [
     "ACTORS",

@@ -1,9 +1,9 @@
-"""Two-phase commit with participants outside the cluster's log."""
+"""The public names of two-phase commit. Its code is in `orbit_lite.two_phase`."""
 
-from orbit_lite.transactions.conductor import CommitOwn
-from orbit_lite.transactions.driver import TwoPhaseCommit
-from orbit_lite.transactions.ledger import DECISIONS
-from orbit_lite.transactions.machine import DecisionMachine
-from orbit_lite.transactions.ports import Resource, TransactionLog
+from orbit_lite.two_phase._conductor import CommitOwn
+from orbit_lite.two_phase._driver import TwoPhaseCommit
+from orbit_lite.two_phase._ledger import DECISIONS
+from orbit_lite.two_phase._machine import DecisionMachine
+from orbit_lite.two_phase._ports import Resource, TransactionLog
 
 __all__ = ["DECISIONS", "CommitOwn", "DecisionMachine", "Resource", "TransactionLog", "TwoPhaseCommit"]

@@ -135,11 +135,11 @@ SHELLS = {
     "orbit_lite.rpc.server.workers",
     "orbit_lite.rpc.tls",
     "orbit_lite.rpc.tracing",
-    "orbit_lite.transactions.conductor",
-    "orbit_lite.transactions.driver",
-    "orbit_lite.transactions.ledger",
-    "orbit_lite.transactions.participants",
-    "orbit_lite.transactions.resources",
+    "orbit_lite.two_phase._conductor",
+    "orbit_lite.two_phase._driver",
+    "orbit_lite.two_phase._ledger",
+    "orbit_lite.two_phase._participants",
+    "orbit_lite.two_phase._resources",
 }
 
 

@@ -14,8 +14,8 @@ from orbit_lite.durable._rules import SPAN_MS
 from orbit_lite.errors import InvocationFailed, TimeoutError
 from orbit_lite.model import AddressableReference, Json, NodeId, TransactionOperation
 from orbit_lite.records import LoneLog, RecordsMachine
-from orbit_lite.records.holds import ActorResource, HoldingJournal
 from orbit_lite.testing.clock import VirtualTimeLoop
+from orbit_lite.two_phase._holds import ActorResource, HoldingJournal
 
 ALICE = AddressableReference.of("Account", "alice")
 

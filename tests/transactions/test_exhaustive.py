@@ -15,12 +15,13 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from orbit_lite.model import StateType, StatusResponse, TransactionState
-from orbit_lite.transactions import coordinator, participant
-from orbit_lite.transactions.coordinator import Duty as Task
-from orbit_lite.transactions.entries import Close
-from orbit_lite.transactions.machine import DecisionMachine
-from orbit_lite.transactions.participant import BranchState, Duty, Order
-from orbit_lite.transactions.participants import Participants
+from orbit_lite.two_phase import _coordinator as coordinator
+from orbit_lite.two_phase import _participant as participant
+from orbit_lite.two_phase._coordinator import Duty as Task
+from orbit_lite.two_phase._entries import Close
+from orbit_lite.two_phase._machine import DecisionMachine
+from orbit_lite.two_phase._participant import BranchState, Duty, Order
+from orbit_lite.two_phase._participants import Participants
 
 if TYPE_CHECKING:
     from tests.transactions.conftest import Fault, World

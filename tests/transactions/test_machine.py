@@ -23,9 +23,9 @@ from orbit_lite.model import (
     TransactionOperation,
 )
 from orbit_lite.testing import strategies as orbit
-from orbit_lite.transactions.entries import Begin, Close, Decide, End, Entry, Hold, Refused, decode, encode
-from orbit_lite.transactions.machine import DecisionMachine
-from orbit_lite.transactions.participant import BranchState
+from orbit_lite.two_phase._entries import Begin, Close, Decide, End, Entry, Hold, Refused, decode, encode
+from orbit_lite.two_phase._machine import DecisionMachine
+from orbit_lite.two_phase._participant import BranchState
 
 HERE, THERE = NodeId("n1"), NodeId("far")
 A, B = AddressableReference("Account", Int64Key(1)), AddressableReference("Ledger", NoKey())

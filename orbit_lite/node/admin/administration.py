@@ -37,7 +37,7 @@ from orbit_lite.services import (
 )
 from orbit_lite.services.callers import check_name
 from orbit_lite.telemetry.metrics import Sample
-from orbit_lite.transactions import TwoPhaseCommit
+from orbit_lite.two_phase._driver import TwoPhaseCommit
 
 if TYPE_CHECKING:
     from orbit_lite.node.shards.supervisor import Supervisor

@@ -32,7 +32,7 @@ from orbit_lite.rpc import ConnectionPool, Endpoint
 from orbit_lite.services import ActivityService, NodeActivity
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.recorder import Recorder
-from orbit_lite.transactions import TwoPhaseCommit
+from orbit_lite.two_phase._driver import TwoPhaseCommit
 from orbit_lite.web import AdminPort, Application
 
 __all__ = ["Visibility"]

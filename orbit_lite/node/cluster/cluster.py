@@ -27,7 +27,7 @@ from orbit_lite.node.readiness import Facts
 from orbit_lite.raft import RaftConsensus, StateMachines
 from orbit_lite.records import ACTORS, HoldingJournal
 from orbit_lite.services._fallback import FallbackService
-from orbit_lite.transactions import TwoPhaseCommit
+from orbit_lite.two_phase._driver import TwoPhaseCommit
 
 __all__ = ["Cluster"]
 

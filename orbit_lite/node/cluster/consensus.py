@@ -31,7 +31,8 @@ from orbit_lite.services import GrpcRaftTransport, raft_services
 from orbit_lite.services.raft.admin import RaftAdminService
 from orbit_lite.services.raft.admission import AdmissionService, JoinHandler
 from orbit_lite.storage import SqliteLogStore, restore_machines
-from orbit_lite.transactions import DECISIONS, DecisionMachine
+from orbit_lite.two_phase._ledger import DECISIONS
+from orbit_lite.two_phase._machine import DecisionMachine
 
 __all__ = ["NodeConsensus"]
 

@@ -11,7 +11,8 @@ from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.parts import Part
 from orbit_lite.records import ActorResource, HoldingJournal
 from orbit_lite.services import GrpcTransactionMessageSender
-from orbit_lite.transactions import CommitOwn, TwoPhaseCommit
+from orbit_lite.two_phase._conductor import CommitOwn
+from orbit_lite.two_phase._driver import TwoPhaseCommit
 
 __all__ = ["NodeTwoPhase"]
 

@@ -15,7 +15,7 @@ from orbit_lite.testing.simulation.faults import Action, duration
 from orbit_lite.testing.simulation.process import quiet, repeatable
 from orbit_lite.testing.simulation.run import Plan, Report
 from orbit_lite.testing.simulation.world import Violation, World
-from orbit_lite.transactions import DECISIONS
+from orbit_lite.two_phase._ledger import DECISIONS
 
 __all__ = ["FAULTS", "TROUBLE", "ClusterSimulation"]
 

@@ -42,7 +42,11 @@ from orbit_lite.services.actors.service import for_caller
 from orbit_lite.testing.simulation.actors.log import Log, Replica
 from orbit_lite.testing.simulation.actors.network import Carried, Host, Network
 from orbit_lite.testing.simulation.process import Process
-from orbit_lite.transactions import DECISIONS, CommitOwn, DecisionMachine, Resource, TwoPhaseCommit
+from orbit_lite.two_phase._conductor import CommitOwn
+from orbit_lite.two_phase._driver import TwoPhaseCommit
+from orbit_lite.two_phase._ledger import DECISIONS
+from orbit_lite.two_phase._machine import DecisionMachine
+from orbit_lite.two_phase._ports import Resource
 
 __all__ = ["Member", "call_actor", "stream_actor"]
 

@@ -38,12 +38,12 @@ from orbit_lite.model import (
     Vote,
     VoteType,
 )
-from orbit_lite.transactions.entries import Close, Hold, Refused
-from orbit_lite.transactions.ledger import Ledger
-from orbit_lite.transactions.machine import Branch
-from orbit_lite.transactions.participant import DUTIES, BranchState, Duty, Order, branch_name
-from orbit_lite.transactions.ports import Resource, Spawn
-from orbit_lite.transactions.resources import attempt
+from orbit_lite.two_phase._entries import Close, Hold, Refused
+from orbit_lite.two_phase._ledger import Ledger
+from orbit_lite.two_phase._machine import Branch
+from orbit_lite.two_phase._participant import DUTIES, BranchState, Duty, Order, branch_name
+from orbit_lite.two_phase._ports import Resource, Spawn
+from orbit_lite.two_phase._resources import attempt
 
 __all__ = ["Participants", "coordinator_of"]
 

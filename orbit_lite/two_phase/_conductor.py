@@ -38,12 +38,12 @@ from orbit_lite.model import (
     Vote,
     VoteType,
 )
-from orbit_lite.transactions.coordinator import DUTIES, FINAL, Coordinator, Duty
-from orbit_lite.transactions.entries import Begin, Decide, End, Refused
-from orbit_lite.transactions.ledger import Ledger, insist
-from orbit_lite.transactions.participant import branch_name
-from orbit_lite.transactions.ports import Resource, Spawn
-from orbit_lite.transactions.resources import attempt
+from orbit_lite.two_phase._coordinator import DUTIES, FINAL, Coordinator, Duty
+from orbit_lite.two_phase._entries import Begin, Decide, End, Refused
+from orbit_lite.two_phase._ledger import Ledger, insist
+from orbit_lite.two_phase._participant import branch_name
+from orbit_lite.two_phase._ports import Resource, Spawn
+from orbit_lite.two_phase._resources import attempt
 
 __all__ = ["CommitOwn", "Conductor"]
 

@@ -9,9 +9,9 @@ from typing import TypeVar
 
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ClusterError, NetworkError, TimeoutError
-from orbit_lite.transactions.entries import Entry, decode, encode
-from orbit_lite.transactions.machine import DecisionMachine
-from orbit_lite.transactions.ports import TransactionLog
+from orbit_lite.two_phase._entries import Entry, decode, encode
+from orbit_lite.two_phase._machine import DecisionMachine
+from orbit_lite.two_phase._ports import TransactionLog
 
 __all__ = ["DECISIONS", "Ledger", "insist"]
 

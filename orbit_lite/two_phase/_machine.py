@@ -24,7 +24,7 @@ from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, NodeId, Resolution, StateType, TransactionId
 from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_strictly
-from orbit_lite.transactions.entries import (
+from orbit_lite.two_phase._entries import (
     Begin,
     Close,
     Decide,
@@ -37,7 +37,7 @@ from orbit_lite.transactions.entries import (
     from_json,
     to_json,
 )
-from orbit_lite.transactions.participant import BranchState, branch_name
+from orbit_lite.two_phase._participant import BranchState, branch_name
 
 __all__ = ["Branch", "DecisionMachine"]
 

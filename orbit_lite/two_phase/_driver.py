@@ -35,12 +35,12 @@ from orbit_lite.model import (
     Vote,
 )
 from orbit_lite.telemetry import Sample
-from orbit_lite.transactions.conductor import CommitOwn, Conductor
-from orbit_lite.transactions.entries import Begin
-from orbit_lite.transactions.ledger import Ledger
-from orbit_lite.transactions.machine import DecisionMachine
-from orbit_lite.transactions.participants import Participants
-from orbit_lite.transactions.ports import Resource, TransactionLog
+from orbit_lite.two_phase._conductor import CommitOwn, Conductor
+from orbit_lite.two_phase._entries import Begin
+from orbit_lite.two_phase._ledger import Ledger
+from orbit_lite.two_phase._machine import DecisionMachine
+from orbit_lite.two_phase._participants import Participants
+from orbit_lite.two_phase._ports import Resource, TransactionLog
 
 __all__ = ["TwoPhaseCommit"]
 
