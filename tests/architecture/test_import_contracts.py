@@ -30,7 +30,7 @@ CORES = {
     "model",
     "raft",
     "rpc",
-    "transactions",
+    "two_phase",
     "values",
 }
 SHELLS = {
@@ -137,6 +137,7 @@ SHELLS = {
     "orbit_lite.rpc.tracing",
     "orbit_lite.two_phase._conductor",
     "orbit_lite.two_phase._driver",
+    "orbit_lite.two_phase._holds",
     "orbit_lite.two_phase._ledger",
     "orbit_lite.two_phase._participants",
     "orbit_lite.two_phase._resources",
@@ -173,7 +174,7 @@ def test_every_file_of_a_core_package_is_pure_or_named_as_a_shell() -> None:
 
 @pytest.mark.parametrize(
     ("contract", "packages"),
-    [("domain", {"actors", "model", "raft", "transactions", "values"}), ("transport", {"codec", "http2", "rpc"})],
+    [("domain", {"actors", "model", "raft", "two_phase", "values"}), ("transport", {"codec", "http2", "rpc"})],
 )
 def test_both_walls_have_every_package_behind_them(contract: str, packages: set[str]) -> None:
     assert covered(CONTRACTS[contract]["source_modules"]) == modules(*(f"orbit_lite.{name}" for name in packages))
