@@ -8,6 +8,7 @@ RELOCATED = {
     "actors.forms": "values._forms",
     "actors.held": "durable._prepared",
     "actors.messages": "values._messages",
+    "actors.methods": "values._methods",
     "actors.plain": "values._plain",
     "actors.schedule": "durable._schedule",
     "actors.seeking": "actors._locator",

@@ -12,12 +12,12 @@ from contextlib import aclosing
 from functools import wraps
 from typing import Any, NoReturn
 
-from orbit_lite.actors.methods import Method
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.raised import read_exception
 from orbit_lite.actors.registry import ActorType, actor_type_of
 from orbit_lite.errors import ConfigurationError, InvocationFailed, quote
 from orbit_lite.model import AddressableReference, Json, Key
+from orbit_lite.values._methods import Method
 
 __all__ = ["Proxy", "proxy_to"]
 

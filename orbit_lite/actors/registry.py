@@ -15,12 +15,12 @@ from types import FunctionType
 from typing import Any, TypedDict, TypeVar, Unpack, cast
 
 from orbit_lite.actors.actor_config import ActorConfig
-from orbit_lite.actors.methods import Method, refusal
 from orbit_lite.config import Duration
 from orbit_lite.durable._prepared import PREPARE, prepare_method
 from orbit_lite.durable._state import StateType, Upgrade, state_type
 from orbit_lite.errors import ConfigurationError, ParseError, Status, quote
 from orbit_lite.model import AddressableReference, Int32Key, Int64Key, KeyKind
+from orbit_lite.values._methods import Method, refusal
 
 __all__ = ["ActorOptions", "ActorRegistry", "ActorType", "Method", "actor", "actor_type_of", "refusal"]
 

@@ -17,7 +17,6 @@ from orbit_lite._text import path_of, trim
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
 from orbit_lite.actors._tracing import in_span, in_transaction_span
 from orbit_lite.actors.reference import transaction_id
-from orbit_lite.actors.transactions._scope import current_scope, refuse_stream, scope_of
 from orbit_lite.actors.transactions.running import run_nested, run_transaction
 from orbit_lite.client._homes import Way
 from orbit_lite.client._nodes import Failover, Nodes
@@ -27,6 +26,7 @@ from orbit_lite.client._sharded_peer import ShardedPeer
 from orbit_lite.client._transactions import ClientRun, Coordinator, Coordinators
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.converters.actors import read_result, with_attempt, write_call
+from orbit_lite.durable._scope import current_scope, refuse_stream, scope_of
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, Json, Outcome
 from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, RetryConfig, TransportConfig

@@ -14,10 +14,10 @@ from threading import get_ident
 from weakref import WeakSet, WeakValueDictionary
 
 from orbit_lite.actors.calls import call_ids
-from orbit_lite.actors.transactions._scope import current_scope
 from orbit_lite.background import Tasks, in_forked_child, spawn
 from orbit_lite.client._nodes import Nodes
 from orbit_lite.client._transactions import Coordinators
+from orbit_lite.durable._scope import current_scope
 from orbit_lite.errors import ConnectError
 from orbit_lite.rpc.client._loops import before_close
 from orbit_lite.services.actors.shards import Probes

@@ -14,9 +14,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from orbit_lite.actors.methods import Method, refusal
 from orbit_lite.errors import InvocationFailed, Status, StorageError
 from orbit_lite.model import Json
+from orbit_lite.values._methods import Method, refusal
 
 __all__ = ["PREPARE", "HeldState", "Prepared", "held_state", "prepare_method"]
 

@@ -8,11 +8,11 @@ from datetime import UTC, datetime, timedelta
 
 from cronsim import CronSim, CronSimError
 
-from orbit_lite.actors.methods import Method
 from orbit_lite.config import DURATION, Duration, seconds_of
 from orbit_lite.errors import ConfigurationError, ParseError, SerializationError, quote
 from orbit_lite.model import Json
 from orbit_lite.values._arguments import json_copy, parse_arguments, render_arguments, render_json
+from orbit_lite.values._methods import Method
 
 __all__ = ["arguments_for", "check_name", "check_time", "first_time", "next_time", "rule_of"]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import inspect
 from typing import Any
 
-from orbit_lite.actors.transactions._scope import current_scope
 from orbit_lite.durable._frozen import refuse_change
+from orbit_lite.durable._scope import current_scope
 from orbit_lite.durable._turns import Turns, current_turn
 
 __all__ = ["StateAttribute"]

@@ -24,8 +24,8 @@ from orbit_lite.actors.calls import ActorCall
 from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.mailbox import MailboxState
 from orbit_lite.actors.registry import ActorType
-from orbit_lite.actors.transactions._scope import current_scope, scope_of
 from orbit_lite.durable._frozen import freeze, refuse_change
+from orbit_lite.durable._scope import current_scope, scope_of
 from orbit_lite.durable._working_state import Savepoint, WorkingState
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model import LaterCall, RecordedCall, Records

@@ -21,9 +21,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
-from orbit_lite.actors.transactions._scope import scope_of
 from orbit_lite.actors.transactions.driver import LocalRun
 from orbit_lite.config import Duration, limit_of, seconds_of, suggestion
+from orbit_lite.durable._scope import scope_of
 from orbit_lite.errors import ConfigurationError, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.model.shards import shard_tags

@@ -21,7 +21,7 @@ from typing import Any, TypeVar, cast
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem, render_arguments
 from orbit_lite.actors._threads import has_working_threads
-from orbit_lite.actors.transactions._scope import current_scope
+from orbit_lite.durable._scope import current_scope
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, Json, NodeId, Outcome
 from orbit_lite.testing.clock import Deadlock

@@ -41,7 +41,6 @@ SHELLS = {
     "orbit_lite.actors._probation",
     "orbit_lite.actors._threads",
     "orbit_lite.actors._tracing",
-    "orbit_lite.actors.transactions._scope",
     "orbit_lite.actors.at_once",
     "orbit_lite.actors.calls",
     "orbit_lite.actors.cell",

@@ -14,11 +14,11 @@ from functools import partial
 from typing import Any, TypeVar
 
 from orbit_lite.actors.calls import current_call
-from orbit_lite.actors.transactions._scope import Joined
 from orbit_lite.actors.transactions.coordinator import CANCELLED, Coordinator, State
 from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.actors.transactions.ports import Enlisted, OtherCoordinators
 from orbit_lite.actors.transactions.running import Run, run_transaction
+from orbit_lite.durable._scope import Joined
 from orbit_lite.errors import (
     CommitRefused,
     ConfigurationError,

@@ -11,8 +11,8 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any, Protocol, TypeVar, cast, get_type_hints
 
-from orbit_lite.actors.transactions._scope import Joined, Scope, current_scope
 from orbit_lite.backoff import Backoff
+from orbit_lite.durable._scope import Joined, Scope, current_scope
 from orbit_lite.errors import OrbitError, StateUnavailable, TransactionAborted, TransactionInDoubt
 from orbit_lite.model import Outcome
 from orbit_lite.model._limits import outcome_problem

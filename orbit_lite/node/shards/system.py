@@ -15,8 +15,8 @@ from typing import Any, Final, Protocol, TypeVar
 
 from orbit_lite.actors import ActorSystem
 from orbit_lite.actors.calls import ActorCall, current_call
-from orbit_lite.actors.transactions._scope import scope_of
 from orbit_lite.actors.views import ActorsDrained
+from orbit_lite.durable._scope import scope_of
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import AddressableReference, Json, NodeId
 from orbit_lite.model.shards import node_of, split_shard

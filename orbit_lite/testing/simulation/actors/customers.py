@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any
 
 from orbit_lite.actors import ActorSystem
-from orbit_lite.actors.transactions._scope import scope_of
 from orbit_lite.actors.transactions.driver import LocalRun
+from orbit_lite.durable._scope import scope_of
 from orbit_lite.errors import ConnectError, Executed, InvocationFailed, OrbitError, TransactionAborted
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId, TransactionOperation
 from orbit_lite.testing.simulation.actors.bank import BOOK, KINDS, Operation, draw_operation

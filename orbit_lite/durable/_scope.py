@@ -14,9 +14,9 @@ import logging
 from collections.abc import Coroutine, Sequence
 from typing import Any, Protocol, TypeVar
 
-from orbit_lite.actors.methods import refusal
 from orbit_lite.errors import Status, TransactionAborted, quote
 from orbit_lite.model import AddressableReference, Json, Outcome
+from orbit_lite.values._methods import refusal
 
 __all__ = ["Joined", "Scope", "current_scope", "refuse_stream", "scope_of"]
 
