@@ -24,13 +24,13 @@ from types import CodeType
 from typing import Final
 
 import orbit_lite
+from orbit_lite._part import Part
 from orbit_lite.actors import ActorSystem
 from orbit_lite.actors._culprit import Culprit, culprit_of
 from orbit_lite.background import share_gil, start_thread
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference
-from orbit_lite.node.parts import Part
-from orbit_lite.node.settings.node_config import NodeConfig
+from orbit_lite.node.admin._node import Settings
 from orbit_lite.rpc import ConnectionPool, PooledChannel
 from orbit_lite.services.admin.diagnosis import Stall
 
@@ -71,7 +71,7 @@ class Watchdog:
     def __init__(
         self,
         actors: ActorSystem,
-        config: NodeConfig,
+        config: Settings,
         *,
         note: Callable[[Stall], None] = lambda _: None,
         recipients: Callable[[], Sequence[Recipient]],

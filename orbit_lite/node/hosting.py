@@ -17,11 +17,12 @@ from orbit_lite.model import NodeId, Records
 from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.shards import node_of, split_shard
 from orbit_lite.node.parts import Part
-from orbit_lite.node.protection import Protection
+from orbit_lite.node.protection import CertificateSource, Protection
 from orbit_lite.node.routes import Located, Routes
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, DrainResult, Server, ServerCall
 from orbit_lite.rpc.tracing import CallTracing
+from orbit_lite.security.bearer import Authenticate
 from orbit_lite.services import (
     ActorsService,
     OrbitConnectionService,
@@ -35,12 +36,18 @@ from orbit_lite.services.admin.diagnosis import judge_attempt
 from orbit_lite.services.callers import CLUSTER_METADATA
 from orbit_lite.telemetry import GRPC, Sample
 
-__all__ = ["Hosting", "make_pool"]
+__all__ = ["Hosting", "make_pool", "make_protection"]
 
 #: Methods that nodes of other clusters may call.
 _FOR_ALL = "/orbit.transactions.TransactionService/"
 #: Seconds in which another node must give its verdict on an attempt.
 _PATIENCE = 2.0
+
+
+def make_protection(config: NodeConfig, certificates: CertificateSource, check: Authenticate | None) -> Protection:
+    """Return the credentials and the guard of an event loop of the node. check: of bearer tokens."""
+    cluster, partners, patience = config.cluster_id, config.partners, config.drain_timeout
+    return Protection(config.security, certificates, check, cluster=cluster, partners=partners, patience=patience)
 
 
 def make_pool(config: NodeConfig, protection: Protection) -> ConnectionPool:

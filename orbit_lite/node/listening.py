@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import errno
+import ipaddress
 import socket
 
 from orbit_lite.errors import IoError
 
-__all__ = ["listen", "listen_near"]
+__all__ = ["is_wildcard", "listen", "listen_near"]
 
 #: Number of ports that `listen_near` tries, starting at the requested one, before it takes any free port.
 _NEAR = 20
@@ -40,3 +41,11 @@ def listen(host: str, port: int, *, option: str = "--grpc-port") -> socket.socke
         reason = (error.strerror or str(error)).partition(" (while attempting")[0]  # which repeats the address
         hint = f"; another process has it, choose a port with {option}" if error.errno == errno.EADDRINUSE else ""
         raise IoError(f"cannot listen on {host}:{port}: {reason}{hint}") from error
+
+
+def is_wildcard(host: str) -> bool:
+    """Return whether the host means all interfaces: a node can listen on such an address, but nobody can call it."""
+    try:
+        return ipaddress.ip_address(host).is_unspecified
+    except ValueError:
+        return host == "*"

@@ -29,6 +29,7 @@ from orbit_lite.model import AddressableReference, Directory, Json, NodeCapabili
 from orbit_lite.model.shards import shard_tags
 from orbit_lite.node._once import OneStart
 from orbit_lite.node.admin._containment import Containment
+from orbit_lite.node.admin._process import process_samples
 from orbit_lite.node.admin.administration import Administration
 from orbit_lite.node.admin.examiner import Examiner
 from orbit_lite.node.admin.health import NodeHealth
@@ -37,11 +38,10 @@ from orbit_lite.node.certificates import Certificates, with_cluster_file
 from orbit_lite.node.cluster.certification import Certification
 from orbit_lite.node.cluster.cluster import Cluster
 from orbit_lite.node.cluster.rebalancing import Rebalancer
-from orbit_lite.node.hosting import Hosting, make_pool
+from orbit_lite.node.hosting import Hosting, make_pool, make_protection
 from orbit_lite.node.listening import listen
 from orbit_lite.node.parts import DrainReport, Part, Parts
-from orbit_lite.node.process import process_samples, shard_count
-from orbit_lite.node.protection import Protection
+from orbit_lite.node.process import shard_count
 from orbit_lite.node.readiness import Facts, Verdict
 from orbit_lite.node.settings.loading import Reload, reloadable
 from orbit_lite.node.settings.modules import load_actors
@@ -127,7 +127,7 @@ class OrbitNode(ActorAccess):
         for cls in actors:
             self.registry.register(cls)
         self.health = HealthState()
-        self.protection = Protection(config, self.certificates, authenticate)
+        self.protection = make_protection(config, self.certificates, authenticate)
         self.pool = make_pool(config, self.protection)
         self.transactions = OrbitTransactionService(
             self.node_id, key_kinds=self.registry.key_kind, admit=self.protection.admit
@@ -166,14 +166,14 @@ class OrbitNode(ActorAccess):
         self._examiner = Examiner(self, self._cluster.membership.examine)
         stalls = self._examiner.stalls
         self._containment = Containment(
-            config,
-            self._hosting,
-            self.protection,
+            self,
+            self._hosting.routes,
+            self._hosting.probation,
             stalls,
             voters=self._cluster.membership.stuck_contacts,
-            shards=None if supervisor is None else supervisor.query,
+            make_pool=lambda: make_pool(config, self.protection),
         )
-        self._visibility = Visibility(self, self._cluster.kept, self.protection, self._examiner.recorder, stalls)
+        self._visibility = Visibility(self, self._cluster.kept, self._examiner.recorder, stalls)
         self._health = NodeHealth(self.health, self._facts)
         self._refusal: OrbitError | None = None
         self._parts = self._list_parts()
@@ -348,6 +348,10 @@ class OrbitNode(ActorAccess):
         """Yield at least the actors' metrics; cheaper than `samples`."""
         return self._of_all_shards(self.actors.samples())
 
+    async def _ask_shards(self, name: str, *arguments: object) -> list[Any]:
+        """Return the answers of the shards from 1 on."""
+        return [] if self.supervisor is None else await self.supervisor.query(name, *arguments)
+
     def _of_all_shards(self, own: Iterator[Sample]) -> Iterator[Sample]:
         return own if self.supervisor is None else self.supervisor.merged(own)
 
@@ -500,7 +504,8 @@ class OrbitNode(ActorAccess):
         """
         await self.__aenter__()
         try:
-            with Signals(self, reload):
+            apply = None if reload is None else lambda: self.apply(reload())
+            with Signals(self.node_id, drain=self.drain, stop=self.request_stop, reload=apply):
                 if on_ready is not None:
                     on_ready()
                 await self._stop_requested.wait()

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Protocol
 
 from orbit_lite.background import report_failure
 from orbit_lite.errors import AuthenticationError, ConfigurationError
 from orbit_lite.model import Identity, NodeId, TransactionMessage
-from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, Peer, Server, ServerCall, ServerConfig
 from orbit_lite.rpc.server.routes import Guard as ServerGuard
 from orbit_lite.rpc.server.routes import Servable
-from orbit_lite.security import SecurityRecord
 from orbit_lite.security.bearer import Authenticate, TokenFile
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles, expiry
 from orbit_lite.security.guard import Guard
 from orbit_lite.security.permissions import Rules
+from orbit_lite.security.record import SecurityRecord
+from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.services.callers import AllowCall
 from orbit_lite.telemetry import Sample
 
@@ -50,10 +50,21 @@ class CertificateSource(Protocol):
 
 
 class Protection:
-    """Holds a node's credentials and guard. authenticate: checks bearer tokens, instead of the token file."""
+    """Holds a node's credentials and guard.
+
+    authenticate: checks bearer tokens, instead of the token file. partners: nodes of other clusters that may take part
+    in transactions. patience: seconds for the calls on a connection that is no longer trusted.
+    """
 
     def __init__(
-        self, config: NodeConfig, certificates: CertificateSource, authenticate: Authenticate | None = None
+        self,
+        security: SecurityConfig,
+        certificates: CertificateSource,
+        authenticate: Authenticate | None,
+        *,
+        cluster: str,
+        partners: Collection[NodeId],
+        patience: float,
     ) -> None:
         #: For all connections of the node; None = without TLS.
         self.credentials: ClusterCredentials | None = None
@@ -61,12 +72,11 @@ class Protection:
         self._tokens: TokenFile | None = None
         self._watching: asyncio.Task[None] | None = None
         self._certificates = certificates
-        self._patience = config.drain_timeout
+        self._patience = patience
         self._authorities = frozenset[object]()
         self._server: Server | None = None
         self._pool: ConnectionPool | None = None
-        self._partners = config.partners
-        security, cluster = config.security, config.cluster_id
+        self._partners = partners
         if certificates.files is None:
             if security.allow or security.tokens is not None or authenticate is not None:
                 raise ConfigurationError(

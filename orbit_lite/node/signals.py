@@ -5,35 +5,33 @@ from __future__ import annotations
 import asyncio
 import logging
 import signal
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from types import TracebackType
-from typing import Protocol, Self
+from typing import Self
 
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
-from orbit_lite.node.settings.node_config import NodeConfig
 
 __all__ = ["Signals"]
 
 _log = logging.getLogger(__name__)
 
 
-class Signalled(Protocol):
-    """The node that gets the signals: an OrbitNode."""
-
-    node_id: NodeId
-
-    async def drain(self) -> object: ...
-    def request_stop(self) -> None: ...
-    def apply(self, new: NodeConfig) -> object: ...
-
-
 class Signals:
-    """Handles signals for the node within the block. No effect outside the main thread."""
+    """Handles signals for a node within the block. No effect outside the main thread."""
 
-    def __init__(self, node: Signalled, reload: Callable[[], NodeConfig] | None = None) -> None:
-        self._node = node
+    def __init__(
+        self,
+        node_id: NodeId,
+        *,
+        drain: Callable[[], Awaitable[object]],
+        stop: Callable[[], None],
+        reload: Callable[[], object] | None,
+    ) -> None:
+        self._node_id = node_id
+        self._drain = drain
+        self._stop = stop
         self._reload = reload
         self._installed = ExitStack()
         self._ending: asyncio.Task[None] | None = None
@@ -71,21 +69,21 @@ class Signals:
 
     def _end(self) -> None:
         if self._ending is not None:
-            _log.warning("second signal: node %s stops at once", self._node.node_id)
-            self._node.request_stop()
+            _log.warning("second signal: node %s stops at once", self._node_id)
+            self._stop()
             return
         self._ending = asyncio.create_task(self._drain_and_stop(), name="drain on signal")
 
     async def _drain_and_stop(self) -> None:
         try:
-            await self._node.drain()
+            await self._drain()
         finally:
-            self._node.request_stop()
+            self._stop()
 
     def _hang_up(self) -> None:
         if self._reload is None:
             return
         try:
-            self._node.apply(self._reload())
+            self._reload()
         except OrbitError as error:
             _log.error("the configuration was not reloaded, the old one stays: %s", error)

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import Protocol
 
 from orbit_lite.errors import ClusterError, ParseError, quote
 from orbit_lite.model import NodeId
-from orbit_lite.raft import RaftConsensus
+from orbit_lite.node.admin._node import Node
 from orbit_lite.records import RecordsAdministration
-from orbit_lite.rpc import ConnectionPool
 from orbit_lite.services import RaftAdminClient
 
 __all__ = ["perform"]
@@ -22,16 +20,7 @@ _TIMEOUT = 10.0  # seconds
 _MOST_RETRIED = 100
 
 
-class Managed(Protocol):
-    """An OrbitNode."""
-
-    pool: ConnectionPool
-
-    @property
-    def consensus(self) -> RaftConsensus: ...
-
-
-async def perform(node: Managed, records: RecordsAdministration, operator: str, request: Mapping[str, str]) -> str:
+async def perform(node: Node, records: RecordsAdministration, operator: str, request: Mapping[str, str]) -> str:
     """Carry out an authorized request, log it, and return a sentence for the operator. Raises OrbitError."""
     match request:
         case {"do": "sign-in"}:
@@ -50,7 +39,7 @@ async def perform(node: Managed, records: RecordsAdministration, operator: str, 
     return outcome
 
 
-async def _transfer_leadership(node: Managed, target: NodeId) -> None:
+async def _transfer_leadership(node: Node, target: NodeId) -> None:
     consensus = node.consensus
     if (leader := consensus.get_leader()) is None:
         raise ClusterError("the cluster has no leader: `orbit-lite doctor` says why")

@@ -12,20 +12,17 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import replace
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TypeVar
 
 import orbit_lite
-from orbit_lite.actors import ActorSystem, ActorView
+from orbit_lite.actors import ActorView
 from orbit_lite.durable._prepared import held_state
 from orbit_lite.durable._state import show_state
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, quote
-from orbit_lite.model import AddressableReference, Directory, NodeInfo, NodeStatus, Resolution, TransactionView
-from orbit_lite.node.parts import DrainReport
-from orbit_lite.node.protection import Protection
-from orbit_lite.node.readiness import Verdict
-from orbit_lite.node.settings.node_config import NodeConfig
+from orbit_lite.model import AddressableReference, NodeInfo, NodeStatus, Resolution, TransactionView
+from orbit_lite.node.admin._node import Node
 from orbit_lite.records import RecordsAdministration
-from orbit_lite.rpc import ConnectionPool, current_call
+from orbit_lite.rpc import current_call
 from orbit_lite.services import (
     ActorListing,
     ActorReport,
@@ -35,12 +32,8 @@ from orbit_lite.services import (
     NodeView,
     TransactionListing,
 )
+from orbit_lite.services.admin.service import DrainOutcome
 from orbit_lite.services.callers import check_name
-from orbit_lite.telemetry.metrics import Sample
-from orbit_lite.two_phase._driver import TwoPhaseCommit
-
-if TYPE_CHECKING:
-    from orbit_lite.node.shards.supervisor import Supervisor
 
 __all__ = ["Administration"]
 
@@ -53,41 +46,16 @@ _PATIENCE = 2.0
 _Answer = TypeVar("_Answer")
 
 
-class Administered(Protocol):
-    """The node that is administered: an OrbitNode."""
-
-    config: NodeConfig
-    started_at: float
-    actors: ActorSystem
-    directory: Directory
-    pool: ConnectionPool
-    protection: Protection
-    supervisor: Supervisor | None
-
-    @property
-    def info(self) -> NodeInfo: ...
-    @property
-    def in_flight(self) -> int: ...
-    @property
-    def two_phase(self) -> TwoPhaseCommit: ...
-    def readiness(self) -> Verdict: ...
-    def samples(self) -> Iterator[Sample]: ...
-    def announcement(self) -> Announcement: ...
-    async def take_in(self, announcement: Announcement, *, host: str = "") -> None: ...
-    async def drain(self, timeout: float | None = None, *, asked_by_call: bool = False) -> DrainReport: ...
-    def request_stop(self) -> None: ...
-
-
 class Administration:
-    """Answers for one node; see `services.admin.NodeAdministration`."""
+    """Answers for one node; see `NodeAdministration`."""
 
-    def __init__(self, node: Administered, records: RecordsAdministration) -> None:
+    def __init__(self, node: Node, records: RecordsAdministration) -> None:
         self._node = node
         self._records = records
 
     async def status(self) -> NodeReport:
         node = self._node
-        await self._ask_shards("report")
+        await self._node._ask_shards("report")
         return NodeReport(
             node=node.info,
             cluster_id=node.config.cluster_id,
@@ -107,14 +75,18 @@ class Administration:
     async def actors(self, addressable_type: str | None, limit: int | None) -> ActorListing:
         system = self._node.actors
         views = system.snapshot(addressable_type, _limited(limit))
-        views += chain.from_iterable(await self._ask_shards("snapshot", addressable_type, _limited(limit) - len(views)))
-        await self._ask_shards("report")
+        views += chain.from_iterable(
+            await self._node._ask_shards("snapshot", addressable_type, _limited(limit) - len(views))
+        )
+        await self._node._ask_shards("report")
         return ActorListing(tuple(views[: _limited(limit)]), system.count(addressable_type))
 
     # ------------------------------------------------------------ one actor
 
     async def view(self, reference: AddressableReference) -> ActorView | None:
-        return self._node.actors.view(reference) or next(filter(None, await self._ask_shards("view", reference)), None)
+        return self._node.actors.view(reference) or next(
+            filter(None, await self._node._ask_shards("view", reference)), None
+        )
 
     async def actor(self, reference: AddressableReference) -> ActorReport:
         home, silent = str(self._node.info.id), tuple[str, ...]()
@@ -157,7 +129,7 @@ class Administration:
             return TransactionListing(await self._resolved(_limited(limit)))
         views, silent = {view.id: view for view in self._outside() if not here}, tuple[str, ...]()
         if not in_doubt:
-            found = list(chain(self._node.actors.transactions.views(), *await self._ask_shards("transactions")))
+            found = list(chain(self._node.actors.transactions.views(), *await self._node._ask_shards("transactions")))
             if not here:
                 answers, silent = await self._ask_others(
                     lambda node: node.transactions(id, limit=LARGEST_LIMIT, here=True, timeout=_PATIENCE)
@@ -222,10 +194,6 @@ class Administration:
             state, actors = known[0].name.lower(), known[1]
         return [TransactionView(id, state, actors=actors, resolution=resolution)] if state or resolution else []
 
-    async def _ask_shards(self, name: str, *arguments: object) -> list[Any]:
-        """Return the answers of this node's shards from 1 on."""
-        return [] if self._node.supervisor is None else await self._node.supervisor.query(name, *arguments)
-
     async def _ask_others(
         self, question: Callable[[AdminClient], Awaitable[_Answer]]
     ) -> tuple[list[tuple[str, _Answer]], tuple[str, ...]]:
@@ -247,14 +215,14 @@ class Administration:
 
     # ------------------------------------------------------------ the node
 
-    async def drain(self, timeout: float | None, *, stop: bool) -> DrainReport:
+    async def drain(self, timeout: float | None, *, stop: bool) -> DrainOutcome:
         report = await self._node.drain(timeout, asked_by_call=True)
         if stop:
             self._node.request_stop()
         return report
 
     async def announce(self, announcement: Announcement) -> Announcement:
-        """Admit a node and return our own announcement; see `services.admin`."""
+        """Admit a node and return our own announcement."""
         node = self._node
         check_name(announcement.node.id)
         if announcement.cluster_id != node.config.cluster_id:

@@ -8,20 +8,16 @@ import shutil
 import statistics
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Protocol
 
 import orbit_lite
 from orbit_lite.errors import OrbitError
-from orbit_lite.model import Directory, NodeId, NodeView
+from orbit_lite.model import NodeView
+from orbit_lite.node.admin._node import Node
 from orbit_lite.node.admin._stalls import Stalls
-from orbit_lite.node.readiness import Verdict
-from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.raft import RaftConsensus
-from orbit_lite.rpc import ConnectionPool, Unimplemented
+from orbit_lite.rpc import Unimplemented
 from orbit_lite.services import AdminClient, Contact, DiagnosisClient, Examination
-from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.recorder import Event, Recorder
 
 __all__ = ["Examiner"]
@@ -41,24 +37,10 @@ _STEPS = 30
 _EXPIRY = "orbit_tls_cert_expiry_seconds"
 
 
-class Examined(Protocol):
-    """The node: an OrbitNode."""
-
-    node_id: NodeId
-    config: NodeConfig
-    directory: Directory
-    pool: ConnectionPool
-
-    @property
-    def consensus(self) -> RaftConsensus: ...
-    def readiness(self) -> Verdict: ...
-    def samples(self) -> Iterator[Sample]: ...
-
-
 class Examiner:
-    """Examines one node, and keeps its flight recorder; see `services.Diagnosable`."""
+    """Examines one node, and keeps its flight recorder; see `Diagnosable`."""
 
-    def __init__(self, node: Examined, call_etcd: Callable[[], Awaitable[Sequence[Contact]]]) -> None:
+    def __init__(self, node: Node, call_etcd: Callable[[], Awaitable[Sequence[Contact]]]) -> None:
         self._call_etcd = call_etcd
         self._node = node
         self.recorder = Recorder()

@@ -8,31 +8,24 @@ import time
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Protocol
 
 import orbit_lite
-from orbit_lite.actors import ActorSystem
+from orbit_lite._part import Part
 from orbit_lite.errors import OrbitError
-from orbit_lite.model import Directory, NodeInfo
+from orbit_lite.node.admin._node import Node
 from orbit_lite.node.admin._stalls import Stalls
 from orbit_lite.node.admin.actions import perform
 from orbit_lite.node.admin.chronicle import Standing
 from orbit_lite.node.admin.overview import ClusterState, WatchedMember, short_name, state_of
 from orbit_lite.node.admin.recent import Recent
 from orbit_lite.node.admin.watch import ClusterWatch
-from orbit_lite.node.listening import listen, listen_near
-from orbit_lite.node.parts import Part
-from orbit_lite.node.protection import Protection
+from orbit_lite.node.listening import is_wildcard, listen, listen_near
 from orbit_lite.node.readiness import Verdict
-from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.node.settings.values import is_wildcard
-from orbit_lite.raft import RaftConsensus
 from orbit_lite.records import RecordsAdministration
-from orbit_lite.rpc import ConnectionPool, Endpoint
+from orbit_lite.rpc import Endpoint
 from orbit_lite.services import ActivityService, NodeActivity
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.recorder import Recorder
-from orbit_lite.two_phase._driver import TwoPhaseCommit
 from orbit_lite.web import AdminPort, Application
 
 __all__ = ["Visibility"]
@@ -47,44 +40,18 @@ _PATIENCE = 0.5  # seconds
 _ERROR = "error: "
 
 
-class Visible(Protocol):
-    """The node: an OrbitNode."""
-
-    config: NodeConfig
-    started_at: float
-    actors: ActorSystem
-    directory: Directory
-    pool: ConnectionPool
-
-    @property
-    def info(self) -> NodeInfo: ...
-    @property
-    def in_flight(self) -> int: ...
-    @property
-    def consensus(self) -> RaftConsensus: ...
-    @property
-    def two_phase(self) -> TwoPhaseCommit: ...
-    def readiness(self) -> Verdict: ...
-    def samples(self) -> Iterator[Sample]: ...
-    def actor_samples(self) -> Iterator[Sample]: ...
-
-
 class Visibility:
-    """What one node shows. Implements `web.Subject`."""
+    """What one node shows. Implements `Subject`."""
 
-    def __init__(
-        self, node: Visible, records: RecordsAdministration, protection: Protection, recorder: Recorder, stalls: Stalls
-    ) -> None:
+    def __init__(self, node: Node, records: RecordsAdministration, recorder: Recorder, stalls: Stalls) -> None:
         self.recent = Recent(node.actor_samples, self._standing)
-        self.directory, self.pool = node.directory, node.pool
         #: URL of the admin page; empty: there is none.
         self.url = ""
         self._node = node
         self._records = records
-        self._protection = protection
         self._recorder = recorder
         self._stalls = stalls
-        self._watch = ClusterWatch(self, self._state)
+        self._watch = ClusterWatch(node.directory, node.pool, self.activity, self._state)
         self._port_number = 0
         self._server: AdminPort | None = None
 
@@ -124,17 +91,17 @@ class Visibility:
         if self._server is not None:
             await self._server.close()
 
-    # ------------------------------------------------------------ web.Subject
+    # ------------------------------------------------------------ Subject
 
     @property
     def names(self) -> frozenset[str]:
-        """See `web.Subject`: the names from the configuration, and the one by which other nodes call this one."""
+        """See `Subject`: the names from the configuration, and the one by which other nodes call this one."""
         config, url = self._node.config, self._node.info.url
         advertised = Endpoint.parse(url).host if url else None
         return frozenset(name.lower() for name in (*config.http_hosts, config.http_bind, advertised) if name)
 
     def about(self) -> Mapping[str, str]:
-        """See `web.Subject`."""
+        """See `Subject`."""
         return {
             "version": orbit_lite.__version__,
             "python": f"{platform.python_implementation()} {platform.python_version()}",
@@ -143,23 +110,23 @@ class Visibility:
         }
 
     def readiness(self) -> Verdict:
-        """See `web.Subject`."""
+        """See `Subject`."""
         return self._node.readiness()
 
     def warnings(self) -> tuple[str, ...]:
-        """See `web.Subject`."""
-        return self._protection.warnings()
+        """See `Subject`."""
+        return self._node.protection.warnings()
 
     def samples(self) -> Iterator[Sample]:
-        """See `web.Subject`."""
+        """See `Subject`."""
         return self._node.samples()
 
     async def act(self, token: str, request: Mapping[str, str]) -> str:
-        """See `web.Subject`."""
-        return await perform(self._node, self._records, self._protection.operator(token), request)
+        """See `Subject`."""
+        return await perform(self._node, self._records, self._node.protection.operator(token), request)
 
     async def watch(self) -> AsyncIterator[bytes]:
-        """See `web.Subject`."""
+        """See `Subject`."""
         number = 0
         while True:
             try:
@@ -176,7 +143,7 @@ class Visibility:
 
     def activity(self, after: int) -> NodeActivity:
         """Return what this node did since this second of Unix time."""
-        node, activity, credentials = self._node, self.recent.activity, self._protection.credentials
+        node, activity, credentials = self._node, self.recent.activity, self._node.protection.credentials
         errors = [event for event in self._recorder.events if event.at > after and event.text.startswith(_ERROR)]
         return NodeActivity(
             now=time.time(),

@@ -7,7 +7,6 @@ import json
 import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol
 
 from orbit_lite.errors import ClusterError, NetworkError, OrbitError, TimeoutError
 from orbit_lite.model import Directory, NodeId, NodeView
@@ -31,22 +30,19 @@ _IDLE_LOOKS = 5
 _MEMORY = 30.0
 
 
-class Watched(Protocol):
-    """What the watch needs of its node."""
-
-    directory: Directory
-    pool: ConnectionPool
-
-    def activity(self, after: int) -> NodeActivity: ...
-
-
 class ClusterWatch:
-    """state: returns what the node knows itself, together with these members."""
+    """activity: this node's, since a second. state: returns what the node knows itself, together with these members."""
 
     def __init__(
-        self, node: Watched, state: Callable[[float, Sequence[WatchedMember]], Awaitable[ClusterState]]
+        self,
+        directory: Directory,
+        pool: ConnectionPool,
+        activity: Callable[[int], NodeActivity],
+        state: Callable[[float, Sequence[WatchedMember]], Awaitable[ClusterState]],
     ) -> None:
-        self._node = node
+        self._directory = directory
+        self._pool = pool
+        self._activity = activity
         self._state = state
         self._members: dict[NodeId, WatchedMember] = {}
         self._number = 0
@@ -103,7 +99,7 @@ class ClusterWatch:
 
     async def _look_once(self) -> int:
         """Poll all members. Return the seconds until the next poll."""
-        views = self._node.directory.members()
+        views = self._directory.members()
         self._members = {view.node.id: self._member(view) for view in views}
         members, interval = list(self._members.values()), math.ceil(len(views) / _RATE) or 1
         began = time.time()  # not all answers cover a later second
@@ -123,9 +119,9 @@ class ClusterWatch:
         """Fetch the member's activity since the last poll, and align it with this node's clock."""
         try:
             if member.view.is_self:
-                activity = self._node.activity(member.last)
+                activity = self._activity(member.last)
             else:
-                channel = self._node.pool.channel(member.view.node.url, retry=False)
+                channel = self._pool.channel(member.view.node.url, retry=False)
                 activity = await ActivityClient(channel).activity(member.last, timeout=timeout)
         except OrbitError as error:
             member.missed += 1

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from orbit_lite._part import Part
 from orbit_lite.model import NodeId
 from orbit_lite.node.cluster.ports import LocalNode
-from orbit_lite.node.parts import Part
 from orbit_lite.raft import RaftConsensus
 from orbit_lite.security import JoinToken
 from orbit_lite.security.enrolment import EnrolmentService

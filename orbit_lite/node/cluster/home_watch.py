@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import logging
-from typing import Protocol
+from collections.abc import Callable
 
 from orbit_lite.actors import ActorSystem
 from orbit_lite.background import Tasks
-from orbit_lite.directory import NodeChange, NodeFull, ReplicatedDirectory, Resync
 from orbit_lite.directory.replicated._leases import is_expiry
+from orbit_lite.directory.replicated.directory import ReplicatedDirectory
+from orbit_lite.directory.replicated.machine import NodeChange, NodeFull, Resync
 from orbit_lite.model import NodeId
 
 __all__ = ["HomeWatch"]
@@ -16,26 +17,18 @@ __all__ = ["HomeWatch"]
 _log = logging.getLogger("orbit_lite.node.homes")
 
 
-class Connections(Protocol):
-    """Connections to other nodes: PeerStreams."""
-
-    def forget(self, node_id: NodeId) -> None:
-        """Forget a node that is gone."""
-        ...
-
-
 class HomeWatch:
     """Stops actors before they may run elsewhere, and closes streams to nodes that the cluster has dropped.
 
     This node's own clock decides when its actors must stop, because a partitioned node does not hear of changes. A
     change in the directory has already happened, so actors that no longer belong here stop at once. Call `start`, and
-    `close` when the actors are closed.
+    `close` when the actors are closed. forget: takes each node that is gone.
     """
 
-    def __init__(self, directory: ReplicatedDirectory, actors: ActorSystem, peers: Connections) -> None:
+    def __init__(self, directory: ReplicatedDirectory, actors: ActorSystem, forget: Callable[[NodeId], None]) -> None:
         self._directory = directory
         self._actors = actors
-        self._peers = peers
+        self._forget = forget
         self._watch = directory.watch()
         self._tasks = Tasks()
 
@@ -62,7 +55,7 @@ class HomeWatch:
             match change:
                 case NodeChange(_, node_id, record) if node_id != self._actors.node_id:
                     if record is None or is_expiry(record.register):
-                        self._peers.forget(node_id)
+                        self._forget(node_id)
                 case NodeFull(_, node_id) if node_id == self._actors.node_id:
                     await self._actors.make_room()
                 case NodeChange() | Resync() if self._directory.has_lease:  # without a lease, the clock ends all actors

@@ -14,13 +14,13 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Collection, Iterator
 from dataclasses import replace
 
+from orbit_lite._part import Part
 from orbit_lite.actors import ActorSystem
 from orbit_lite.background import Tasks
 from orbit_lite.directory import Placement
 from orbit_lite.errors import LeaseExpired, OrbitError
 from orbit_lite.model import AddressableReference, Directory, NodeId
-from orbit_lite.node.parts import Part
-from orbit_lite.node.settings.node_config import NodeConfig
+from orbit_lite.node.admin._node import Settings
 from orbit_lite.services.admin.rebalancing import Progress, RebalancingService
 from orbit_lite.telemetry import Sample
 
@@ -39,7 +39,7 @@ _BATCH = 200
 class Rebalancer:
     """Rebalances one node: slowly after each membership change, and when an operator asks."""
 
-    def __init__(self, actors: ActorSystem, directory: Directory, config: NodeConfig) -> None:
+    def __init__(self, actors: ActorSystem, directory: Directory, config: Settings) -> None:
         self._actors = actors
         self._directory = directory
         self._placement = Placement(config.placement)

@@ -113,7 +113,7 @@ class ReplicatedMembership:
     async def _start(self) -> None:
         self._machine.listen(self._check_directory)
         await self.directory.start(self._node.info, incarnation=self._node.incarnation)
-        self._homes = HomeWatch(self.directory, self._node.actors, self._node.peers)
+        self._homes = HomeWatch(self.directory, self._node.actors, self._node.peers.forget)
         self._homes.start()
 
     async def _retreat(self, _: float) -> None:

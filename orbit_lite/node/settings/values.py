@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
@@ -11,6 +11,7 @@ from orbit_lite.config import WHOLE, Kind, SecretUrl, optional, words
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Json, NodeId
 from orbit_lite.model.shards import MAX_SHARDS
+from orbit_lite.node.listening import is_wildcard
 from orbit_lite.rpc import Endpoint
 from orbit_lite.security import JoinToken
 
@@ -201,20 +202,6 @@ PLACEMENT = Kind("table", _read_placement, lambda value: {name: _bare(node) for 
 
 
 # ---------------------------------------------------------------- addresses
-
-_WILDCARDS: Collection[str] = ("0.0.0.0", "::", "*")  # noqa: S104  (recognised, not bound)
-
-
-def is_wildcard(host: str) -> bool:
-    """Return whether the host means all interfaces: a node can listen on such an address, but nobody can call it."""
-    return host in _WILDCARDS or (":" in host and _same_address(host, "::"))
-
-
-def _same_address(host: str, other: str) -> bool:
-    try:
-        return ipaddress.ip_address(host) == ipaddress.ip_address(other)
-    except ValueError:
-        return False
 
 
 def advertised_url(advertise: str | None, *, bind: str, port: int, hostname: str) -> str:

@@ -23,11 +23,10 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId, TransactionView
 from orbit_lite.model.shards import node_of
 from orbit_lite.node._watchdog import Watchdog
+from orbit_lite.node.admin._process import process_samples
 from orbit_lite.node.cluster.replicated import GRACE
-from orbit_lite.node.hosting import Hosting, make_pool
+from orbit_lite.node.hosting import Hosting, make_pool, make_protection
 from orbit_lite.node.parts import Part, Parts
-from orbit_lite.node.process import process_samples
-from orbit_lite.node.protection import Protection
 from orbit_lite.node.settings.node_config import NodeConfig, failover_of
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.logs import Forwarder, set_levels
@@ -97,7 +96,7 @@ class Shard:
         self._listeners = listeners
         self._lag = 0.0
         self._certificates = _Certificates(node_id, plan.files, plan.hosts)
-        protection = self._protection = Protection(config, self._certificates, load(plan.authenticate))
+        protection = self._protection = make_protection(config, self._certificates, load(plan.authenticate))
         pool = make_pool(config, protection)
         self._directory = RemoteDirectory(node_id, link)
         self._records = RemoteRecords(link, reports_commits=plan.reports_commits)

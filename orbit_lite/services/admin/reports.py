@@ -5,7 +5,6 @@ Times are seconds here and milliseconds on the wire.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 
 from orbit_lite.actors import ActorView
@@ -126,18 +125,6 @@ def announcement_from_proto(proto: lite.AnnounceRequest | lite.AnnounceResponse)
 def announcement_to_proto(announcement: Announcement) -> lite.AnnounceResponse:
     node = NodeInfoConverter.to_proto(announcement.node)
     return lite.AnnounceResponse(node, announcement.cluster_id, announcement.incarnation)
-
-
-def samples_to_proto(samples: Iterable[Sample]) -> list[lite.Sample]:
-    return [
-        lite.Sample(number.name, dict(number.labels), float(number.value))  # type: ignore[arg-type]  # plain numbers
-        for sample in samples
-        for number in sample.numbers()
-    ]
-
-
-def sample_from_proto(proto: lite.Sample) -> Sample:
-    return Sample(proto.name, proto.value, proto.labels)
 
 
 def view_to_proto(view: NodeView) -> lite.NodeView:

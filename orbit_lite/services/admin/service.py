@@ -12,6 +12,7 @@ from orbit_lite import _compat
 from orbit_lite.actors import ActorView
 from orbit_lite.codec import encode
 from orbit_lite.converters import AddressableReferenceConverter, NodeInfoConverter
+from orbit_lite.converters._samples import sample_from_proto, samples_to_proto
 from orbit_lite.converters.participation import MAX_ID
 from orbit_lite.converters.presence import each, fields, optional, required, text, texts
 from orbit_lite.model import AddressableReference, TransactionView
@@ -29,8 +30,6 @@ from orbit_lite.services.admin.reports import (
     announcement_to_proto,
     report_from_proto,
     report_to_proto,
-    sample_from_proto,
-    samples_to_proto,
     to_ms,
     transaction_from_proto,
     transaction_to_proto,

@@ -7,10 +7,10 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
+from orbit_lite.converters._samples import sample_from_proto, samples_to_proto
 from orbit_lite.model import NodeId
 from orbit_lite.raft import NotLeader, RaftConsensus
 from orbit_lite.rpc import PermissionDenied, Unimplemented
-from orbit_lite.services.admin.reports import sample_from_proto, samples_to_proto
 from orbit_lite.services.callers import refuse_remote
 from orbit_lite.services.streaming import ClosingService
 from orbit_proto.orbit import lite

@@ -48,7 +48,7 @@ async def test_only_a_node_that_does_not_answer_is_down(free_port: int) -> None:
         await server.start("127.0.0.1", 0)
         nobody = f"http://127.0.0.1:{free_port}"
         node = Watching(pool, old=f"http://127.0.0.1:{server.port}", gone=nobody)
-        watch = ClusterWatch(node, state)
+        watch = ClusterWatch(node.directory, node.pool, node.activity, state)
         number, text = 0, ""
         for _ in range(2):
             number, text = await watch.look(number)
@@ -61,7 +61,7 @@ async def test_only_a_node_that_does_not_answer_is_down(free_port: int) -> None:
 async def test_a_node_whose_clock_was_set_back_goes_on_to_tell_what_it_does() -> None:
     async with ConnectionPool() as pool:
         node = Watching(pool)
-        watch = ClusterWatch(node, state)
+        watch = ClusterWatch(node.directory, node.pool, node.activity, state)
         number = 0
         for _ in range(3):
             number, _ = await watch.look(number)
@@ -79,7 +79,7 @@ async def test_a_large_cluster_is_polled_less_often_and_viewers_still_get_answer
     monkeypatch.setattr("orbit_lite.services.ActivityClient.activity", activity)
     async with ConnectionPool() as pool:
         node = Watching(pool, **{f"n{number}": f"http://n{number}:1" for number in range(120)})
-        watch = ClusterWatch(node, state)
+        watch = ClusterWatch(node.directory, node.pool, node.activity, state)
         for number in range(6):
             assert len(json.loads((await watch.look(number))[1])["nodes"]) == 121
         await watch.close()

@@ -104,7 +104,7 @@ class Node:
         registry.register(Tenant)
         config = ActorConfig(sweep_interval=3.0, invocation_timeout=20.0, max_addressables=town.limit)
         self.actors = ActorSystem(name, registry=registry, invoker=self, directory=self.directory, config=config)
-        self.homes = HomeWatch(self.directory, self.actors, self)
+        self.homes = HomeWatch(self.directory, self.actors, self.forget)
 
     async def start(self, incarnation: int) -> None:
         await self._town.network.start(self.consensus)

@@ -288,7 +288,7 @@ class Member:
         capabilities = NodeCapabilities(self._registry.types)
         info = NodeInfo(node_id, str(node_id), 1, capabilities, NodeStatus.ACTIVE)
         await self.directory.start(info, incarnation=self._incarnation)
-        self.homes = HomeWatch(self.directory, system, self.calls)
+        self.homes = HomeWatch(self.directory, system, self.calls.forget)
         self.homes.start()
         await system.start()
         self.deliveries = Deliveries(records, machine, leads=replica.is_leader)
