@@ -1,7 +1,8 @@
 """Notices that a node is frozen or cut off, as soon as its cluster has.
 
 Silence alone proves nothing: the node may be busy, and to give it up would fail calls that cannot be retried. So when
-a node leaves calls waiting and does not answer a probe, the client asks the other nodes whether it is gone.
+a node leaves calls waiting, and does not answer a probe or says that it has lost its lease, the client asks the other
+nodes whether it is gone.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection
 from typing import Final, TypeAlias
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -34,11 +35,25 @@ _LONGEST: Final = 15.0
 
 
 class Lookout:
-    """Watches the nodes of one client. ways: returns those that it knows. tasks: their owner cancels them."""
+    """Watches the nodes of one client. tasks: their owner cancels them.
 
-    def __init__(self, pool: ConnectionPool, ways: Callable[[], Iterable[_Way]], tasks: Tasks) -> None:
+    ways: returns the nodes that the client uses. use_another: makes it use one more, if it knows any. avoid: makes it
+    prefer other nodes for so many seconds.
+    """
+
+    def __init__(
+        self,
+        pool: ConnectionPool,
+        tasks: Tasks,
+        *,
+        ways: Callable[[], Collection[_Way]],
+        use_another: Callable[[], None],
+        avoid: Callable[[_Way, float], None],
+    ) -> None:
         self._pool = pool
         self._ways = ways
+        self._use_another = use_another
+        self._avoid = avoid
         self._tasks = tasks
         self._ids: WeakKeyDictionary[ShardedPeer, str] = WeakKeyDictionary()  # of the nodes that have a lease
         self._watched: set[_Way] = set()
@@ -65,22 +80,37 @@ class Lookout:
             return None
 
     async def _probe(self, way: _Way) -> None:
-        if (answer := await self._describe(way, _LONGEST)) is not None:
-            self._gone.discard(way.peer)
+        """Return when the node has said that it is not cut off, or has not answered."""
+        while (answer := await self._describe(way, _LONGEST)) is not None:
             self._ids.pop(way.peer, None)
             if answer.has_leases:
                 self._ids[way.peer] = answer.shard_id
+            if not answer.is_cut_off or way not in self._ways():
+                self._gone.discard(way.peer)
+                return
+            await asyncio.sleep(_ANSWER)
 
     async def _watch(self, way: _Way) -> None:
         probe = self._tasks.spawn(self._probe(way), f"probe {way.endpoint}")
         while not (await asyncio.wait([probe], timeout=_ASK_AGAIN))[0]:
-            others = [other for other in self._ways() if other not in self._watched and other.peer not in self._gone]
-            if (node_id := self._ids.get(way.peer)) is None or way.peer in self._gone or not others:
-                continue
-            answer = await self._describe(random.choice(others), _ANSWER, node_id)
-            if answer is not None and answer.is_gone and not probe.done():
-                _log.warning("%s at %s is silent, and its cluster has replaced it", quote(node_id), way.endpoint)
+            if way.peer not in self._gone and await self._is_replaced(way) and not probe.done():
+                node_id = quote(self._ids.get(way.peer, ""))
+                _log.warning("%s at %s does not serve, and its cluster has replaced it", node_id, way.endpoint)
                 self._gone.add(way.peer)
                 for url in way.peer.urls:
-                    self._pool.give_up(url, f"{quote(node_id)} is gone")
-                return
+                    self._pool.give_up(url, f"{node_id} is gone")
+                probe.cancel()
+                probe = self._tasks.spawn(self._probe(way), f"probe {way.endpoint}")
+            if way.peer in self._gone:
+                self._avoid(way, 2 * _ANSWER)  # it may take calls, and let them wait
+
+    async def _is_replaced(self, way: _Way) -> bool:
+        """Ask another node whether the cluster has replaced this one."""
+        if (node_id := self._ids.get(way.peer)) is None:
+            return False
+        others = [other for other in self._ways() if other not in self._watched and other.peer not in self._gone]
+        if not others:
+            self._use_another()
+            return False
+        answer = await self._describe(random.choice(others), _ANSWER, node_id)
+        return answer is not None and answer.is_gone

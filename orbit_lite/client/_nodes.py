@@ -79,7 +79,7 @@ class Nodes:
         self._patience = patience
         self._ways: dict[Member, Way[ShardedPeer]] = {}
         self._tasks = Tasks()
-        self._lookout = Lookout(pool, self._all, self._tasks)
+        self._lookout = Lookout(pool, self._tasks, ways=self._all, use_another=self._add_any, avoid=self.avoid)
         self.only: Way[ShardedPeer] | None = None
         #: The service config, and its rules for calls of actors; None = there is none.
         self.config: ServiceConfig | None = None
@@ -148,6 +148,10 @@ class Nodes:
         way = self._ways[member] = Way(member.channel.endpoint, self._peer(member.channel))
         self._lookout.watch(way)
         return way
+
+    def _add_any(self) -> None:
+        if self.only is None and (unused := [one for one in self._group.members.values() if one not in self._ways]):
+            self._add(random.choice(unused))
 
     def _entrance(self, endpoint: Endpoint) -> Way[ShardedPeer] | None:
         if self.only is not None:

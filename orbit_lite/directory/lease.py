@@ -29,6 +29,8 @@ class LocalLease:
         self.number = 0
         #: Loop time until which work of a lost lease may run.
         self.vacant_from = 0.0
+        #: Whether the lease was lost, and neither renewed nor given up since.
+        self.is_lost = False
         self._length = usable(duration, grace)
         self._grace = grace
         self._lost = lost
@@ -67,12 +69,14 @@ class LocalLease:
         if self._timer is not None:
             self._timer.cancel()
         self._ends = self._timer = None
+        self.is_lost = False
 
     def lose(self) -> None:
         """End the lease while actors may still run, and report it. No effect without a lease."""
         if (end := self._ends) is None:
             return
         self.end()
+        self.is_lost = True
         now = asyncio.get_running_loop().time()
         left = max(0.0, min(end, now) + self._grace - now)
         self.vacant_from = now + max(left, _CUT_GRACE)

@@ -6,7 +6,7 @@ A node has one `Hosting` for each of its shards.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from orbit_lite.actors import ActorRegistry, ActorSystem
@@ -79,6 +79,7 @@ class Hosting:
         protection: Protection,
         count: int = 1,
         system: type[ActorSystem] = ActorSystem,
+        is_cut_off: Callable[[], bool] = lambda: False,
     ) -> None:
         #: The ports of the node's shards from 1 on, once they are bound.
         self.ports: list[int] = []
@@ -100,6 +101,7 @@ class Hosting:
         file = None if config.data_dir is None else config.data_dir / f"attempts-{split_shard(shard)[1]}"
         self.probation = self.actors._probation = Probation(node_of(shard), records, self._ask_verdict, file)
         self._config = config
+        self._is_cut_off = is_cut_off
         self._pool = pool
         self._protection = protection
         self._guard = protection.guard
@@ -131,7 +133,7 @@ class Hosting:
                     self._calls,
                     self._connections,
                     *self._transactions,
-                    ShardsService(actors.node_id, self.ports, self.routes.is_gone),
+                    ShardsService(actors.node_id, self.ports, self.routes.is_gone, self._is_cut_off),
                 ],
                 drain=self.drain_calls,
                 share=0.7,

@@ -150,6 +150,7 @@ class OrbitNode(ActorAccess):
             protection=self.protection,
             count=self.shards,
             system=ActorSystem if supervisor is None else supervisor.system,
+            is_cut_off=self._cluster.is_cut_off,
         )
         if supervisor is not None:
             supervisor.extend(self._hosting, self._cluster.homes, self._cluster.records)

@@ -36,7 +36,7 @@ _LEAVE = 0.5
 class AnnouncedMembership:
     """See `Membership`."""
 
-    agrees_on_homes = False
+    agrees_on_homes = has_lost_lease = False
 
     def __init__(self, node: LocalNode) -> None:
         config = node.config

@@ -87,6 +87,10 @@ class Cluster:
         facts = self.raft.standing()
         return bool(facts.failure) or not facts.is_member or (not facts.has_leader and self.directory.permit() is None)
 
+    def is_cut_off(self) -> bool:
+        """Return whether the node has lost its lease, and cannot serve through other members either."""
+        return self.membership.has_lost_lease and not (self._fallback is not None and self._fallback.is_on)
+
     def facts(self, *, is_starting: bool, is_stopping: bool) -> Facts:
         """Return what the node knows about itself, together with its state in the cluster."""
         consensus = None if self.raft is None else self.raft.standing()

@@ -93,6 +93,10 @@ class EtcdMembership:
         problem = waits and f"the directory at {self._etcd.config.url} does not serve this node: {waits}"
         return replace(facts, superseded=str(session.failure or ""), has_lease=has_lease, directory=problem)
 
+    @property
+    def has_lost_lease(self) -> bool:
+        return self.directory.session.lease.is_lost
+
     def tell(self) -> None:
         """Register this node's present types."""
         self.directory.session.announce()

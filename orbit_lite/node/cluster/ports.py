@@ -63,6 +63,10 @@ class Membership(_Component, Protocol):
     def agrees_on_homes(self) -> bool:
         """Whether an actor never runs on two nodes, not even for a moment."""
 
+    @property
+    def has_lost_lease(self) -> bool:
+        """Whether the node had a lease, and tries to get it back."""
+
     def tell(self) -> None:
         """Notify the other nodes that this node's actor types have changed."""
 

@@ -71,6 +71,10 @@ class ReplicatedMembership:
         """See `Membership`."""
         return replace(facts, superseded=str(self.directory.failure or ""), has_lease=self.directory.has_lease)
 
+    @property
+    def has_lost_lease(self) -> bool:
+        return self.directory._registration.lease.is_lost
+
     def tell(self) -> None:
         """Register this node's current types."""
         self.directory.announce(self._node.info)

@@ -37,21 +37,28 @@ _INDEXES: Final[Mapping[object, int]] = {str(index): index for index in range(1,
 class ShardsService(lite.ShardsBase):
     """Says which shard answers. ports: the ports of the node's shards, from shard 1 on.
 
-    is_gone: returns whether the cluster has replaced a node; None if this one cannot tell about any.
+    is_gone: returns whether the cluster has replaced a node; None if this one cannot tell about any. is_cut_off:
+    returns whether this node has lost its lease, and has not got it back.
     """
 
     def __init__(
-        self, shard: NodeId, ports: Sequence[int], is_gone: Callable[[NodeId], bool | None] = lambda _: None
+        self,
+        shard: NodeId,
+        ports: Sequence[int],
+        is_gone: Callable[[NodeId], bool | None] = lambda _: None,
+        is_cut_off: Callable[[], bool] = lambda: False,
     ) -> None:
         self._shard = shard
         self._ports = ports
         self._is_gone = is_gone
+        self._is_cut_off = is_cut_off
 
     async def describe(self, describe_shard_request: lite.DescribeShardRequest) -> lite.ShardDescription:
         """Return the shard's id and the ports of all."""
         about = describe_shard_request.about
         is_gone = self._is_gone(node_of(NodeId.parse(about) if about else self._shard))
-        return lite.ShardDescription(str(self._shard), shard_tags(self._ports), is_gone is not None, bool(is_gone))
+        tags = shard_tags(self._ports)
+        return lite.ShardDescription(str(self._shard), tags, is_gone is not None, bool(is_gone), self._is_cut_off())
 
 
 class Probes:

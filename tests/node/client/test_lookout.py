@@ -20,8 +20,8 @@ class Member(ShardsService):
     """Answers no probe while it is frozen. asked: the questions about others."""
 
     def __init__(self, node: Node, gone: set[str], asked: asyncio.Queue[str]) -> None:
-        super().__init__(node.node_id, [], lambda node_id: str(node_id) in gone)
-        self.is_frozen = False
+        super().__init__(node.node_id, [], lambda node_id: str(node_id) in gone, lambda: self.is_cut_off)
+        self.is_frozen = self.is_cut_off = False
         self.was_probed = asyncio.Event()
         self.asked = asked
 
@@ -34,7 +34,8 @@ class Member(ShardsService):
         return await super().describe(describe_shard_request)
 
 
-async def test_a_call_leaves_a_silent_node_once_another_says_that_it_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("fault", ["is_frozen", "is_cut_off"])
+async def test_a_call_leaves_a_node_once_another_says_that_it_is_gone(monkeypatch: pytest.MonkeyPatch, fault) -> None:
     monkeypatch.setattr(keepalive, "EARLY", 0.05)
     gone: set[str] = set()
     asked: asyncio.Queue[str] = asyncio.Queue()
@@ -52,7 +53,8 @@ async def test_a_call_leaves_a_silent_node_once_another_says_that_it_is_gone(mon
         actor = client.actor("Account", 1)
         while not all(member.was_probed.is_set() for member in members):
             await actor.invoke("get")
-        nodes[0].hangs, members[0].is_frozen = 1, True
+        nodes[0].hangs = 1
+        setattr(members[0], fault, True)
 
         async def until_it_hung() -> object:
             while True:

@@ -1406,6 +1406,11 @@ class ShardDescription(orbit_lite.codec.Message):
     The cluster runs the actors of the node `about` elsewhere. Calls that wait for that node wait in vain.
     """
 
+    is_cut_off: bool = betterproto.bool_field(5)
+    """
+    The node has lost its lease, and has not got it back. Others can say whether it is gone.
+    """
+
 
 @dataclass(eq=False, repr=False)
 class TransactionContext(orbit_lite.codec.Message):
