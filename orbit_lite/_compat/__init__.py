@@ -83,6 +83,9 @@ def restore(name: str) -> None:
 
 
 def _old_name(module: str, names: Mapping[str, str], name: str) -> object:
+    for home, offered in table.ADMIN_NAMES.items() if module == "orbit_lite.services" else ():
+        if name in offered.split():
+            return getattr(importlib.import_module(f"orbit_lite.{home}"), name)
     if name not in names:
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
     if name in sys._getframe(1).f_code.co_names:  # `import *` and tools ask for all names, and need not use this one

@@ -6,8 +6,9 @@ from operator import attrgetter
 from typing import Any
 
 from orbit_lite._compat.reports import calls_of
+from orbit_lite.admin._service import AdminClient
 from orbit_lite.errors import OrbitError
-from orbit_lite.services import AdminClient, RaftAdminClient
+from orbit_lite.services import RaftAdminClient
 
 _TIMEOUT = 5.0
 

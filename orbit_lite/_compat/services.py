@@ -10,11 +10,12 @@ from orbit_lite._compat import warn
 from orbit_lite._compat.reports import EndpointReport, Given, MethodReport, TransportReport, calls_of, transport_of
 from orbit_lite._compat.results import AsText, give_values
 from orbit_lite.actors import ActorConfig, parse_result
+from orbit_lite.admin._reports import NodeReport
 from orbit_lite.config import Config, number, seconds, whole
 from orbit_lite.converters import ConnectionInfoResponseConverter
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import InvocationRequest, Json, NodeId
-from orbit_lite.services import InvocationStream, NodeReport
+from orbit_lite.services import InvocationStream
 from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
 
 __all__ = ["EndpointReport", "MethodReport", "StreamConfig", "TransportReport"]

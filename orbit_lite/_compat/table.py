@@ -32,6 +32,14 @@ NAMES = {
     "storage": {"write_backup": "use begin_backup(store, out)()"},
 }
 
+#: Names of `services` by the module above it that has their code. They do not warn: they have no other public path.
+ADMIN_NAMES = {
+    "admin._activity": "ActivityClient ActivityService NodeActivity",
+    "admin._diagnosis": "Contact DiagnosisClient DiagnosisService Examination",
+    "admin._reports": "ActorListing ActorReport Announcement DrainSummary NodeReport NodeView TransactionListing",
+    "admin._service": "AdminClient DrainOutcome NodeAdministration NodeAdminService",
+}
+
 #: Modules that used to have some of their package's names, and are gone or no longer have them.
 MODULES = {
     "actors": "config placement ports",

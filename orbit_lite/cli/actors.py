@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit_lite.actors import ActorView
+    from orbit_lite.admin._reports import ActorListing, ActorReport
     from orbit_lite.model import AddressableReference, Json, RecordedCall
-    from orbit_lite.services import ActorListing, ActorReport
 
 __all__ = ["actors"]
 
@@ -94,7 +94,7 @@ def list_(
 
 
 async def _list(actor_type: str | None, limit: int | None, endpoint: str, timeout: float) -> ActorListing:
-    from orbit_lite.services import AdminClient
+    from orbit_lite.admin._service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         return await AdminClient(channel).actors(actor_type, limit=limit, timeout=timeout)
@@ -103,7 +103,7 @@ async def _list(actor_type: str | None, limit: int | None, endpoint: str, timeou
 async def _find(
     actor_type: str, prefix: str, limit: int | None, endpoint: str, timeout: float, *, parked: bool
 ) -> tuple[AddressableReference, ...]:
-    from orbit_lite.services import AdminClient
+    from orbit_lite.admin._service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         return await AdminClient(channel).find(actor_type, prefix, limit=limit, parked=parked, timeout=timeout)
@@ -171,7 +171,7 @@ def show(*, actor_type: str, key: str, key_kind: str, endpoint: str, timeout: fl
 
 
 async def _report(actor: AddressableReference, endpoint: str, timeout: float) -> ActorReport:
-    from orbit_lite.services import AdminClient
+    from orbit_lite.admin._service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         return await AdminClient(channel).actor(actor, timeout=timeout)
@@ -271,7 +271,7 @@ def cancel(
 
 
 async def _change(actor: AddressableReference, name: str, endpoint: str, timeout: float, *, cancel: bool) -> None:
-    from orbit_lite.services import AdminClient
+    from orbit_lite.admin._service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         await AdminClient(channel).change_call(actor, name, cancel=cancel, timeout=timeout)

@@ -165,7 +165,7 @@ def backup(data_dir: Path, file: Path, *, everything: bool, as_json: bool) -> in
 @contextmanager
 def _records(data_dir: Path, store: LogStore) -> Iterator[StateMachines]:
     """Open the records of the node's actors, if it has any."""
-    from orbit_lite.records import ACTORS, RecordsMachine
+    from orbit_lite.durable._machine import ACTORS, RecordsMachine
 
     if not (folder := data_dir / ACTORS).is_dir():
         yield {}

@@ -24,8 +24,8 @@ from orbit_lite.errors import ClusterError, quote
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from orbit_lite.admin._reports import TransactionListing
     from orbit_lite.model import Json, Resolution, TransactionView
-    from orbit_lite.services import TransactionListing
 
 __all__ = ["tx"]
 
@@ -118,7 +118,7 @@ def resolve(*, id: str, outcome: str | None, reason: str, endpoint: str, timeout
 async def _list(
     id: str, limit: int | None, endpoint: str, timeout: float, *, in_doubt: bool = False, resolved: bool = False
 ) -> TransactionListing:
-    from orbit_lite.services import AdminClient
+    from orbit_lite.admin._service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         client = AdminClient(channel)
@@ -126,7 +126,7 @@ async def _list(
 
 
 async def _resolve(id: str, endpoint: str, timeout: float, *, is_commit: bool, reason: str) -> TransactionView:
-    from orbit_lite.services import AdminClient
+    from orbit_lite.admin._service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         client = AdminClient(channel)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from orbit_lite.telemetry import Sample
+from orbit_lite.telemetry.metrics import Sample
 from orbit_proto.orbit import lite
 
 __all__ = ["sample_from_proto", "samples_to_proto"]

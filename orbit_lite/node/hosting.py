@@ -12,16 +12,16 @@ from typing import Any
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.actors._probation import Probation
 from orbit_lite.actors._tracing import traced
+from orbit_lite.admin._diagnosis import judge_attempt
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import NodeId, Records
 from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.shards import node_of, split_shard
 from orbit_lite.node.parts import Part
-from orbit_lite.node.protection import CertificateSource, Protection
-from orbit_lite.node.routes import Located, Routes
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, DrainResult, Server, ServerCall
 from orbit_lite.rpc.tracing import CallTracing
+from orbit_lite.security._protection import CertificateSource, Protection
 from orbit_lite.security.bearer import Authenticate
 from orbit_lite.services import (
     ActorsService,
@@ -31,8 +31,8 @@ from orbit_lite.services import (
     TransactionPeerService,
     TransactionsService,
 )
+from orbit_lite.services.actors._routes import Located, Routes
 from orbit_lite.services.actors.shards import Relaying, ShardsService
-from orbit_lite.services.admin.diagnosis import judge_attempt
 from orbit_lite.services.callers import CLUSTER_METADATA
 from orbit_lite.telemetry import GRPC, Sample
 

@@ -22,27 +22,29 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
 from orbit_lite.actors.transactions.driver import LocalRun
+from orbit_lite.admin._administration import Administration
+from orbit_lite.admin._containment import Containment
+from orbit_lite.admin._diagnosis import DiagnosisService
+from orbit_lite.admin._examiner import Examiner
+from orbit_lite.admin._health import NodeHealth
+from orbit_lite.admin._process import process_samples
+from orbit_lite.admin._readiness import Facts, Verdict
+from orbit_lite.admin._rebalancer import Rebalancer
+from orbit_lite.admin._reports import Announcement
+from orbit_lite.admin._service import NodeAdminService
+from orbit_lite.admin._visibility import Visibility
 from orbit_lite.config import Duration, limit_of, seconds_of, suggestion
 from orbit_lite.durable._scope import scope_of
 from orbit_lite.errors import ConfigurationError, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.model.shards import shard_tags
 from orbit_lite.node._once import OneStart
-from orbit_lite.node.admin._containment import Containment
-from orbit_lite.node.admin._process import process_samples
-from orbit_lite.node.admin.administration import Administration
-from orbit_lite.node.admin.examiner import Examiner
-from orbit_lite.node.admin.health import NodeHealth
-from orbit_lite.node.admin.visibility import Visibility
 from orbit_lite.node.certificates import Certificates, with_cluster_file
 from orbit_lite.node.cluster.certification import Certification
 from orbit_lite.node.cluster.cluster import Cluster
-from orbit_lite.node.cluster.rebalancing import Rebalancer
 from orbit_lite.node.hosting import Hosting, make_pool, make_protection
-from orbit_lite.node.listening import listen
 from orbit_lite.node.parts import DrainReport, Part, Parts
 from orbit_lite.node.process import shard_count
-from orbit_lite.node.readiness import Facts, Verdict
 from orbit_lite.node.settings.loading import Reload, reloadable
 from orbit_lite.node.settings.modules import load_actors
 from orbit_lite.node.settings.naming import identified, with_raft
@@ -52,14 +54,12 @@ from orbit_lite.node.state import STATUS, NodeState
 from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed
 from orbit_lite.raft._first_release import is_shared_with_first_release
 from orbit_lite.rpc import DrainResult, Endpoint, Server
+from orbit_lite.rpc.server._binding import listen
 from orbit_lite.security.bearer import Authenticate
 from orbit_lite.services import (
-    Announcement,
-    DiagnosisService,
     GrpcHealthService,
     GrpcTransactionMessageSender,
     HealthState,
-    NodeAdminService,
     OrbitHealthService,
     OrbitTransactionService,
     reflection_services,

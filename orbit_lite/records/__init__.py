@@ -1,14 +1,10 @@
-"""The records of durable actors: their data on disk and in the cluster's log.
+"""The public names for the records of durable actors. Their code is in `durable`, `two_phase` and `admin`."""
 
-`Journal` writes the changes of this node's actors into the log. `RecordsMachine` applies the log on every node. A node
-without consensus has a log of its own, `LoneLog`. The package `postgres` replaces both log and machine with a database.
-"""
-
+from orbit_lite.admin._records import RecordsAdministration
 from orbit_lite.durable._deliveries import Deliveries
 from orbit_lite.durable._journal import Journal
 from orbit_lite.durable._lone import LoneLog
 from orbit_lite.durable._machine import ACTORS, RecordsMachine
-from orbit_lite.records.administration import RecordsAdministration
 from orbit_lite.two_phase._holds import ActorResource, HoldingJournal
 
 __all__ = [

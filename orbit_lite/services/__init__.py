@@ -1,22 +1,12 @@
 """Orbit's RPCs: the services that this process offers to peers, and the clients with which it calls others."""
 
+from typing import TYPE_CHECKING
+
 from orbit_lite import _compat
 from orbit_lite.services.actors.connection import OrbitConnectionService
 from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.actors.service import ActorsService
 from orbit_lite.services.actors.stream import InvocationStream
-from orbit_lite.services.admin.activity import ActivityClient, ActivityService, NodeActivity
-from orbit_lite.services.admin.diagnosis import Contact, DiagnosisClient, DiagnosisService, Examination
-from orbit_lite.services.admin.reports import (
-    ActorListing,
-    ActorReport,
-    Announcement,
-    DrainSummary,
-    NodeReport,
-    NodeView,
-    TransactionListing,
-)
-from orbit_lite.services.admin.service import AdminClient, DrainOutcome, NodeAdministration, NodeAdminService
 from orbit_lite.services.health import GrpcHealthService, HealthState, HealthWatch, OrbitHealthService, ServingStatus
 from orbit_lite.services.health_client import HealthClient
 from orbit_lite.services.raft.admin import RaftAdminClient, RaftAdminService, RaftMemberReport, RaftReport
@@ -28,6 +18,20 @@ from orbit_lite.services.transactions.coordination import TransactionsService
 from orbit_lite.services.transactions.participation import TransactionPeers, TransactionPeerService
 from orbit_lite.services.transactions.sender import BroadcastResult, Delivery, GrpcTransactionMessageSender
 from orbit_lite.services.transactions.service import OrbitTransactionService
+
+if TYPE_CHECKING:  # `admin` builds on this package, so these load on first use
+    from orbit_lite.admin._activity import ActivityClient, ActivityService, NodeActivity
+    from orbit_lite.admin._diagnosis import Contact, DiagnosisClient, DiagnosisService, Examination
+    from orbit_lite.admin._reports import (
+        ActorListing,
+        ActorReport,
+        Announcement,
+        DrainSummary,
+        NodeReport,
+        NodeView,
+        TransactionListing,
+    )
+    from orbit_lite.admin._service import AdminClient, DrainOutcome, NodeAdministration, NodeAdminService
 
 __all__ = [
     "ActivityClient",

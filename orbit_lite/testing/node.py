@@ -20,6 +20,10 @@ from typing import Any, Self, TypeVar
 import orbit_lite.node  # noqa: F401  # it teaches actors protobuf's messages, as a real node has them
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
 from orbit_lite.directory import AnnouncedDirectory
+from orbit_lite.durable._deliveries import Deliveries
+from orbit_lite.durable._journal import Journal
+from orbit_lite.durable._lone import LoneLog
+from orbit_lite.durable._machine import RecordsMachine
 from orbit_lite.errors import ConfigurationError, NodeNotFound
 from orbit_lite.model import (
     AddressableReference,
@@ -31,7 +35,6 @@ from orbit_lite.model import (
     NodeInfo,
     Outcome,
 )
-from orbit_lite.records import Deliveries, Journal, LoneLog, RecordsMachine
 from orbit_lite.testing.clock import run
 
 __all__ = ["MemoryNode"]

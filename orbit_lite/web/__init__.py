@@ -1,8 +1,6 @@
-"""The admin port: a page, probes and metrics over plain HTTP, for people and operations tools."""
+"""The public names of the admin port. Its code is in `orbit_lite.admin`."""
 
-from __future__ import annotations
-
-from orbit_lite.web.application import Application, Subject
-from orbit_lite.web.port import AdminPort
+from orbit_lite.admin._web.application import Application, Subject
+from orbit_lite.admin._web.port import AdminPort
 
 __all__ = ["AdminPort", "Application", "Subject"]

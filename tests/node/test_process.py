@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.node.admin._process import process_samples
+from orbit_lite.admin._process import process_samples
 from orbit_lite.node.process import shard_count
 
 

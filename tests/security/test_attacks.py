@@ -100,7 +100,7 @@ async def test_a_stream_does_not_outlive_the_last_certificate_of_its_client(
         stream = HealthStub(shop).watch(HealthCheckRequest("liveness"))
         await anext(stream)
         later = time.time() + 100 * 86_400
-        monkeypatch.setattr("orbit_lite.node.protection.time", SimpleNamespace(time=lambda: later))
+        monkeypatch.setattr("orbit_lite.security._protection.time", SimpleNamespace(time=lambda: later))
         await node.protection.look()
         with pytest.raises(OrbitError):
             await anext(stream)

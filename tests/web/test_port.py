@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from orbit_lite.admin._web import port as module
 from orbit_lite.web import AdminPort
-from orbit_lite.web import port as module
 
 Application = Callable[[Any, Any, Any], Awaitable[None]]
 

@@ -12,9 +12,9 @@ import statistics
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from orbit_lite.admin._diagnosis import Contact, Examination, Stall
 from orbit_lite.cli.output import duration
-from orbit_lite.services import Contact, Examination, RaftReport
-from orbit_lite.services.admin.diagnosis import Stall
+from orbit_lite.services import RaftReport
 
 __all__ = ["Finding", "Patient", "Verdict", "examine"]
 

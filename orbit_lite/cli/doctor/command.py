@@ -14,9 +14,9 @@ from orbit_lite.cli.problems import FAILED
 from orbit_lite.errors import OrbitError
 
 if TYPE_CHECKING:
+    from orbit_lite.admin._diagnosis import Examination
     from orbit_lite.cli.doctor.checks import Finding, Patient
     from orbit_lite.rpc import Channel
-    from orbit_lite.services import Examination
 
 __all__ = ["doctor", "see"]
 
@@ -60,7 +60,7 @@ def _print(finding: Finding) -> None:
 
 async def see(endpoint: str, timeout: float) -> list[Patient]:
     """Return all members that the node at the endpoint knows, itself first."""
-    from orbit_lite.services import AdminClient
+    from orbit_lite.admin._service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         views = await AdminClient(channel).nodes(timeout=timeout)
@@ -88,9 +88,10 @@ async def _call(name: str, address: str, connection: AbstractAsyncContextManager
 
 async def _visit(channel: Channel, name: str, address: str, timeout: float) -> Patient:
     """Ask one node. name: whom we expect."""
+    from orbit_lite.admin._service import AdminClient
     from orbit_lite.cli.doctor.checks import Patient
     from orbit_lite.rpc import Unimplemented
-    from orbit_lite.services import AdminClient, RaftAdminClient
+    from orbit_lite.services import RaftAdminClient
 
     found = await _examine(channel, timeout)
     if found.node_id != name:
@@ -106,8 +107,9 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
 
 async def _examine(channel: Channel, timeout: float) -> Examination:
     """Let a node measure itself. An older version only identifies itself."""
+    from orbit_lite.admin._diagnosis import DiagnosisClient, Examination
+    from orbit_lite.admin._service import AdminClient
     from orbit_lite.rpc import Unimplemented
-    from orbit_lite.services import AdminClient, DiagnosisClient, Examination
 
     try:
         return await DiagnosisClient(channel).examine(timeout=timeout)

@@ -12,13 +12,14 @@ import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from orbit_lite.admin._announcer import Announcer
+from orbit_lite.admin._diagnosis import Contact
+from orbit_lite.admin._readiness import Facts
+from orbit_lite.admin._reports import Announcement
 from orbit_lite.directory import AnnouncedDirectory, Placement
 from orbit_lite.model import NodeId, NodeInfo
-from orbit_lite.node.cluster.announcer import Announcer
 from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.parts import Part
-from orbit_lite.node.readiness import Facts
-from orbit_lite.services import Announcement, Contact
 
 __all__ = ["AnnouncedMembership"]
 

@@ -13,6 +13,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from importlib.util import find_spec
 
+from orbit_lite.admin._readiness import Facts
+from orbit_lite.durable._machine import ACTORS
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory
 from orbit_lite.node.cluster._fallback import Fallback
@@ -23,11 +25,10 @@ from orbit_lite.node.cluster.replicated import ReplicatedMembership
 from orbit_lite.node.cluster.storage import MemoryStorage, RaftStorage
 from orbit_lite.node.cluster.two_phase import NodeTwoPhase
 from orbit_lite.node.parts import Parts
-from orbit_lite.node.readiness import Facts
 from orbit_lite.raft import RaftConsensus, StateMachines
-from orbit_lite.records import ACTORS, HoldingJournal
 from orbit_lite.services._fallback import FallbackService
 from orbit_lite.two_phase._driver import TwoPhaseCommit
+from orbit_lite.two_phase._holds import HoldingJournal
 
 __all__ = ["Cluster"]
 

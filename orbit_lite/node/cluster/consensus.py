@@ -10,27 +10,27 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any
 
+from orbit_lite.admin._readiness import ConsensusFacts
 from orbit_lite.directory.replicated.machine import DirectoryMachine
+from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, LiteKind, NodeId
-from orbit_lite.node.cluster.backup import backup
 from orbit_lite.node.cluster.certification import CERTIFICATES
-from orbit_lite.node.cluster.joining import Joining
 from orbit_lite.node.cluster.ports import LocalNode
-from orbit_lite.node.cluster.voters import Voters
 from orbit_lite.node.parts import Part
-from orbit_lite.node.readiness import ConsensusFacts
 from orbit_lite.node.settings.naming import KeptName, check_name, keep_name, kept_name
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.node.settings.values import derived_seed_id
 from orbit_lite.raft import FoundedApart, JoinRefused, RaftConsensus, StateMachines, StoreFailed
-from orbit_lite.records import ACTORS, RecordsMachine
+from orbit_lite.raft._voters import Voters
 from orbit_lite.security.entries import Revoke, encode
 from orbit_lite.security.registrar import INVITED
 from orbit_lite.services import GrpcRaftTransport, raft_services
+from orbit_lite.services.raft._joining import Joining
 from orbit_lite.services.raft.admin import RaftAdminService
 from orbit_lite.services.raft.admission import AdmissionService, JoinHandler
 from orbit_lite.storage import SqliteLogStore, restore_machines
+from orbit_lite.storage._online_backup import backup
 from orbit_lite.two_phase._ledger import DECISIONS
 from orbit_lite.two_phase._machine import DecisionMachine
 

@@ -8,8 +8,11 @@ import os
 from dataclasses import replace
 from itertools import chain
 
+from orbit_lite.admin._readiness import Facts
+from orbit_lite.admin._records import RecordsAdministration
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
+from orbit_lite.durable._deliveries import Deliveries
 from orbit_lite.durable._postgres.address import Address
 from orbit_lite.durable._postgres.database import Database
 from orbit_lite.durable._postgres.moving import move_records, open_store
@@ -22,8 +25,7 @@ from orbit_lite.node.cluster.ports import LocalNode, Membership
 from orbit_lite.node.cluster.schema_lease import SchemaLease
 from orbit_lite.node.cluster.storage import delivering
 from orbit_lite.node.parts import Part
-from orbit_lite.node.readiness import Facts
-from orbit_lite.records import Deliveries, HoldingJournal, RecordsAdministration
+from orbit_lite.two_phase._holds import HoldingJournal
 
 __all__ = ["PostgresStorage"]
 

@@ -8,6 +8,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
+from orbit_lite.admin._diagnosis import Contact
+from orbit_lite.admin._readiness import Facts
+from orbit_lite.admin._reports import Announcement
 from orbit_lite.directory import Placement, ReplicatedDirectory
 from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.directory.etcd.service import DirectoryPeerClient, DirectoryPeerService
@@ -22,9 +25,7 @@ from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.cluster.replicated import DIRECTORY_TAG, directories_of
 from orbit_lite.node.cluster.storage import NO_STORAGE
 from orbit_lite.node.parts import Part
-from orbit_lite.node.readiness import Facts
 from orbit_lite.node.settings.node_config import failover_of
-from orbit_lite.services import Announcement, Contact
 from orbit_lite.services.callers import check_name, check_node
 
 __all__ = ["EtcdMembership"]

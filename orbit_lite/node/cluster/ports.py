@@ -6,15 +6,17 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from orbit_lite.actors import ActorSystem
+from orbit_lite.admin._diagnosis import Contact
+from orbit_lite.admin._readiness import Facts
+from orbit_lite.admin._records import RecordsAdministration
+from orbit_lite.admin._reports import Announcement
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Directory, NodeId, NodeInfo, Records
 from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.parts import Part
-from orbit_lite.node.readiness import Facts
 from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.records import RecordsAdministration
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services import Announcement, Contact, OrbitTransactionService, PeerStreams
+from orbit_lite.services import OrbitTransactionService, PeerStreams
 
 __all__ = ["LocalNode", "Membership", "Storage"]
 

@@ -5,17 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from orbit_lite.admin._diagnosis import Contact
+from orbit_lite.admin._readiness import Facts
+from orbit_lite.admin._reports import Announcement
 from orbit_lite.directory import DirectoryMachine, NodeChange, Placement, ReplicatedDirectory
+from orbit_lite.directory.replicated._home_watch import HomeWatch
 from orbit_lite.directory.replicated._service import LeasesService, Witnesses
 from orbit_lite.errors import ClusterError, ConfigurationError
 from orbit_lite.model import NodeId, NodeStatus
 from orbit_lite.node.cluster.consensus import NodeConsensus
-from orbit_lite.node.cluster.home_watch import HomeWatch
 from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.parts import Part
-from orbit_lite.node.readiness import Facts
 from orbit_lite.node.settings.node_config import failover_of
-from orbit_lite.services import Announcement, Contact
 from orbit_lite.services.callers import check_name, check_node
 
 __all__ = ["DIRECTORY_TAG", "GRACE", "ReplicatedMembership", "directories_of"]

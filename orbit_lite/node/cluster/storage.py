@@ -6,7 +6,12 @@ import logging
 import time
 from dataclasses import replace
 
-from orbit_lite.durable._journal import MOVED
+from orbit_lite.admin._readiness import Facts
+from orbit_lite.admin._records import RecordsAdministration
+from orbit_lite.durable._deliveries import Deliveries
+from orbit_lite.durable._journal import MOVED, Journal
+from orbit_lite.durable._lone import LoneLog
+from orbit_lite.durable._machine import RecordsMachine
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory
 from orbit_lite.model._limits import LARGEST_ENTRY
@@ -14,14 +19,6 @@ from orbit_lite.node.cluster._fallback import Fallback, FallbackJournal
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.parts import Part
-from orbit_lite.node.readiness import Facts
-from orbit_lite.records import (
-    Deliveries,
-    Journal,
-    LoneLog,
-    RecordsAdministration,
-    RecordsMachine,
-)
 
 __all__ = ["NO_STORAGE", "MemoryStorage", "RaftStorage", "delivering"]
 

@@ -9,10 +9,10 @@ from orbit_lite.model import AddressableReference, Directory, NodeId, Transactio
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.parts import Part
-from orbit_lite.records import ActorResource, HoldingJournal
 from orbit_lite.services import GrpcTransactionMessageSender
 from orbit_lite.two_phase._conductor import CommitOwn
 from orbit_lite.two_phase._driver import TwoPhaseCommit
+from orbit_lite.two_phase._holds import ActorResource, HoldingJournal
 
 __all__ = ["NodeTwoPhase"]
 

@@ -11,8 +11,8 @@ from orbit_lite.config import WHOLE, Kind, SecretUrl, optional, words
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Json, NodeId
 from orbit_lite.model.shards import MAX_SHARDS
-from orbit_lite.node.listening import is_wildcard
 from orbit_lite.rpc import Endpoint
+from orbit_lite.rpc.server._binding import is_wildcard
 from orbit_lite.security import JoinToken
 
 __all__ = [

@@ -19,11 +19,12 @@ from typing import Final, cast
 
 from orbit_lite import __version__
 from orbit_lite.actors import ActorRegistry
+from orbit_lite.admin._diagnosis import send_stall
+from orbit_lite.admin._process import process_samples
+from orbit_lite.admin._watchdog import Watchdog
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId, TransactionView
 from orbit_lite.model.shards import node_of
-from orbit_lite.node._watchdog import Watchdog
-from orbit_lite.node.admin._process import process_samples
 from orbit_lite.node.cluster.replicated import GRACE
 from orbit_lite.node.hosting import Hosting, make_pool, make_protection
 from orbit_lite.node.parts import Part, Parts
@@ -36,7 +37,6 @@ from orbit_lite.node.shards.reports import Report, plain
 from orbit_lite.node.shards.system import ShardActors
 from orbit_lite.security import SecurityRecord
 from orbit_lite.security.credentials import CredentialFiles
-from orbit_lite.services.admin.diagnosis import send_stall
 from orbit_lite.telemetry import Sample
 
 __all__ = ["Plan", "run", "run_process"]

@@ -20,7 +20,6 @@ from orbit_lite.model import Directory, NodeId, NodeInfo, Records
 from orbit_lite.model.shards import shard_id
 from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.hosting import Hosting
-from orbit_lite.node.listening import listen
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import NodeConfig, failover_of
 from orbit_lite.node.shards._folder import socket_folder
@@ -33,6 +32,7 @@ from orbit_lite.node.shards.reports import Report, merge
 from orbit_lite.node.shards.shard import Plan
 from orbit_lite.node.shards.slot import Slot
 from orbit_lite.node.shards.system import NodeActors
+from orbit_lite.rpc.server._binding import listen
 from orbit_lite.security.bearer import Authenticate
 from orbit_lite.telemetry import Sample
 

@@ -9,10 +9,10 @@ from itertools import chain, count
 
 import pytest
 
+from orbit_lite.admin._overview import ClusterState, WatchedMember
+from orbit_lite.admin._watch import ClusterWatch
 from orbit_lite.directory import AnnouncedDirectory
 from orbit_lite.model import Directory, NodeId, NodeInfo
-from orbit_lite.node.admin.overview import ClusterState, WatchedMember
-from orbit_lite.node.admin.watch import ClusterWatch
 from orbit_lite.rpc import ConnectionPool, Server
 from orbit_lite.services import GrpcHealthService, HealthState, NodeActivity
 from orbit_lite.telemetry.activity import ActiveSecond

@@ -10,9 +10,9 @@ import pytest
 
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, OrbitNode
-from orbit_lite.node.cluster.backup import backup
 from orbit_lite.raft import NotLeader, RaftConfig
 from orbit_lite.storage import read_backup
+from orbit_lite.storage._online_backup import backup
 
 
 class Text:

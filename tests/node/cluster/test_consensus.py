@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from orbit_lite.actors import actor
+from orbit_lite.admin._health import LIVENESS
 from orbit_lite.directory import ReplicatedDirectory
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, OrbitNode
-from orbit_lite.node.admin.health import LIVENESS
 from orbit_lite.raft import MachineMissing, NotLeader, RaftConfig
 from orbit_lite.rpc import Channel, TransportConfig
 from orbit_lite.services import AdminClient, RaftAdminClient, RaftReport, ServingStatus

@@ -12,9 +12,9 @@ import pytest
 
 from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
 from orbit_lite.actors import ActorAccess
+from orbit_lite.admin._administration import Administration
 from orbit_lite.errors import ConfigurationError, NetworkError, OrbitError
 from orbit_lite.model import AddressableReference, TransactionOperation
-from orbit_lite.node.admin.administration import Administration
 from orbit_lite.services import TransactionPeers
 from orbit_lite.testing.postgres import LocalPostgres
 

@@ -16,6 +16,7 @@ import pytest
 
 from orbit_lite.actors import ActorConfig, ActorContext, ActorRegistry, ActorSystem, actor
 from orbit_lite.directory import DirectoryMachine, PlacementUnavailable, ReplicatedDirectory
+from orbit_lite.directory.replicated._home_watch import HomeWatch
 from orbit_lite.errors import ConnectError, Executed, LeaseExpired, OrbitError
 from orbit_lite.model import (
     AddressableReference,
@@ -26,7 +27,6 @@ from orbit_lite.model import (
     NodeId,
     NodeInfo,
 )
-from orbit_lite.node.cluster.home_watch import HomeWatch
 from orbit_lite.raft import RaftConfig, RaftConsensus
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import VirtualTimeLoop, run

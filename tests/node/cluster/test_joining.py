@@ -72,7 +72,7 @@ async def test_a_founder_that_is_elected_while_it_asks_to_join_still_records_its
             await asyncio.sleep(0.01)
         return await ask_to_join(pool, contact, claim)
 
-    monkeypatch.setattr("orbit_lite.node.cluster.joining.ask_to_join", ask_late)
+    monkeypatch.setattr("orbit_lite.services.raft._joining.ask_to_join", ask_late)
     async with one, two:
         await addresses(one, one, two)
         assert [one.consensus.get_address(node.node_id) for node in (one, two)] == [one.url, two.url]

@@ -16,10 +16,10 @@ import pytest
 
 from orbit_lite import OrbitClient, OrbitNode
 from orbit_lite.actors import ActorContext, actor
+from orbit_lite.admin import _rebalancer as rebalancing
 from orbit_lite.cli.main import main
 from orbit_lite.directory import Placement, cold_start
 from orbit_lite.model import AddressableReference, NodeId
-from orbit_lite.node.cluster import rebalancing
 
 NODES = [NodeId("old"), NodeId("new")]
 KEYS = [f"k{number}" for number in range(12)]

@@ -282,7 +282,7 @@ async def test_a_client_follows_a_node_that_restarts_with_other_shards() -> None
 
 
 async def test_a_peer_forgets_the_old_ports_of_a_node_that_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orbit_lite.node.routes._LINGER", 0.0)
+    monkeypatch.setattr("orbit_lite.services.actors._routes._LINGER", 0.0)
     async with OrbitNode(port=0) as peer:
         ports: list[int] = []
         for _ in range(2):

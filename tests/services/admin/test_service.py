@@ -11,6 +11,12 @@ from hypothesis import strategies as st
 
 from orbit_lite import codec
 from orbit_lite.actors import ActorView
+from orbit_lite.admin._reports import (
+    announcement_from_proto,
+    to_ms,
+    view_from_proto,
+    view_to_proto,
+)
 from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.errors import ClusterError, ConversionError
 from orbit_lite.model import (
@@ -38,12 +44,6 @@ from orbit_lite.services import (
     NodeReport,
     NodeView,
     TransactionListing,
-)
-from orbit_lite.services.admin.reports import (
-    announcement_from_proto,
-    to_ms,
-    view_from_proto,
-    view_to_proto,
 )
 from orbit_lite.telemetry import Sample
 from orbit_lite.testing import strategies

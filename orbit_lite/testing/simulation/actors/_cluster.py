@@ -6,8 +6,8 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 
+from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.model import LiteKind, NodeId
-from orbit_lite.records import ACTORS, RecordsMachine
 from orbit_lite.testing.simulation.actors.log import Log
 from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.actors.network import Host, Network

@@ -13,10 +13,10 @@ from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from typing import Any, Protocol
 
+from orbit_lite.durable._machine import ACTORS
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import NotLeader, ProposalLost
-from orbit_lite.records import ACTORS
 from orbit_lite.testing.simulation.actors.network import Network
 from orbit_lite.testing.simulation.process import Process
 

@@ -16,7 +16,10 @@ from typing import Any, TypeVar
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.actors.transactions.coordinator import State
 from orbit_lite.directory import Placement, ReplicatedDirectory
+from orbit_lite.directory.replicated._home_watch import HomeWatch
 from orbit_lite.directory.replicated.machine import DirectoryMachine
+from orbit_lite.durable._deliveries import Deliveries
+from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.errors import OrbitError, from_description
 from orbit_lite.model import (
     AddressableReference,
@@ -36,14 +39,13 @@ from orbit_lite.model import (
     TransactionMessage,
     TransactionOperation,
 )
-from orbit_lite.node.cluster.home_watch import HomeWatch
-from orbit_lite.records import ACTORS, ActorResource, Deliveries, HoldingJournal, RecordsMachine
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.testing.simulation.actors.log import Log, Replica
 from orbit_lite.testing.simulation.actors.network import Carried, Host, Network
 from orbit_lite.testing.simulation.process import Process
 from orbit_lite.two_phase._conductor import CommitOwn
 from orbit_lite.two_phase._driver import TwoPhaseCommit
+from orbit_lite.two_phase._holds import ActorResource, HoldingJournal
 from orbit_lite.two_phase._ledger import DECISIONS
 from orbit_lite.two_phase._machine import DecisionMachine
 from orbit_lite.two_phase._ports import Resource

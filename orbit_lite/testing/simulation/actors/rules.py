@@ -6,8 +6,8 @@ import json
 from collections.abc import Mapping
 from math import inf
 
+from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.durable._prepared import held_state
-from orbit_lite.records import ACTORS, RecordsMachine
 from orbit_lite.testing.simulation.actors.bank import ACCOUNTS, BOOK, Operation
 from orbit_lite.testing.simulation.world import Violation, World
 

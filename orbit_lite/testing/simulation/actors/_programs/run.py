@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from random import Random
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry
+from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.model import NodeId
-from orbit_lite.records import ACTORS, RecordsMachine
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
 from orbit_lite.testing.simulation.actors._programs.client import Clients, virtual_clock
 from orbit_lite.testing.simulation.actors._programs.history import History

@@ -16,12 +16,12 @@ from dataclasses import replace
 
 from orbit_lite._part import Part
 from orbit_lite.actors import ActorSystem
+from orbit_lite.admin._node import Settings
+from orbit_lite.admin._rebalancing import Progress, RebalancingService
 from orbit_lite.background import Tasks
 from orbit_lite.directory import Placement
 from orbit_lite.errors import LeaseExpired, OrbitError
 from orbit_lite.model import AddressableReference, Directory, NodeId
-from orbit_lite.node.admin._node import Settings
-from orbit_lite.services.admin.rebalancing import Progress, RebalancingService
 from orbit_lite.telemetry import Sample
 
 __all__ = ["Rebalancer"]

@@ -12,12 +12,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 import orbit_lite
+from orbit_lite.admin._diagnosis import Contact, DiagnosisClient, Examination
+from orbit_lite.admin._node import Node
+from orbit_lite.admin._service import AdminClient
+from orbit_lite.admin._stalls import Stalls
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeView
-from orbit_lite.node.admin._node import Node
-from orbit_lite.node.admin._stalls import Stalls
 from orbit_lite.rpc import Unimplemented
-from orbit_lite.services import AdminClient, Contact, DiagnosisClient, Examination
 from orbit_lite.telemetry.recorder import Event, Recorder
 
 __all__ = ["Examiner"]

@@ -8,12 +8,12 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 
+from orbit_lite.admin._activity import ActivityClient, NodeActivity
+from orbit_lite.admin._chronicle import Event
+from orbit_lite.admin._overview import ClusterState, WatchedMember, overview, short_name
 from orbit_lite.errors import ClusterError, NetworkError, OrbitError, TimeoutError
 from orbit_lite.model import Directory, NodeId, NodeView
-from orbit_lite.node.admin.chronicle import Event
-from orbit_lite.node.admin.overview import ClusterState, WatchedMember, overview, short_name
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services import ActivityClient, NodeActivity
 from orbit_lite.telemetry.activity import KEPT_SECONDS
 
 __all__ = ["ClusterWatch"]

@@ -11,22 +11,23 @@ from dataclasses import replace
 
 import orbit_lite
 from orbit_lite._part import Part
+from orbit_lite.admin._actions import perform
+from orbit_lite.admin._activity import ActivityService, NodeActivity
+from orbit_lite.admin._chronicle import Standing
+from orbit_lite.admin._node import Node
+from orbit_lite.admin._overview import ClusterState, WatchedMember, short_name, state_of
+from orbit_lite.admin._readiness import Verdict
+from orbit_lite.admin._recent import Recent
+from orbit_lite.admin._records import RecordsAdministration
+from orbit_lite.admin._stalls import Stalls
+from orbit_lite.admin._watch import ClusterWatch
+from orbit_lite.admin._web.application import Application
+from orbit_lite.admin._web.port import AdminPort
 from orbit_lite.errors import OrbitError
-from orbit_lite.node.admin._node import Node
-from orbit_lite.node.admin._stalls import Stalls
-from orbit_lite.node.admin.actions import perform
-from orbit_lite.node.admin.chronicle import Standing
-from orbit_lite.node.admin.overview import ClusterState, WatchedMember, short_name, state_of
-from orbit_lite.node.admin.recent import Recent
-from orbit_lite.node.admin.watch import ClusterWatch
-from orbit_lite.node.listening import is_wildcard, listen, listen_near
-from orbit_lite.node.readiness import Verdict
-from orbit_lite.records import RecordsAdministration
 from orbit_lite.rpc import Endpoint
-from orbit_lite.services import ActivityService, NodeActivity
+from orbit_lite.rpc.server._binding import is_wildcard, listen, listen_near
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.recorder import Recorder
-from orbit_lite.web import AdminPort, Application
 
 __all__ = ["Visibility"]
 

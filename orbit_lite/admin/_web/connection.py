@@ -11,7 +11,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 __all__ = ["Connection"]
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("orbit_lite.web.connection")
 
 
 class Connection(H11Protocol):

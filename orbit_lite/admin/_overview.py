@@ -10,12 +10,12 @@ from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from orbit_lite.admin._activity import NodeActivity
+from orbit_lite.admin._chronicle import Event
+from orbit_lite.admin._diagnosis import Stall
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import Json, NodeId, NodeInfo, NodeStatus, NodeView, RecordedCall, TransactionView
 from orbit_lite.model.shards import read_ports
-from orbit_lite.node.admin.chronicle import Event
-from orbit_lite.services import NodeActivity
-from orbit_lite.services.admin.diagnosis import Stall
 from orbit_lite.telemetry.activity import KEPT_SECONDS, ActiveMethod, ActiveSecond, percentile, together
 
 __all__ = ["ClusterState", "WatchedMember", "overview", "short_name", "state_of"]

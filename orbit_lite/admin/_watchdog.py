@@ -27,12 +27,12 @@ import orbit_lite
 from orbit_lite._part import Part
 from orbit_lite.actors import ActorSystem
 from orbit_lite.actors._culprit import Culprit, culprit_of
+from orbit_lite.admin._diagnosis import Stall
+from orbit_lite.admin._node import Settings
 from orbit_lite.background import share_gil, start_thread
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference
-from orbit_lite.node.admin._node import Settings
 from orbit_lite.rpc import ConnectionPool, PooledChannel
-from orbit_lite.services.admin.diagnosis import Stall
 
 __all__ = ["Recipient", "Watchdog"]
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 
+from orbit_lite.admin._node import Node
+from orbit_lite.admin._records import RecordsAdministration
 from orbit_lite.errors import ClusterError, ParseError, quote
 from orbit_lite.model import NodeId
-from orbit_lite.node.admin._node import Node
-from orbit_lite.records import RecordsAdministration
-from orbit_lite.services import RaftAdminClient
+from orbit_lite.services.raft.admin import RaftAdminClient
 
 __all__ = ["perform"]
 

@@ -14,10 +14,10 @@ from ipaddress import ip_address
 from typing import Any, Protocol, TypeAlias
 from urllib.parse import parse_qsl
 
+from orbit_lite.admin._web.callers import is_from_elsewhere, is_our_name
+from orbit_lite.admin._web.document import Document
 from orbit_lite.errors import AuthenticationError, OrbitError, ParseError, quote
 from orbit_lite.telemetry import Sample, expose
-from orbit_lite.web.callers import is_from_elsewhere, is_our_name
-from orbit_lite.web.document import Document
 
 __all__ = ["Application", "Subject"]
 

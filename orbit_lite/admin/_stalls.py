@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from orbit_lite.services.admin.diagnosis import Stall
+from orbit_lite.admin._diagnosis import Stall
 from orbit_lite.telemetry import Sample
 
 __all__ = ["Stalls"]

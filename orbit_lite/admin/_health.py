@@ -6,9 +6,9 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 
+from orbit_lite.admin._readiness import Facts, Verdict, judge
 from orbit_lite.background import report_failure
-from orbit_lite.node.readiness import Facts, Verdict, judge
-from orbit_lite.services import HealthState, ServingStatus
+from orbit_lite.services.health import HealthState, ServingStatus
 
 __all__ = ["LIVENESS", "READINESS", "NodeHealth"]
 

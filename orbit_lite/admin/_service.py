@@ -10,13 +10,7 @@ from typing import Any, Protocol
 
 from orbit_lite import _compat
 from orbit_lite.actors import ActorView
-from orbit_lite.codec import encode
-from orbit_lite.converters import AddressableReferenceConverter, NodeInfoConverter
-from orbit_lite.converters._samples import sample_from_proto, samples_to_proto
-from orbit_lite.converters.participation import MAX_ID
-from orbit_lite.converters.presence import each, fields, optional, required, text, texts
-from orbit_lite.model import AddressableReference, TransactionView
-from orbit_lite.services.admin.reports import (
+from orbit_lite.admin._reports import (
     ActorListing,
     ActorReport,
     Announcement,
@@ -36,6 +30,12 @@ from orbit_lite.services.admin.reports import (
     view_from_proto,
     view_to_proto,
 )
+from orbit_lite.codec import encode
+from orbit_lite.converters import AddressableReferenceConverter, NodeInfoConverter
+from orbit_lite.converters._samples import sample_from_proto, samples_to_proto
+from orbit_lite.converters.participation import MAX_ID
+from orbit_lite.converters.presence import each, fields, optional, required, text, texts
+from orbit_lite.model import AddressableReference, TransactionView
 from orbit_lite.services.callers import refuse_remote
 from orbit_proto.orbit import lite
 

@@ -6,16 +6,16 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from orbit_lite.actors._probation import Probation
+from orbit_lite.admin._diagnosis import Stall, send_stall
+from orbit_lite.admin._node import Node
+from orbit_lite.admin._stalls import Stalls
+from orbit_lite.admin._watchdog import Recipient, Watchdog
 from orbit_lite.directory.replicated._service import STUCK_PATH, stuck_report
 from orbit_lite.errors import ClusterError
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.shards import split_shard
-from orbit_lite.node._watchdog import Recipient, Watchdog
-from orbit_lite.node.admin._node import Node
-from orbit_lite.node.admin._stalls import Stalls
-from orbit_lite.node.routes import Routes
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services.admin.diagnosis import Stall, send_stall
+from orbit_lite.services.actors._routes import Routes
 from orbit_proto.orbit import lite
 
 __all__ = ["Containment"]

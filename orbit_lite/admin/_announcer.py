@@ -20,12 +20,13 @@ import random
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
 
+from orbit_lite.admin._reports import Announcement
+from orbit_lite.admin._service import AdminClient
 from orbit_lite.background import spawn
 from orbit_lite.directory import MemberTable, Observation
 from orbit_lite.errors import ClusterError, OrbitError, OverloadedError, quote
 from orbit_lite.model import NodeId, NodeInfo, NodeStatus
 from orbit_lite.rpc import ConnectionPool, Endpoint, Unimplemented
-from orbit_lite.services import AdminClient, Announcement
 
 __all__ = ["Announcer"]
 

@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from orbit_lite.actors import ActorSystem
+from orbit_lite.admin._readiness import Verdict
+from orbit_lite.admin._reports import Announcement
+from orbit_lite.admin._service import DrainOutcome
 from orbit_lite.model import Directory, NodeId, NodeInfo
-from orbit_lite.node.protection import Protection
-from orbit_lite.node.readiness import Verdict
 from orbit_lite.raft import RaftConfig, RaftConsensus
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services.admin.reports import Announcement
-from orbit_lite.services.admin.service import DrainOutcome
+from orbit_lite.security._protection import Protection
 from orbit_lite.telemetry import Sample
 from orbit_lite.two_phase._driver import TwoPhaseCommit
 

@@ -16,23 +16,15 @@ from typing import TypeVar
 
 import orbit_lite
 from orbit_lite.actors import ActorView
+from orbit_lite.admin._node import Node
+from orbit_lite.admin._records import RecordsAdministration
+from orbit_lite.admin._reports import ActorListing, ActorReport, Announcement, NodeReport, NodeView, TransactionListing
+from orbit_lite.admin._service import AdminClient, DrainOutcome
 from orbit_lite.durable._prepared import held_state
 from orbit_lite.durable._state import show_state
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeInfo, NodeStatus, Resolution, TransactionView
-from orbit_lite.node.admin._node import Node
-from orbit_lite.records import RecordsAdministration
 from orbit_lite.rpc import current_call
-from orbit_lite.services import (
-    ActorListing,
-    ActorReport,
-    AdminClient,
-    Announcement,
-    NodeReport,
-    NodeView,
-    TransactionListing,
-)
-from orbit_lite.services.admin.service import DrainOutcome
 from orbit_lite.services.callers import check_name
 
 __all__ = ["Administration"]

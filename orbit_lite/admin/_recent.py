@@ -10,8 +10,8 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 
+from orbit_lite.admin._chronicle import Chronicle, Standing
 from orbit_lite.background import report_failure
-from orbit_lite.node.admin.chronicle import Chronicle, Standing
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.activity import Activity
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 __all__ = ["AdminPort"]
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("orbit_lite.web.port")
 
 _MOST_CONNECTIONS = 200
 _MOST_HEADER_BYTES = 16 << 10
@@ -41,7 +41,7 @@ class AdminPort:
         from uvicorn.config import Config  # noqa: PLC0415
         from uvicorn.server import ServerState  # noqa: PLC0415
 
-        from orbit_lite.web.connection import Connection  # noqa: PLC0415
+        from orbit_lite.admin._web.connection import Connection  # noqa: PLC0415
 
         config = Config(
             self._application,

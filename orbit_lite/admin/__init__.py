@@ -1,0 +1,3 @@
+"""What operators see of a node and do to it: reports, health, diagnosis, rebalancing, and the admin page."""
+
+__all__: list[str] = []

@@ -1,1 +1,0 @@
-"""The RPCs with which operators inspect, drain and rebalance nodes."""
