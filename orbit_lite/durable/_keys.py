@@ -54,6 +54,9 @@ AWARE: Final = b"\x48"
 _DURATION: Final = b"\x4c"
 _TUPLE: Final = b"\x60"
 
+_NAMES = {_NUMBER: "number", _TEXT: "str", _BYTES: "bytes", _UUID: "UUID", _DATE: "date", _DURATION: "timedelta"}
+_NAMES |= {NAIVE: "datetime", AWARE: "datetime"}
+
 _LOWEST, _NEGATIVE, _ZERO, _POSITIVE, _HIGHEST = (_NUMBER + bytes([sign]) for sign in range(1, 6))
 _END = b"\x00"
 _INVERTED = bytes(range(255, -1, -1))
@@ -65,16 +68,25 @@ _EXACT = 2**53
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """The keys of one annotation. kinds: the first bytes that they may have.
+    """The keys of one annotation.
 
-    encode: returns the key of a value. prefix: returns how all keys begin whose text, bytes or tuple begins with this
-    one. Both raise Misfit.
+    Attributes:
+        kinds: the first bytes that they may have.
+        encode: returns the key of a value. Raises Misfit.
+        prefix: returns how all keys begin whose text, bytes or tuple begins with this one. Raises Misfit.
+        items: the shapes of a tuple's items.
     """
 
     kinds: frozenset[bytes]
     encode: Callable[[Any], bytes]
     prefix: Callable[[Any], bytes]
     _make: Callable[[Any], Any]
+    items: str = ""
+
+    @property
+    def shape(self) -> str:
+        """The kinds besides None, as in "(str, number)". It is stored, to notice that a class needs other keys."""
+        return " | ".join(sorted({_NAMES.get(kind, f"({self.items})") for kind in self.kinds - {NONE}})) or "None"
 
     def decode(self, key: bytes) -> Any:
         """Return the value of a key. Raises Misfit if the key was made for another annotation."""
@@ -257,6 +269,8 @@ def _of_class(annotation: Any) -> Keys:
             return _of_scalar(cls)
         if cls.__module__ == "pydantic.types" and cls.__name__.endswith(("Datetime", "Date")):  # such as PastDate
             return _of_scalar(date if cls.__name__.endswith("Date") else datetime)
+        if cls.__module__ == "pydantic.networks" and cls.__name__ == "EmailStr":
+            return _of_scalar(str)
     kinds = "str, int, float, bool, bytes, None, Decimal, UUID, date, datetime, timedelta, enums, and tuples of them"
     raise ConfigurationError(f"{name_of(annotation)} cannot be a key; these can: {kinds}")
 
@@ -357,7 +371,8 @@ def _of_tuple(annotation: Any, cls: Any) -> Keys:
         items = [part._make(item) for part, item in paired(value, is_whole=True)]
         return cls(items) if names is None else cls._make(items)
 
-    return Keys(frozenset({_TUPLE}), lambda value: prefix(value, is_whole=True) + _END, prefix, make)
+    items = ", ".join([part.shape for part in parts] + ["..."] * is_open)
+    return Keys(frozenset({_TUPLE}), lambda value: prefix(value, is_whole=True) + _END, prefix, make, items)
 
 
 def _of_union(annotation: Any, parts: Sequence[Keys]) -> Keys:
@@ -381,4 +396,5 @@ def _of_union(annotation: Any, parts: Sequence[Keys]) -> Keys:
         partial(first, [part.encode for part in ordered]),
         partial(first, [part.prefix for part in others]),
         partial(first, [part._make for part in ordered]),
+        "".join(part.items for part in parts),
     )

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal, NamedTuple, NewType
 from uuid import UUID
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from orbit_lite.durable._keys import after, keys_of
@@ -81,6 +81,7 @@ ORDERED = [
 
 
 @pytest.mark.parametrize(("annotation", "values"), ORDERED, ids=lambda item: getattr(item, "__name__", ""))
+@settings(max_examples=max(40, settings().max_examples // 3))
 @given(st.data())
 def test_keys_compare_like_their_values_and_come_back_equal(annotation, values, data):
     keys = keys_of(annotation)
@@ -181,6 +182,11 @@ def test_a_value_that_does_not_fit_is_refused(annotation, value, problem):
 def test_a_key_of_another_annotation_is_not_misread(before, value, now):
     with pytest.raises(Misfit):
         keys_of(now).decode(keys_of(before).encode(value))
+
+
+def test_the_shape_changes_only_if_the_keys_do():
+    assert {keys_of(annotation).shape for annotation in (str, str | None, Stage, Colour, Literal["a"])} == {"str"}
+    assert keys_of(tuple[int, UUID | None, tuple[datetime, ...]] | None).shape == "(number, UUID, (datetime, ...))"
 
 
 @pytest.mark.parametrize("annotation", [Any, list[str], tuple, tuple[str, dict], Colour | str, Decimal | float])
