@@ -39,13 +39,13 @@ from orbit_lite.actors.reference import ActorRef
 from orbit_lite.actors.registry import ActorRegistry
 from orbit_lite.actors.routing import Forward, Moved, refuse_repeat
 from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
+from orbit_lite.actors.transactions._enlistment import transact_in
 from orbit_lite.actors.transactions.driver import RemoteRun, Transactions
 from orbit_lite.actors.transactions.ports import OtherCoordinators
 from orbit_lite.actors.transactions.running import run_nested
 from orbit_lite.actors.values import values_of
 from orbit_lite.actors.views import ActorsDrained, ActorView
 from orbit_lite.backoff import FAILOVER, Backoff
-from orbit_lite.durable._enlistment import transact_in
 from orbit_lite.durable._scope import Scope, current_scope, refuse_stream, scope_of
 from orbit_lite.durable._turns import current_turn
 from orbit_lite.errors import (
