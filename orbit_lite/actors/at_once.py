@@ -94,7 +94,7 @@ class AtOnce:
         finally:
             _reset_call(token)
             cell.calls += 1
-            cell.pass_on(call)
+            cell.end_turn(call)
         stats.latency.record(monotonic() - began)
         return value
 

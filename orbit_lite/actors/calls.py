@@ -21,15 +21,17 @@ from zlib import crc32
 
 from orbit_lite.actors._threads import Job, current_job
 from orbit_lite.actors.mailbox import Call
-from orbit_lite.actors.registry import refusal
-from orbit_lite.errors import DrainingError, Executed, OrbitError, Status, TimeoutError, quote
+from orbit_lite.durable import _host
+from orbit_lite.errors import CommitRefused, DrainingError, Executed, OrbitError, Status, TimeoutError, quote
 from orbit_lite.model import AddressableReference, Attempt, Json, JsonText, NodeId
 from orbit_lite.model._limits import LONGEST_CALL_ID
+from orbit_lite.telemetry.tracing import step
+from orbit_lite.values._methods import refusal
 
 __all__ = ["RUNNING", "SEEKING", "ActorCall", "Stage", "call_ids", "current_call"]
 
 #: The call whose method or hook runs now, also in the tasks that it started.
-current_call: contextvars.ContextVar[ActorCall | None] = contextvars.ContextVar("orbit_lite.actor_call", default=None)
+current_call: contextvars.ContextVar[ActorCall | None] = _host.current_call
 
 
 def call_ids() -> Iterator[str]:
@@ -72,6 +74,7 @@ class ActorCall(Call):
         "away",
         "begun",
         "caller",
+        "commit",
         "deadline",
         "ending",
         "has_counted",
@@ -103,6 +106,8 @@ class ActorCall(Call):
         self.id = ""
         self.attempt: Attempt = _FIRST
         self.hold: Callable[[ActorCall], Awaitable[None]] | None = None
+        #: The commit for which the reply must wait.
+        self.commit: asyncio.Future[None] | None = None
         #: Whether a transaction of the method has committed.
         self.has_counted = False
         #: The start time of the transaction that the method runs.
@@ -139,7 +144,7 @@ class ActorCall(Call):
     def rewind(self, arguments: JsonText | tuple[Json, ...]) -> None:
         """Prepare the call to run again from its beginning. The calls that it makes get the same ids again."""
         self.arguments = arguments
-        self.refused = self._nested = None
+        self.refused = self._nested = self.commit = None
         self.stage, self.turn = Stage.WAITING, None
         if self.id:
             self.attempt = max(self.attempt, Attempt.AGAIN)
@@ -161,6 +166,22 @@ class ActorCall(Call):
             return False
         self.turn.set_result(refusal)
         return True
+
+    async def wait_for(self, commit: asyncio.Future[None], stage: Stage) -> None:
+        """Hold back the reply (SAVING) or the call itself (HELD) until a commit is durable. Raises OrbitError."""
+        self.enter(stage)
+        try:
+            with step("commit"):
+                await asyncio.shield(commit)
+        except BaseException as error:
+            if self.was_cut() and self.ending is not None:
+                raise self.ending from error
+            if not isinstance(error, OrbitError):
+                raise
+            executed = Executed.MAYBE if stage is Stage.SAVING else Executed.NO
+            problem = f"{quote(self.method)} on {quote(str(self.reference))} depends on a state that was not saved"
+            may_repeat = error.retryable or not isinstance(error, CommitRefused)
+            raise type(error)(f"{problem}: {error.message}", executed=executed, retryable=may_repeat) from error
 
     def refuse_circle(self) -> None:
         """Raise InvocationFailed (FAILED_PRECONDITION, not executed) if the actor would wait for itself."""

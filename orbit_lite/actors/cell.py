@@ -5,16 +5,21 @@ cancelled caller cancels its method, and the method sees the caller's context va
 own, because a caller that leaves must not end them. A call that leaves a thread behind keeps its turn until that ends.
 
 The instance comes and goes with activation; the cell stays as long as calls wait, so none is lost in between.
+
+An actor with a `state` has a `DurableTurn` for each activation. The cell decides when calls run and when replies leave;
+the durable turn decides what is saved. `durable._host` lists all that it asks of the cell.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import random
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import aclosing
 from contextvars import Context
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeVar
 
 from orbit_lite.actors._ownership import Ownership
@@ -30,6 +35,8 @@ from orbit_lite.actors.registry import ActorRegistry, ActorType, Method
 from orbit_lite.actors.routing import Moved
 from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
 from orbit_lite.actors.transactions.locks import Locks
+from orbit_lite.durable._turn import DurableTurn
+from orbit_lite.durable._turns import Turn, Turns
 from orbit_lite.errors import (
     ClusterError,
     CommitRefused,
@@ -41,7 +48,7 @@ from orbit_lite.errors import (
     TransactionAborted,
     quote,
 )
-from orbit_lite.model import AddressableReference, Change, Held, NodeId, Tentative, TransactionContext
+from orbit_lite.model import AddressableReference, Change, Held, NodeId, Records, Tentative, TransactionContext
 from orbit_lite.telemetry.tracing import step
 from orbit_lite.values._arguments import parse_arguments, parsed_size, render_json
 
@@ -53,6 +60,8 @@ _Result = TypeVar("_Result")
 
 #: Calls up to this many bytes are parsed without counting the memory of their parsed arguments.
 _SMALL = 4_096
+#: Maximum seconds before a method reruns after its transaction had to yield.
+_PAUSE = 0.01
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +70,7 @@ class Surroundings:
 
     spawn: runs a coroutine as a task, and logs its failure. on_gone: is called once for each cell, when it has closed:
     forget the cell, and let no call enter it. ownership: says which actors may run here. locks: knows which of them
-    transactions hold. deadlocks: checks waiting calls for deadlocks.
+    transactions hold. deadlocks: checks waiting calls for deadlocks. records: None if no actor here has a `state`.
     """
 
     node_id: NodeId
@@ -75,19 +84,14 @@ class Surroundings:
     ownership: Ownership
     locks: Locks | None
     deadlocks: DeadlockDetector
+    records: Records | None
 
 
 class Cell:
     """One actor, which its first call activates.
 
     reference: as `ActorType.canonical` returns it. epoch: the actor's epoch here; see `Homes.epoch_of`.
-
-    `DurableCell` is the only subclass. It extends these steps, and calls `_result`, `_close` and `_begin_anew`:
-
-    - of a call: `run`, `_begin`, `_after_threads`, `pass_on`
-    - of a transaction: `_held` (with `_lock_number`), `_end_transaction`, `end_life`
-    - of a life: `_activate`, `_make`, `_enter_hook`, `_call_hook`, `_activated`, `_wind_up`, `_end_life`, `_forget`;
-      it may set `_is_dropped`
+    durable: set while an actor with a `state` has an instance.
     """
 
     __slots__ = (
@@ -104,6 +108,7 @@ class Cell:
         "around",
         "born",
         "calls",
+        "durable",
         "epoch",
         "instance",
         "last_used",
@@ -127,6 +132,7 @@ class Cell:
         self.around = around
         self._permit: int | None = None
         self.instance: Any = None
+        self.durable: DurableTurn | None = None
         self._activation: asyncio.Task[None] | None = None
         self._deactivation: asyncio.Task[None] | None = None
         self._retire_requested = False
@@ -138,33 +144,76 @@ class Cell:
 
     # ------------------------------------------------------------ calls
 
-    async def run(
+    def run(
         self,
         call: ActorCall,
         give: Callable[[object, str], _Result],
         sink: Callable[[_Result], Awaitable[None]] | None = None,
-    ) -> _Result:
+    ) -> Coroutine[Any, Any, _Result]:
         """Wait for the call's turn, run the method, give the turn to the next.
 
         give: turns the method's result into the caller's. sink: takes each value of a streaming method.
         """
+        return self._run(call, give, sink) if self.actor_type.state is None else self._run_saved(call, give, sink)
+
+    async def _run_saved(
+        self, call: ActorCall, give: Callable[[object, str], _Result], sink: Callable[[_Result], Awaitable[None]] | None
+    ) -> _Result:
+        """Hold back the reply until the state that it reflects is durable. Rerun a method whose transaction yields."""
+        call.identify()
+        while True:
+            arguments = call.arguments
+            try:
+                result = await self._run(call, give, sink)
+                break
+            except OrbitError as error:
+                is_aborted = error is call.refused and isinstance(error, TransactionAborted)
+                if is_aborted and call.has_counted:
+                    reason = f"one of its transactions has committed, and another one has not: {error.message}"
+                    raise InvocationFailed.of(call.method, self.actor_type.name, reason) from error
+                if not (is_aborted and error.retryable) or sink is not None:
+                    if call.commit is not None and call.stage is RUNNING and call.ending is None:
+                        await call.wait_for(call.commit, Stage.SAVING)
+                    raise
+            call.rewind(arguments)  # calls that wait for the actor go first
+            await asyncio.sleep(_PAUSE * random.random())
+            if call.ending is not None:
+                raise call.ending
+            if self.mailbox.state is MailboxState.CLOSED:
+                raise Moved(f"{quote(str(self.reference))} has left meanwhile")
+        if call.commit is not None:
+            await call.wait_for(call.commit, Stage.SAVING)
+        return result
+
+    async def _run(
+        self, call: ActorCall, give: Callable[[object, str], _Result], sink: Callable[[_Result], Awaitable[None]] | None
+    ) -> _Result:
         method = self._method_for(call, gives_many=sink is not None)
         if is_first := self.mailbox.admit(call):
             self.around.places.idle.pop(self, None)
         else:
             await self._wait_turn(call)
-        token = current_call.set(call)
+        durable, token = self.durable, current_call.set(call)
         try:
             if not is_first and self.epoch and not self.may_run():
                 raise self._lease_over(call, Executed.NO)
             call.enter(RUNNING)
-            work = self._begin(call, method)
+            if durable is None:
+                work = self._begin(call, method)
+            else:
+                call.hold = partial(_hold, durable.turns)
+                is_locked = call.transaction is not None and self._is_locked_by(call.transaction)
+                work = durable.perform(call, method, partial(self._begin, call, method), is_locked=is_locked)
             if sink is not None:
                 work = self._pour(call, work, give, sink)
             try:
                 result = await work
             except BaseException as error:
-                if (told := self._told(call, error)) is None:
+                told = self._told(call, error)
+                # A transaction is about to commit an answer, and a thread is not rolled back yet.
+                if durable is not None and sink is None and not (call.ending or call.jobs or self.mailbox.holder):
+                    durable.keep_failure(call, told or error)
+                if told is None:
                     raise
                 raise told from error
             if call.ending is not None:
@@ -175,10 +224,12 @@ class Cell:
         finally:
             current_call.reset(token)
             self.calls += 1
+            if durable is not None:
+                call.commit = durable.turns.last_commit
             if call.jobs:
                 self._wait_for_threads(call)
             else:
-                self.pass_on(call)
+                self.end_turn(call)
 
     def _wait_for_threads(self, call: ActorCall) -> None:
         for job in call.jobs:
@@ -188,7 +239,9 @@ class Cell:
 
     def _after_threads(self, call: ActorCall) -> None:
         """End the turn of a call whose threads have outlived it."""
-        self.pass_on(call)
+        if self.durable is not None:
+            self.durable.turns.restore()
+        self.end_turn(call)
 
     def _method_for(self, call: ActorCall, *, gives_many: bool) -> Method:
         """Return the call's method. Raises InvocationFailed if there is none for it, or if it would wait for itself."""
@@ -225,10 +278,10 @@ class Cell:
             if turn.cancelled() or turn.result() is not None:
                 self.mailbox.withdraw(call)
             else:  # the turn came at the same moment: the next call gets it
-                self.pass_on(call)
+                self.end_turn(call)
             raise
         if refusal is None and call.ending is not None:
-            self.pass_on(call)
+            self.end_turn(call)
             raise call.ending
         if refusal is not None:
             self.mailbox.withdraw(call)
@@ -252,6 +305,8 @@ class Cell:
                 try:
                     if self.epoch and not self.may_run():
                         raise self._lease_over(call, Executed.MAYBE)
+                    if self.durable is not None:
+                        await self.durable.turns.saved()
                     await sink(result)
                 except BaseException as error:
                     call.refused = error
@@ -277,8 +332,17 @@ class Cell:
             call.refused = error
             raise
 
-    def pass_on(self, call: ActorCall) -> None:
+    def end_turn(self, call: ActorCall) -> None:
         """End the turn of a call, and begin what comes next."""
+        if self.durable is not None:
+            turns = self.durable.turns
+            if turns.undecided is not None:  # its caller has left
+                turns.undecided.add_done_callback(lambda _: self.end_turn(call), context=Context())
+                return
+            turns.watch()
+            if not turns.is_alive and len(self.mailbox.running) == 1:
+                self._begin_anew()
+                return
         self.last_used = self.loop.time()
         following = self.mailbox.finish(call)
         while following is not None and not following.take_turn():
@@ -299,12 +363,12 @@ class Cell:
         if call.take_turn():
             self.let_read(call)
         else:
-            self.pass_on(call)
+            self.end_turn(call)
 
     def _begin_anew(self) -> None:
-        """End the actor's life after its last call. Waiting calls begin the next one."""
+        """End the activation after its last call. Waiting calls begin the next one."""
         self.last_used = self.loop.time()
-        self.mailbox.end_life()
+        self.mailbox.restart()
         self._wind_up()
 
     def let_read(self, call: ActorCall) -> None:
@@ -347,13 +411,26 @@ class Cell:
     def _tentative(self, result: object, name: str) -> Tentative:
         return Tentative.of(render_json(result, name), self._held(self.calls + 1))
 
-    def _held(self, turn: int) -> Held:
+    def _held(self, turn: int, change: Change | None = None) -> Held:
         """Return what the transaction holds here. turn: see `Held`."""
-        return Held(self.around.node_id, self._lock_number(), None, turn)
-
-    def _lock_number(self) -> int:
         locks, holder = self.around.locks, self.mailbox.holder
-        return 0 if locks is None or holder is None else locks.number(holder)
+        if change is None and self.durable is not None:
+            change = self.durable.tentative(has_returned=turn > 0)
+        return Held(self.around.node_id, 0 if locks is None or holder is None else locks.number(holder), change, turn)
+
+    def lock_for(self, transaction: TransactionContext) -> Held:
+        """Lock the actor for a transaction of its running method. Return what the transaction holds."""
+        if self.durable is not None:
+            self.durable.turns.check_alive()
+        self.mailbox.lock(transaction)
+        if self.around.locks is not None:
+            self.around.locks.add(self, transaction)
+        return self._held(0)
+
+    def propose(self, turn: Turn, *, is_commit: bool) -> Held:
+        """Return what a turn has done to the actor up to now, for its own transaction; see `Enlisted.written`."""
+        change = None if self.durable is None else self.durable.propose(turn, is_commit=is_commit)
+        return self._held(self.calls + 1, change)
 
     def unlock(self, transaction: TransactionContext, change: Change | None) -> bool:
         """Release a transaction's lock. change: what was committed; None: the actor is as it was before.
@@ -372,7 +449,7 @@ class Cell:
                     call.cut("its transaction was rolled back", CommitRefused)
             return is_ours
         change, self._late_change, self._is_unlocking = change or self._late_change, None, False
-        if not self._end_transaction(change):
+        if self.durable is not None and not self.durable.turns.decide(change):
             is_ours = False
             if mailbox.state is MailboxState.LOCKED:
                 self._begin_anew()
@@ -384,16 +461,44 @@ class Cell:
             self._begin_turn(following)
         return is_ours
 
-    def end_life(self) -> None:
+    def end_activation(self) -> None:
         """See Lockable. An actor without a record stays as it is."""
+        if self.durable is not None:
+            self.durable.turns.is_alive = False
 
     def _is_locked_by(self, transaction: TransactionContext) -> bool:
         """Return False if the transaction's only call left just as its turn came, so nothing would unlock the actor."""
         return self.around.locks is not None and self.around.locks.has(self, transaction)
 
-    def _end_transaction(self, change: Change | None) -> bool:
-        """Apply the committed change, or roll back. Return whether the actor's life continues."""
-        return True  # an actor without a record stays as it is
+    # ------------------------------------------------------------ what a durable turn asks
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the actor is active and has nothing to do."""
+        return self.mailbox.is_idle
+
+    @property
+    def is_deactivating(self) -> bool:
+        """Whether the activation ends."""
+        return self.mailbox.state is MailboxState.RETIRING
+
+    def has_threads(self) -> bool:
+        """See Host."""
+        return any(call.jobs for call in self.mailbox.running)
+
+    def admits_tasks(self) -> bool:
+        """See Host."""
+        return self.mailbox.holder is None and (not self.epoch or self.may_run())
+
+    def lose_activation(self) -> None:
+        """See Host."""
+        self._is_dropped = True
+        if self.mailbox.state is MailboxState.LOCKED:
+            self._begin_anew()  # the transaction has read unsaved state, and cannot commit
+        elif self.mailbox.current is None:
+            self.retire()
+        for call in self.mailbox.running:
+            call.cut("the actor's state was not saved", CommitRefused)
 
     # ------------------------------------------------------------ the right to live here
 
@@ -412,7 +517,7 @@ class Cell:
     def _lease_over(self, call: ActorCall, executed: Executed) -> LeaseExpired:
         return lease_over(self.around.node_id, self.reference, call.method, executed)
 
-    # ------------------------------------------------------------ life
+    # ------------------------------------------------------------ activation
 
     def _open(self, opener: ActorCall | None) -> None:
         """Create and activate the instance. opener: the triggering call, to detect cycles through `on_activate`."""
@@ -443,9 +548,24 @@ class Cell:
         )
 
     async def _activate(self, opener: ActorCall | None) -> None:
+        actor_type, around, claimed = self.actor_type, self.around, None
+        if actor_type.state is not None and around.records is not None:
+            try:
+                claimed = actor_type.state, await around.records.claim(self.reference), around.records
+            except OrbitError as error:
+                self._close(error)
+                return
         hook = self._enter_hook("on_activate", opener)
         try:
-            await self._begin_life()
+            self._make()
+            if claimed is not None:
+                self.instance.context._registry = around.registry
+                self.durable = DurableTurn(self, actor_type.cls, *claimed, owner=around.caller)
+                hook.hold = partial(_hold, self.durable.turns)
+            if actor_type.activates:
+                async with asyncio.timeout(around.config.activation_timeout):
+                    work = self.instance.on_activate()
+                    await (work if self.durable is None else self.durable.run(hook, None, work))
         except BaseException as error:
             if not hook.blames(error):
                 raise
@@ -455,32 +575,21 @@ class Cell:
         finally:
             hook.end()
 
-    async def _begin_life(self) -> None:
-        """Make the instance and run its hook."""
-        self._make()
-        if self.actor_type.activates:
-            async with asyncio.timeout(self.around.config.activation_timeout):
-                await self._call_hook(self.instance.on_activate)
-
     async def _deactivate(self) -> None:
         hook = self._enter_hook("on_deactivate", None)
         try:
             async with asyncio.timeout(self.around.config.deactivation_timeout):
-                await self._end_life()
+                if self.durable is None:
+                    await self.instance.on_deactivate()
+                else:
+                    hook.hold = partial(_hold, self.durable.turns)
+                    await self.durable.deactivate(hook, has_hook=self.actor_type.deactivates)
         except BaseException as error:
             if not hook.blames(error):
                 raise
             method_failed(self.actor_type, self.reference, "on_deactivate", error)  # logs it
         finally:
             hook.end()
-
-    async def _end_life(self) -> None:
-        """Run the instance's hook."""
-        if self.actor_type.deactivates:
-            await self._call_hook(self.instance.on_deactivate)
-
-    async def _call_hook(self, work: Callable[[], Awaitable[object]]) -> None:
-        await work()
 
     def _enter_hook(self, name: str, opener: ActorCall | None) -> ActorCall:
         """Return a call that represents the hook, as the parent of all calls that the hook makes."""
@@ -495,6 +604,8 @@ class Cell:
 
     def _activated(self) -> None:
         _log.debug("= %s active", quote(str(self.reference)))
+        if self.durable is not None:
+            self.durable.turns.watch()
         self.last_used = self.loop.time()
         first = self.mailbox.activated()
         if first is None:
@@ -510,7 +621,7 @@ class Cell:
             self._close(method_failed(self.actor_type, self.reference, "on_activate", cause, "not activated: "))
 
     def _close(self, error: OrbitError) -> None:
-        self.instance = None
+        self._drop_instance()
         for call in self.mailbox.close():
             refusal: OrbitError
             if isinstance(error, InvocationFailed):
@@ -520,6 +631,10 @@ class Cell:
                 refusal = type(error)(error.message, executed=Executed.NO, retryable=error.retryable)
             call.take_turn(refusal)
         self._forget()
+
+    def _drop_instance(self) -> None:
+        self.end_activation()
+        self.instance = self.durable = None
 
     def _forget(self) -> None:
         self.around.on_gone(self)
@@ -551,7 +666,9 @@ class Cell:
 
     def _wind_up(self) -> asyncio.Task[None] | None:
         self.around.places.idle.pop(self, None)
-        if (self.actor_type.deactivates or self.actor_type.state is not None) and not self._is_dropped:
+        if self.durable is not None:
+            self.durable.turns.close()
+        if (self.actor_type.deactivates or self.durable is not None) and not self._is_dropped:
             self._deactivation = self.around.spawn(self._deactivate(), f"deactivate {self.reference}")
             # Not in the coroutine: a task that is cancelled before its first step never enters it.
             self._deactivation.add_done_callback(lambda _: self._deactivated())
@@ -580,7 +697,7 @@ class Cell:
 
     def _deactivated(self) -> None:
         _log.debug("= %s deactivated", quote(str(self.reference)))
-        self.instance = None
+        self._drop_instance()
         self._deactivation = None
         self._retire_requested = self._is_dropped = False
         if self.mailbox.retired():
@@ -590,6 +707,12 @@ class Cell:
 
     def __repr__(self) -> str:
         return f"<Cell {quote(str(self.reference))} {self.mailbox!r}, {self.calls} calls>"
+
+
+async def _hold(turns: Turns, call: ActorCall) -> None:
+    """Hold back a call that a durable actor makes until the state that it may tell of is durable."""
+    if (commit := turns.gate()) is not None:
+        await call.wait_for(commit, Stage.HELD)
 
 
 def _leaving() -> DrainingError:

@@ -5,11 +5,11 @@ States, and what may happen in them:
     NEW           calls wait; `begin` says that activation has begun
     ACTIVATING    calls wait; `activated` gives the first its turn, `close` hands all of them back
     IDLE          the next call begins at once; `retire` begins the end
-    BUSY          a call runs, or several that only read; others wait; `finish` gives the next its turn, `end_life`
-                  leaves it to the next life
+    BUSY          a call runs, or several that only read; others wait; `finish` gives the next its turn, `restart`
+                  leaves it to the next activation
     LOCKED        a transaction holds the actor, and none of its calls runs: its next call begins at once, others wait;
                   `unlock` ends that, and gives the next its turn
-    RETIRING      calls wait again, for the actor's next life: `retired` says whether there will be one
+    RETIRING      calls wait again, for the next activation: `retired` says whether there will be one
     CLOSED        over
 
 The first call of a transaction locks the actor until `unlock`. Among transactions the oldest goes first, so that they
@@ -35,7 +35,7 @@ __all__ = ["BUSY", "IDLE", "Call", "Mailbox", "MailboxState"]
 
 
 class MailboxState(enum.Enum):
-    """Where an actor is in its life."""
+    """Where an actor is in its life cycle."""
 
     NEW = "new"
     ACTIVATING = "activating"
@@ -310,10 +310,10 @@ class Mailbox(Generic[_Call]):
         self.state = MailboxState.RETIRING
         return True
 
-    def end_life(self) -> None:
+    def restart(self) -> None:
         """End the running call's turn and the lock, and deactivate even if calls wait; `retired` must follow."""
         if self.state not in (BUSY, MailboxState.LOCKED):
-            raise self._illegal("end_life")
+            raise self._illegal("restart")
         self.current = self.holder = None
         self._joining = 0
         self.state = MailboxState.RETIRING

@@ -25,7 +25,6 @@ from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
 from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.actors.views import ActorView
 from orbit_lite.background import Tasks
-from orbit_lite.durable._turn import DurableCell
 from orbit_lite.errors import ConfigurationError, LeaseExpired, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference, NodeId, Records
 
@@ -77,7 +76,6 @@ class Population:
         self._config = config
         self._in_flight = in_flight
         self._ownership = ownership
-        self._records = records
         self._places: Places[Cell] = Places(config.max_addressables)
         self._around = Surroundings(
             node_id,
@@ -91,6 +89,7 @@ class Population:
             ownership,
             locks,
             deadlocks,
+            records,
         )
         self._evictions = asyncio.Semaphore(_HOOKS_AT_ONCE)
         self._leaving: set[asyncio.Task[None]] = set()  # hooks of actors whose places others wait for
@@ -105,19 +104,12 @@ class Population:
             return None
         if (epoch := self._ownership.epoch_of(reference)) is None:
             raise self.not_ours(reference)
-        cell = self.cells[reference] = self._make(actor_type, reference, epoch)
+        if actor_type.state is not None and self._around.records is None:
+            raise ConfigurationError(f"{actor_type.name} has a `state`, but node {self._node_id} has no place for it")
+        cell = self.cells[reference] = Cell(actor_type, reference, self._around, epoch=epoch)
         self.by_type[reference.addressable_type] += 1
         self.is_busy.set()
         return cell
-
-    def _make(self, actor_type: ActorType, reference: AddressableReference, epoch: int) -> Cell:
-        if (state_type := actor_type.state) is None:
-            return Cell(actor_type, reference, self._around, epoch=epoch)
-        if self._records is None:
-            raise ConfigurationError(f"{actor_type.name} has a `state`, but node {self._node_id} has no place for it")
-        return DurableCell(
-            actor_type, reference, self._around, epoch=epoch, state_type=state_type, records=self._records
-        )
 
     def not_ours(self, reference: AddressableReference) -> LeaseExpired:
         """Return the error for an actor whose home is here, but which this node may not run now."""

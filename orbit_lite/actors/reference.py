@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from datetime import datetime
-from typing import Any, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
+from typing import Any, TypeVar, TypeVarTuple, Unpack, cast, overload
 from uuid import UUID
 
 from orbit_lite import _compat
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.proxy import Proxy, proxy_to
-from orbit_lite.actors.registry import ActorType
+from orbit_lite.actors.registry import ActorRegistry
 from orbit_lite.actors.routing import check_names
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.durable._schedule import arguments_for, check_name, first_time, rule_of
+from orbit_lite.durable._turns import Turns
 from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId, Outcome, RecordedCall
 from orbit_lite.model._limits import LONGEST_ID
@@ -150,34 +151,6 @@ class ActorAccess:
         return await self._way().outcome(transaction_id(id))
 
 
-class Recorder(Protocol):
-    """Records calls with the state of a durable actor."""
-
-    def now(self) -> int:
-        """Return the Unix time in milliseconds."""
-        ...
-
-    def actor_type(self, name: str) -> ActorType | None:
-        """Return the actor type of this name, if the node hosts it."""
-        ...
-
-    def new_name(self) -> str:
-        """Return a name that none of the actor's recorded calls has."""
-        ...
-
-    def later(self, call: LaterCall) -> None:
-        """Record a call if the running method succeeds. Raises OrbitError."""
-        ...
-
-    async def recorded(self) -> Sequence[RecordedCall]:
-        """Return the actor's recorded calls."""
-        ...
-
-    def cancel(self, name: str) -> None:
-        """Cancel a recorded call if the running method succeeds. Raises OrbitError."""
-        ...
-
-
 class ActorContext(ActorAccess):
     """An actor's `context` attribute: its own reference, and access to other actors.
 
@@ -186,7 +159,7 @@ class ActorContext(ActorAccess):
     number of the node's shard that runs the actor.
     """
 
-    __slots__ = ("_caller", "_retire", "epoch", "node_id", "recorder", "reference", "shard")
+    __slots__ = ("_caller", "_registry", "_retire", "epoch", "node_id", "recorder", "reference", "shard")
 
     def __init__(
         self,
@@ -202,8 +175,9 @@ class ActorContext(ActorAccess):
         self.epoch = epoch
         self._caller = caller
         self._retire = retire
-        #: Set for durable actors.
-        self.recorder: Recorder | None = None
+        #: Both are set for durable actors.
+        self._registry: ActorRegistry | None = None
+        self.recorder: Turns | None = None
 
     @property
     def key(self) -> Key:
@@ -249,7 +223,7 @@ class ActorContext(ActorAccess):
             target, actor_type = to._reference, to._actor_type
         else:
             raise TypeError(f"to= takes what `self.context.actor(…)` returns, not {type(to).__name__}")
-        hosted = recorder.actor_type(target.addressable_type)
+        hosted = None if self._registry is None else self._registry.get(target.addressable_type)
         if actor_type is None or (hosted is not None and hosted.cls is actor_type.cls):
             actor_type = hosted
         check_names(target, method)
@@ -260,20 +234,20 @@ class ActorContext(ActorAccess):
             called = actor_type.method(method)
             arguments = arguments_for(called if actor_type is hosted else called.typed(), args)
         rule = rule_of(every)
-        due = first_time(recorder.now(), seconds_of(after, "after"), at, rule)
-        call = LaterCall(check_name(name or recorder.new_name()), target, method, arguments, due, rule)
-        recorder.later(call)
+        due = first_time(recorder.records.now(), seconds_of(after, "after"), at, rule)
+        call = LaterCall(check_name(name or recorder.activation.new_name()), target, method, arguments, due, rule)
+        recorder.schedule(call)
         return call.name
 
     def cancel(self, name: str) -> None:
         """Cancel the actor's recorded call of this name, if there is one and the running method succeeds."""
-        self._recorder().cancel(check_name(name))
+        self._recorder().schedule(check_name(name))
 
     async def recorded(self) -> Sequence[RecordedCall]:
         """Return the actor's recorded calls, without those of the running method."""
-        return await self._recorder().recorded()
+        return await self._recorder().scheduled()
 
-    def _recorder(self) -> Recorder:
+    def _recorder(self) -> Turns:
         if self.recorder is None:
             raise ConfigurationError(f"{self.reference.addressable_type} cannot record calls: it has no `state`")
         return self.recorder

@@ -1,6 +1,6 @@
 """One life of a durable actor: the state that its methods build on, and what must be committed.
 
-The life only makes decisions: `DurableCell` runs the methods, writes the state to bytes, and sends the changes to the
+The life only makes decisions: `DurableTurn` runs the methods, writes the state to bytes, and sends the changes to the
 cluster's records. A call that has succeeded takes three steps:
 
     life.keep(state)                the next method builds on this state

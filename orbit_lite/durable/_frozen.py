@@ -9,7 +9,7 @@ from copy import deepcopy
 from functools import cache
 from typing import Any, NoReturn
 
-from orbit_lite.actors.calls import current_call
+from orbit_lite.durable._host import current_call
 from orbit_lite.errors import CommitRefused
 
 __all__ = ["freeze", "refuse_change", "thaw"]

@@ -18,7 +18,7 @@ from orbit_lite.errors import InvocationFailed, Status, StorageError
 from orbit_lite.model import Json
 from orbit_lite.values._methods import Method, refusal
 
-__all__ = ["PREPARE", "HeldState", "Prepared", "held_state", "prepare_method"]
+__all__ = ["PREPARE", "HeldState", "Prepared", "committed_state", "held_state", "prepare_method"]
 
 #: Name of the call. No method of a class has such a name.
 PREPARE: Final = "$prepare"
@@ -58,6 +58,11 @@ def held_state(record: bytes | None) -> HeldState | None:
         return HeldState(transaction, b64decode(before, validate=True), b64decode(after, validate=True))
     except (ValueError, TypeError) as error:
         raise StorageError(f"the record of an actor that a transaction holds is damaged: {error}") from error
+
+
+def committed_state(record: bytes) -> bytes:
+    """Return the state in a record, without the operations of a transaction that has prepared the actor."""
+    return record if (held := held_state(record)) is None else held.before
 
 
 def prepare_method(owner: str, methods: Mapping[str, Method]) -> Method:

@@ -14,21 +14,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextvars import Context, ContextVar
+from functools import partial
 from threading import get_ident
 from typing import Any, Protocol
-from weakref import WeakSet
+from weakref import ref
 
-from orbit_lite.actors.calls import ActorCall
-from orbit_lite.actors.cell import Cell
-from orbit_lite.actors.mailbox import MailboxState
-from orbit_lite.actors.registry import ActorType
 from orbit_lite.durable._frozen import freeze, refuse_change
+from orbit_lite.durable._host import Call, Host
+from orbit_lite.durable._prepared import held_state
 from orbit_lite.durable._scope import current_scope, scope_of
 from orbit_lite.durable._working_state import Savepoint, WorkingState
-from orbit_lite.errors import OrbitError, quote
-from orbit_lite.model import LaterCall, RecordedCall, Records
+from orbit_lite.errors import CommitRefused, Executed, OrbitError, quote
+from orbit_lite.model import Change, ChangeSet, LaterCall, RecordedCall, Records
+from orbit_lite.values._methods import Method
 
 __all__ = ["Turn", "Turns", "current_turn"]
 
@@ -36,11 +36,10 @@ _log = logging.getLogger("orbit_lite.actors")
 
 #: Seconds between two comparisons of the state, at first and at most, and in addition for each byte of it.
 _FIRST_PAUSE, _LONGEST_PAUSE, _PER_BYTE = 0.05, 1.0, 1e-5
-_ENDING = (MailboxState.RETIRING, MailboxState.CLOSED)
 
 
 class Turn:
-    """One run of a method or hook.
+    """One run of a method, or of a hook if `method` is None. It begins at once; `Turns.end` must follow.
 
     instance: the actor; None once the turn has ended. scope: the transaction in which the method was called. flaw: why
     the turn must fail although its method returns. aborted: the errors of its transactions that had to yield.
@@ -55,19 +54,22 @@ class Turn:
         "has_returned",
         "instance",
         "is_read_only",
+        "method",
         "scope",
         "turns",
     )
 
-    def __init__(self, turns: Turns, call: ActorCall, instance: object, *, is_read_only: bool) -> None:
+    def __init__(self, turns: Turns, call: Call, method: Method | None) -> None:
         self.turns = turns
         self.call = call
-        self.instance = instance
-        self.is_read_only = is_read_only
+        self.method = method
+        self.instance = turns.host.instance
+        self.is_read_only = method is not None and method.is_read_only
         self.scope = current_scope.get()
         self.has_returned = self.has_failed = False
         self.flaw = ""
         self.aborted: tuple[BaseException, ...] = ()
+        turns.running.append(self)
 
 
 class OwnTransaction(Protocol):
@@ -91,66 +93,55 @@ current_turn: ContextVar[Turn | None] = ContextVar("orbit_lite.turn", default=No
 
 
 class Turns:
-    """The turns of one activation. Implements Recorder.
+    """The turns of one activation, and its commits. owner: the actor system.
 
-    is_alive: returns whether the activation lasts. save: commits a state and the calls recorded with it.
-
-    running: the turns in progress; several only if they read. enlistment: the transaction that one of them runs.
-    is_shared: a running turn must ask `admit`, too.
+    is_alive: the activation lasts. last_commit: the last one, until it is durable. undecided: a commit that the store
+    may yet refuse for a unique key. running: the turns in progress; several only if they read. enlistment: the
+    transaction that one of them runs. is_shared: a running turn must ask `admit`, too.
     """
 
     __slots__ = (
-        "_commit",
         "_ended",
         "_frozen",
         "_is_touched",
-        "_records",
+        "_owner",
         "_replaced",
         "_thread",
         "_timer",
         "_waiting",
-        "cell",
+        "activation",
         "enlistment",
+        "host",
         "is_alive",
         "is_shared",
-        "life",
+        "last_commit",
+        "records",
         "running",
         "state",
+        "undecided",
     )
 
-    def __init__(
-        self,
-        cell: Cell,
-        state: WorkingState,
-        records: Records,
-        *,
-        is_alive: Callable[[], bool],
-        save: Callable[[bytes | None], None],
-    ) -> None:
-        self.cell = cell
+    def __init__(self, host: Host, state: WorkingState, records: Records, owner: object) -> None:
+        self.host = host
         self.state = state
-        self.life = state.life
-        self.is_alive = is_alive
-        self._records = records
-        self._commit = save
+        self.activation = state.life
+        self.records = records
+        self._owner = owner
+        self.is_alive = True
+        self.last_commit: asyncio.Future[None] | None = None
+        self.undecided: asyncio.Future[None] | None = None
         self.running: list[Turn] = []
         self.enlistment: OwnTransaction | None = None
         self.is_shared = False
         self._is_touched = False  # by a task outside the running turns, since the last `save`
         self._thread = get_ident()
-        self._ended: WeakSet[Turn] | None = None
+        self._ended: set[ref[Turn]] = set()  # a WeakSet would cost each call three Python calls
         self._timer: asyncio.TimerHandle | None = None
         self._waiting: asyncio.Future[None] | None = None
         self._frozen: tuple[bytes | None, Any] | None = None
         self._replaced: tuple[object, bytes | None] | None = None
 
     # ------------------------------------------------------------ turns
-
-    def begin(self, call: ActorCall, *, is_read_only: bool = False) -> Turn:
-        """Begin a turn. The caller makes it the `current_turn`; `end` must follow."""
-        turn = Turn(self, call, self.cell.instance, is_read_only=is_read_only)
-        self.running.append(turn)
-        return turn
 
     def end(self, turn: Turn, *, has_failed: bool) -> None:
         """End a turn. If it has failed, so has the transaction that a task of it still runs."""
@@ -162,11 +153,13 @@ class Turns:
             self.enlistment.abort()
         if self._waiting is not None:
             self.wake()
+        if not has_failed:  # once only its tasks refer to it, `watch` must follow
+            self._ended.add(ref(turn, self._ended.discard))
 
     async def change(self) -> None:
         """Wait until a turn or the enlistment ends."""
         if self._waiting is None:
-            self._waiting = self.cell.loop.create_future()
+            self._waiting = self.host.loop.create_future()
         await asyncio.wait([self._waiting])
 
     def wake(self) -> None:
@@ -181,6 +174,79 @@ class Turns:
         while self.enlistment is not None and self.enlistment.turn is turn:
             await self.change()
 
+    # ------------------------------------------------------------ commits
+
+    def check_alive(self) -> None:
+        """Raise CommitRefused if the activation has ended."""
+        if not self.is_alive:
+            raise CommitRefused(f"{quote(str(self.host.reference))} is activated anew", executed=Executed.NO)
+
+    def commit(self, change: Change, *, may_wait: bool = False) -> None:
+        """Commit a change, and build on it. If it is lost, so are all later ones, and the activation ends.
+
+        may_wait: the caller keeps the actor while the commit is `undecided`.
+        """
+        commit = asyncio.ensure_future(self.records.commit(ChangeSet((change,))), loop=self.host.loop)
+        if may_wait and _takes_unique_key(change):
+            self.undecided = commit
+            commit.add_done_callback(partial(self._decided, change))
+        else:
+            self.last_commit = commit
+            commit.add_done_callback(self._committed)
+            self._accept(change)
+
+    def _accept(self, change: Change) -> None:
+        self.activation.accept(change, now=self.host.loop.time())
+        if change.state is None or held_state(change.state) is not None:
+            self.state.clear()
+            self.is_alive = False
+
+    def _committed(self, commit: asyncio.Future[None]) -> None:
+        if self.last_commit is commit:
+            self.last_commit = None
+        if (error := commit.exception()) is not None and self.is_alive:
+            name = quote(str(self.host.reference))
+            _log.warning("%s is activated anew, because a change was not saved: %s", name, error)
+            self.is_alive = False
+            self.host.lose_activation()
+
+    def _decided(self, change: Change, commit: asyncio.Future[None]) -> None:
+        self.undecided = None
+        if (error := commit.exception()) is None or isinstance(error, CommitRefused):
+            self.decide(None if error else change)
+        else:
+            self._committed(commit)
+
+    def decide(self, change: Change | None) -> bool:
+        """Build on what a transaction or an undecided commit has saved; None: roll it back. Return `is_alive`."""
+        activation, enlistment = self.activation, self.enlistment
+        if not self.is_alive:
+            pass
+        elif change is None and not self.records.is_alive(activation.actor, activation.epoch):
+            self.is_alive = False  # else the log would refuse all further transactions, too
+        elif change is not None and change.version != change.read:
+            self._accept(change)
+        elif enlistment is not None and enlistment.turn.instance is not None:
+            activation.take_back()  # the method goes on, and the enlistment restores its state
+        elif activation.has_changed:
+            activation.roll_back()
+            self.restore()
+        if enlistment is not None:
+            enlistment.unlocked(is_committed=change is not None)
+        return self.is_alive
+
+    def gate(self) -> asyncio.Future[None] | None:
+        """Return the commit for which a call by the running code must wait, since it may tell of that state."""
+        self.catch_up()
+        if self.undecided is not None and current_turn.get() in self.running:
+            return self.undecided
+        return self.last_commit
+
+    async def saved(self) -> None:
+        """Wait until all commits up to now are durable. Raises the error of one that gets lost."""
+        if self.last_commit is not None:
+            await asyncio.shield(self.last_commit)
+
     # ------------------------------------------------------------ who may change the state
 
     def admit(self, *, is_deleting: bool = False) -> bool:
@@ -188,7 +254,7 @@ class Turns:
         turn = current_turn.get()
         if turn is None or turn.turns is not self:  # such as a thread of an executor, which has no context
             turn = self.running[0] if self.running else None
-        scope = scope_of(self.cell.around.caller)
+        scope = scope_of(self._owner)
         if scope is not None and scope.has_ended:
             return False
         if turn is None or turn.instance is None:
@@ -202,32 +268,32 @@ class Turns:
         return not is_inside
 
     def _admit_task(self) -> bool:
-        cell = self.cell
+        host = self.host
         if self._is_touched:
             return True
-        if not self.is_alive() or (cell.epoch and not cell.may_run()):
+        if not self.is_alive or not host.admits_tasks():
             return False
-        if self._has_threads():
+        if self.enlistment is not None or self.undecided is not None or self._has_threads():
             return False
-        if cell.mailbox.state in _ENDING:
-            return bool(self.running) and self.enlistment is None  # `on_deactivate` saves the change
-        if cell.mailbox.holder is not None or self.enlistment is not None or (self.running and self.state.is_changed()):
+        if host.is_deactivating:
+            return bool(self.running)  # `on_deactivate` saves the change
+        if self.running and self.state.is_changed():
             return False
         self._is_touched = self.is_shared = True
         if get_ident() == self._thread:
-            cell.loop.call_soon(self.catch_up, context=Context())
+            host.loop.call_soon(self.catch_up, context=Context())
         else:  # it changes the state at any time from now on
-            cell.loop.call_soon_threadsafe(self._watch_thread, context=Context())
+            host.loop.call_soon_threadsafe(self._watch_thread, context=Context())
         return True
 
     def _has_threads(self) -> bool:
         """Return whether a blocking method may change the state at any moment."""
-        return any(call.jobs for call in (*self.cell.mailbox.running, *(turn.call for turn in self.running)))
+        return self.host.has_threads() or any(turn.call.jobs for turn in self.running)
 
     def frozen(self) -> Any:
         """Return the saved state as a copy that refuses changes."""
-        if self._frozen is None or self._frozen[0] is not self.life.saved:
-            self._frozen = self.life.saved, freeze(self.state.saved_copy())
+        if self._frozen is None or self._frozen[0] is not self.activation.saved:
+            self._frozen = self.activation.saved, freeze(self.state.saved_copy())
         return self._frozen[1]
 
     # ------------------------------------------------------------ changes outside of turns
@@ -245,29 +311,24 @@ class Turns:
     def save(self) -> None:
         """Commit what was changed outside of a turn."""
         self._is_touched, self.is_shared = False, self.enlistment is not None
-        if not self.is_alive():
+        if not self.is_alive:
             return
         if self._frozen is not None:
             self.state.thaw()
         try:
             state = self.state.written()
         except OrbitError as error:
-            _log.error("a task of %s made a change that is undone: %s", quote(str(self.cell.reference)), error)
+            _log.error("a task of %s made a change that is undone: %s", quote(str(self.host.reference)), error)
             self.restore()
             return
-        if state != self.life.state or self.life.has_recorded():
-            self._commit(state)
+        if state != self.activation.state or self.activation.has_recorded():
+            self.activation.keep(state)
+            self.commit(self.activation.change())
 
     @property
     def has_tasks(self) -> bool:
         """Whether an earlier turn may have left a task behind."""
         return self._timer is not None
-
-    def remember(self, turn: Turn) -> None:
-        """Note a turn that has committed. Once only its tasks refer to it, `watch` must follow."""
-        if self._ended is None:
-            self._ended = WeakSet()
-        self._ended.add(turn)
 
     def watch(self) -> None:
         """Compare the state at intervals, if an ended turn has left a task or a callback behind."""
@@ -280,34 +341,36 @@ class Turns:
             self._look_in(_FIRST_PAUSE)
 
     def _look_in(self, pause: float) -> None:
-        delay = pause + len(self.life.saved or b"") * _PER_BYTE
-        self._timer = self.cell.loop.call_later(delay, self._look, pause, context=Context())
+        delay = pause + len(self.activation.saved or b"") * _PER_BYTE
+        self._timer = self.host.loop.call_later(delay, self._look, pause, context=Context())
 
     def _look(self, pause: float) -> None:
-        cell, self._timer = self.cell, None
-        if not self.is_alive():
+        host, self._timer = self.host, None
+        if not self.is_alive:
             return
-        if cell.mailbox.is_idle:
+        if host.is_idle:
             self.save()
         if self._replaced is not None and self._replaced[1] != self.state.bytes_of(self._replaced[0]):
             self._replaced = None
             _log.error(
                 "a task has changed a state of %s that a rollback had replaced, so the change is lost: use "
                 "`self.state`, and keep no reference into it",
-                quote(str(cell.reference)),
+                quote(str(host.reference)),
             )
-        if self._ended or not cell.mailbox.is_idle:
+        if self._ended or not host.is_idle:
             self._look_in(min(2 * pause, _LONGEST_PAUSE))
         else:
             self._replaced = None
 
     def restore(self) -> None:
         """Return to the state of the last call that succeeded. Keep the object if possible: tasks may use it."""
+        if not self.is_alive:
+            return
         if self._timer is not None:
             if not self.state.is_changed():
                 return
             self._replaced = self.state.value, self.state.bytes_of(self.state.value)
-        self.state.return_to(Savepoint(self.life.state, 0))
+        self.state.return_to(Savepoint(self.activation.state, 0))
 
     def close(self) -> None:
         """Commit what tasks have changed through `self.state`, and stop watching."""
@@ -316,35 +379,20 @@ class Turns:
             self._timer.cancel()
             self._timer = None
 
-    # ------------------------------------------------------------ recorded calls
+    # ------------------------------------------------------------ scheduled calls
 
-    def now(self) -> int:
-        """See Recorder."""
-        return self._records.now()
-
-    def actor_type(self, name: str) -> ActorType | None:
-        """See Recorder."""
-        return self.cell.around.registry.get(name)
-
-    def new_name(self) -> str:
-        """See Recorder."""
-        return self.life.new_name()
-
-    def later(self, call: LaterCall) -> None:
-        """See Recorder."""
-        self._record(call)
-
-    def cancel(self, name: str) -> None:
-        """See Recorder."""
-        self._record(name)
-
-    def _record(self, call: LaterCall | str) -> None:
-        if not self.admit() or not self.is_alive():
+    def schedule(self, call: LaterCall | str) -> None:
+        """Schedule a call, or cancel the one of this name, if the running method succeeds. Raises OrbitError."""
+        if not self.admit() or not self.is_alive:
             refuse_change()
-        self.life.record(call)
+        self.activation.record(call)
 
-    async def recorded(self) -> Sequence[RecordedCall]:
-        """See Recorder."""
+    async def scheduled(self) -> Sequence[RecordedCall]:
+        """Return the actor's scheduled calls, to any thread."""
         if get_ident() == self._thread:
-            return await self._records.recorded(self.cell.reference)
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.recorded(), self.cell.loop))
+            return await self.records.recorded(self.host.reference)
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.scheduled(), self.host.loop))
+
+
+def _takes_unique_key(change: Change) -> bool:
+    return any(key.is_unique for key in getattr(change, "index_keys", ()))

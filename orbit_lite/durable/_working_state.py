@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, NamedTuple, Protocol
 
-from orbit_lite.actors.cell import Cell
 from orbit_lite.durable._activation import DurableLife
 from orbit_lite.durable._frozen import thaw
+from orbit_lite.durable._host import Host
 from orbit_lite.durable._prepared import held_state
 from orbit_lite.durable._state import StateCodec, StateType
 from orbit_lite.errors import InvocationFailed, OrbitError
@@ -40,7 +40,7 @@ class WorkingState:
 
     __slots__ = ("_attribute", "_blank", "_cell", "_codec", "_type", "life", "must_save")
 
-    def __init__(self, cell: Cell, attribute: Attribute, states: StateType, claimed: Life) -> None:
+    def __init__(self, cell: Host, attribute: Attribute, states: StateType, claimed: Life) -> None:
         self._cell = cell
         self._attribute = attribute
         self._type = states

@@ -202,8 +202,8 @@ class Machine(RuleBasedStateMachine):
 
     @rule()
     @precondition(lambda self: self.state is MailboxState.BUSY)
-    def end_life(self) -> None:
-        self.mailbox.end_life()
+    def restart(self) -> None:
+        self.mailbox.restart()
         self.current, self.state = None, MailboxState.RETIRING
 
     @rule()
@@ -213,7 +213,7 @@ class Machine(RuleBasedStateMachine):
             "activated": MailboxState.ACTIVATING,
             "close": MailboxState.ACTIVATING,
             "finish": MailboxState.BUSY,
-            "end_life": MailboxState.BUSY,
+            "restart": MailboxState.BUSY,
             "retired": MailboxState.RETIRING,
         }
         for name, state in allowed.items():

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.durable._turn import DurableCell
+from orbit_lite.actors.calls import ActorCall
 from orbit_lite.testing.simulation import run_seeds
 from orbit_lite.testing.simulation.actors import BANK_FAULTS, run_bank
 
@@ -35,5 +35,5 @@ def test_replies_that_do_not_wait_for_the_log_are_noticed(monkeypatch: pytest.Mo
     async def let_go(*_: Any) -> None:
         """Do not wait."""
 
-    monkeypatch.setattr(DurableCell, "_hold", let_go)
+    monkeypatch.setattr(ActorCall, "wait_for", let_go)
     assert any(report.rule == "durability" for report in run_seeds(range(5), run=run_bank))

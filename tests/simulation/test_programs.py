@@ -6,7 +6,7 @@ from functools import cache
 
 import pytest
 
-from orbit_lite.durable._turn import DurableCell
+from orbit_lite.actors.calls import ActorCall
 from orbit_lite.testing.simulation import explain
 from orbit_lite.testing.simulation.actors._programs.oracle import Change, Unit, broken_rules
 from orbit_lite.testing.simulation.actors._programs.run import PROGRAM_EFFECTS, run_programs
@@ -40,7 +40,7 @@ def test_a_broken_rule_shrinks_to_the_programs_that_break_it(monkeypatch):
     async def let_go(*_):
         """Do not wait for the log."""
 
-    monkeypatch.setattr(DurableCell, "_hold", let_go)
+    monkeypatch.setattr(ActorCall, "wait_for", let_go)
     shortest = explain(run_programs(5), run=run_programs, attempts=40)
     assert shortest.rule == "visibility"
     assert len(shortest.actions) <= 3

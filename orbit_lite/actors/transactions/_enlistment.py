@@ -1,7 +1,7 @@
 """A transaction that a durable actor's method or hook runs: the actor's own state takes part.
 
 The method keeps its turn, so no other transaction can have the actor until the method ends. If the transaction must
-yield, the method usually runs again from its beginning, see `DurableCell.run`. The tasks of a method run their
+yield, the method usually runs again from its beginning, see `Cell.run`. The tasks of a method run their
 transactions one after another, since there is only one state to roll back.
 """
 
@@ -12,9 +12,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TypeVar, cast
 
+from orbit_lite.actors.calls import ActorCall
+from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.transactions.driver import LocalRun, Transactions
 from orbit_lite.actors.transactions.running import Run, run_transaction
-from orbit_lite.durable._turn import DurableCell
 from orbit_lite.durable._turns import Turn
 from orbit_lite.durable._working_state import Savepoint
 from orbit_lite.errors import TransactionAborted
@@ -38,11 +39,12 @@ async def transact_in(
     timeout: float,
 ) -> _Result:
     """Run a transaction for a method or one of its tasks; see `ActorCaller.run_transaction`."""
-    call, mailbox = turn.call, turn.turns.cell.mailbox
+    call, cell = cast(ActorCall, turn.call), cast(Cell, turn.turns.host)
+    mailbox = cell.mailbox
     is_task = asyncio.current_task() is not call.task and not call.is_own_thread()
     first = call.begun.pop(id, None) if id is not None and call.begun else None
     last: Enlistment | None = None
-    must_yield, queued, clock = False, 0.0, turn.turns.cell.loop.time
+    must_yield, queued, clock = False, 0.0, cell.loop.time
 
     async def begin(since: int | None) -> Run | Outcome:
         nonlocal first, last, queued
@@ -55,7 +57,9 @@ async def transact_in(
             first = run.attempt.begun if first is None else first
             try:
                 began = clock()
-                last = await _enlist(turn, run, is_task=is_task)
+                last = await _enlist(cell, turn, run, is_task=is_task)
+                if last is not None:
+                    call.since = run.since
                 queued = clock() - began
             except BaseException:
                 await run.abandon()
@@ -86,19 +90,18 @@ async def transact_in(
         raise
 
 
-async def _enlist(turn: Turn, run: LocalRun, *, is_task: bool) -> Enlistment | None:
+async def _enlist(cell: Cell, turn: Turn, run: LocalRun, *, is_task: bool) -> Enlistment | None:
     """Enlist the actor once the turn's earlier transactions have ended. Return None if it cannot take part."""
     turns = turn.turns
     while turns.enlistment is not None and turns.enlistment.turn is turn and not turn.has_failed:
         await turns.change()
     if turn.has_failed or turn.flaw:
         raise TransactionAborted("the method that began the transaction has failed", retryable=False)
-    mailbox = turns.cell.mailbox
-    has_actor = turns.is_alive() if mailbox.runs_hook else mailbox.current is turn.call
+    mailbox = cell.mailbox
+    has_actor = turns.is_alive if mailbox.runs_hook else mailbox.current is turn.call
     if turn.has_returned or not has_actor or mailbox.holder or turns.enlistment is not None:
         return None
-    turn.call.since = run.since
-    return Enlistment(turn, run, is_task=is_task)
+    return Enlistment(cell, turn, run, is_task=is_task)
 
 
 class Enlistment:
@@ -107,13 +110,13 @@ class Enlistment:
     calls_own_actor: a task's attempt has called the actor, so the transaction must wait for the end of the method.
     """
 
-    def __init__(self, turn: Turn, run: LocalRun, *, is_task: bool) -> None:
+    def __init__(self, cell: Cell, turn: Turn, run: LocalRun, *, is_task: bool) -> None:
         self.turn = turn
         self.run = run
         self.calls_own_actor = False
         self._is_task = is_task
         self._turns, self._state = turn.turns, turn.turns.state
-        self._cell = cast(DurableCell, turn.turns.cell)
+        self._cell = cell
         self._turns.catch_up()
         self._before = self._state.savepoint()
         self._is_locked = self._is_running = True
@@ -151,7 +154,7 @@ class Enlistment:
         if not self._is_locked:  # else no rollback would take back what the actor proposes
             raise TransactionAborted("the actor that began the transaction lost its lock", retryable=True)
         held = self._cell.propose(self.turn, is_commit=is_commit)
-        self._counts = is_commit or self._turns.life.has_changed
+        self._counts = is_commit or self._turns.activation.has_changed
         self._is_proposed = True
         return held
 
@@ -176,7 +179,7 @@ class Enlistment:
         turns = self._turns
         if self._is_locked or self._is_running or turns.enlistment is not self:
             return
-        if not self._is_committed and self.turn.instance is not None and turns.is_alive():
+        if not self._is_committed and self.turn.instance is not None and turns.is_alive:
             self._attribute_changes()
             if self._changed_inside:
                 self._state.return_to(self._before)

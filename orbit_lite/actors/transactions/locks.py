@@ -152,7 +152,7 @@ class Locks:
             return
         if is_committed or asyncio.get_running_loop().time() - holding.began >= _REMEMBERED:
             for cell in holding.cells:
-                cell.end_life()
+                cell.end_activation()
         self.roll_back(attempt)
 
     # ------------------------------------------------------------ stuck locks

@@ -31,7 +31,7 @@ class Lockable(Protocol):
     @property
     def mailbox(self) -> Mailbox[Any]: ...
 
-    def end_life(self) -> None:
+    def end_activation(self) -> None:
         """Make the actor reload its record once it is unlocked."""
         ...
 
