@@ -95,7 +95,9 @@ async def test_two_nodes_work_while_the_pooler_swaps_and_replaces_sessions(poole
                 await node.transact(transfer, node, "alice", "bob", 1)
                 if number % 5 == 0:
                     await asyncio.to_thread(pooler.sql, "pgbouncer", "RECONNECT")
-            assert node.readiness().is_ready
+            async with asyncio.timeout(60):
+                while node.readiness().problems:  # noqa: ASYNC110  # a late event loop is one, for a moment
+                    await asyncio.sleep(0.05)
             return [await node.actor(Account, name).balance() for name in ("alice", "bob")]
 
     assert await asyncio.gather(bank(), bank()) == [[80, 20]] * 2
