@@ -25,22 +25,21 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from time import monotonic
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from orbit_lite.actors.calls import ActorCall, Stage
 from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.mailbox import MailboxState
 from orbit_lite.errors import CommitRefused, Executed, InvocationFailed, OrbitError, quote
 from orbit_lite.model import Attempt, ChangeSet, NodeId, Records
+from orbit_lite.model._retries import GIVEN_UP
 
-__all__ = ["GIVEN_UP", "Probation"]
+__all__ = ["Probation"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
 _Result = TypeVar("_Result")
 
-#: Ends the message of a refusal. It also reaches the callers of the caller, as text.
-GIVEN_UP: Final = "it is not tried again by itself"
 #: Seconds to wait for a verdict, in which a supervisor restarts the node, and between two questions.
 _PATIENCE, _PAUSE = 20.0, 0.25
 #: Open marks in a row after which a call is refused whatever the verdicts say: a task of it may be to blame.

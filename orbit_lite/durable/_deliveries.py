@@ -1,9 +1,8 @@
 """Makes the calls that actors have recorded, when they are due. With Raft, the leader does this.
 
 Only the next calls are in memory. A call is made at least once. A durable receiver applies it once, because it
-disappears in the entry that commits the receiver's answer. A failed call is retried with backoff. After `ATTEMPTS`
-attempts, about 8 hours in all, it is parked: kept, but no longer retried. So is a call that ends its nodes. An operator
-can start another round of attempts; see `RecordsAdministration`.
+disappears in the entry that commits the receiver's answer. A failed call is retried as `scheduled_pause` says, and
+then parked: kept, but no longer retried. An operator can start another round of attempts; see `RecordsAdministration`.
 """
 
 from __future__ import annotations
@@ -16,9 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from orbit_lite.actors._probation import GIVEN_UP
 from orbit_lite.background import spawn
-from orbit_lite.backoff import Backoff
 from orbit_lite.converters.records import actor_from_text
 from orbit_lite.durable._journal import Journal
 from orbit_lite.durable._rules import delivery_id
@@ -26,15 +23,13 @@ from orbit_lite.durable._schedule import next_time
 from orbit_lite.durable._store import Store
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
+from orbit_lite.model._retries import scheduled_pause
 from orbit_proto.orbit import lite
 
-__all__ = ["ATTEMPTS", "Deliveries"]
+__all__ = ["Deliveries"]
 
 _log = logging.getLogger("orbit_lite.records")
 
-#: How often a recorded call is tried, and the pauses in between.
-ATTEMPTS: Final = 20
-_PAUSE: Final = Backoff(1.0, 3600.0, growth=2.0)
 #: Maximum concurrent calls. Calls that take longer than `_SLOW` seconds do not count, up to `_MOST` in all: else a few
 #: receivers that hang would keep everybody waiting.
 _AT_ONCE: Final = 64
@@ -166,7 +161,7 @@ class Deliveries:
         update.attempts = call.attempts + 1
         update.problem = str(error)[:_PROBLEM]
         update.at_ms = 0
-        if (failures := update.attempts % ATTEMPTS) and GIVEN_UP not in error.message:
-            update.at_ms = self._now() + int(_PAUSE.after(failures, random.random()) * 1000)
+        if (pause := scheduled_pause(error, update.attempts, random.random())) is not None:
+            update.at_ms = self._now() + int(pause * 1000)
         else:
             _log.error("the call %r that %s recorded has failed %d times: %s", call.name, actor, update.attempts, error)

@@ -6,9 +6,10 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import InvocationFailed, actor
-from orbit_lite.actors._probation import GIVEN_UP, Probation
+from orbit_lite.actors._probation import Probation
 from orbit_lite.errors import ConnectionLost
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId
+from orbit_lite.model._retries import GIVEN_UP
 from orbit_lite.testing import MemoryNode, virtual_time
 
 

@@ -12,9 +12,9 @@ import pytest
 from orbit_lite import OrbitNode
 from orbit_lite.admin._actions import perform
 from orbit_lite.durable import _deliveries as deliveries_module
-from orbit_lite.durable._deliveries import ATTEMPTS
 from orbit_lite.errors import ClusterError, InvocationFailed
 from orbit_lite.model import AddressableReference, Change, ChangeSet, InvocationRequest, LaterCall
+from orbit_lite.model._retries import SCHEDULED_ATTEMPTS as ATTEMPTS
 from orbit_lite.raft import StoreFailed
 from orbit_lite.records import Deliveries, Journal, LoneLog, RecordsAdministration, RecordsMachine
 
