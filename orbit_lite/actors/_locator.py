@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 
 from orbit_lite.actors._ownership import Ownership
 from orbit_lite.actors.calls import ActorCall, Stage
@@ -22,7 +24,7 @@ __all__ = ["Locator"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Share of a call's time in which it must find its actor.
+#: Share of the time of a peer's call in which it must find its actor.
 _SEEKING = 0.5
 #: Seconds between checks whether a transaction's call waits for a failover.
 _CHECK = 0.05
@@ -45,44 +47,42 @@ class Locator:
         self._population = population
         self._in_flight = in_flight
 
-    async def seek(self, call: ActorCall, attempts: int) -> Cell | Forward:
+    async def find(self, call: ActorCall, forwards: int, *, is_own: bool, is_retry: bool) -> Cell | Forward:
         """Return the cell in which the call runs, opened if necessary, or the node to forward it to.
 
-        attempts: how often it was forwarded before.
+        forwards: how often it was forwarded before. is_own: it began on this node. Else its caller is left time to ask
+        another node, since this one may be cut off from the others.
         """
         check_names(call.reference, call.method)
-        actor_type = self._registry.get(call.reference.addressable_type)
-        if actor_type is not None:
+        if (actor_type := self._registry.get(call.reference.addressable_type)) is not None:
             call.reference = actor_type.canonical(call.reference, call.method)
+        home = None if forwards or is_retry else self.other_home(call.reference)
+        if home is not None and call.reference not in self._population.cells:
+            return Forward(home, 1)
+        deadline = call.deadline
+        if not is_own:
+            now = asyncio.get_running_loop().time()
+            call.deadline = now + (deadline - now) * _SEEKING
+            self._in_flight.take_back(call)
         call.enter(Stage.SEEKING)
         try:
-            return await self._find_place(call, actor_type, attempts)
+            with nullcontext() if call.transaction is None else self._cut_at_failover(call):
+                return await self._find_place(call, actor_type, forwards)
         except BaseException as error:
-            if call.was_cut() and call.ending is not None:
-                raise self._explained(call, call.ending) from error
-            raise
-
-    def _explained(self, call: ActorCall, ending: OrbitError) -> OrbitError:
-        """Add to the error what the call waited for, if it did not find the actor's home in time."""
-        if call.stage is Stage.SEEKING:
-            awaited = self._ownership.awaited(call.reference.addressable_type)
-            if awaited is not None:
+            if not call.was_cut() or (ending := call.ending) is None:
+                raise
+            if call.stage is Stage.SEEKING and (
+                awaited := self._ownership.homes.awaited(call.reference.addressable_type)
+            ):
                 ending.message += f": {awaited}"
                 ending.args = (ending.message,)
-        return ending
-
-    async def seek_in_time(self, call: ActorCall, attempts: int) -> Cell | Forward:
-        """Like `seek`, but leave the caller time to ask another node: this one may be cut off from the others."""
-        deadline, now = call.deadline, asyncio.get_running_loop().time()
-        call.deadline = now + (deadline - now) * _SEEKING
-        self._in_flight.take_back(call)
-        try:
-            return await (self.seek if call.transaction is None else self._seek_or_yield)(call, attempts)
+            raise ending from error
         finally:
             call.deadline = deadline
 
-    async def _seek_or_yield(self, call: ActorCall, attempts: int) -> Cell | Forward:
-        """Like `seek`, but do not wait for a failover: the call's transaction must release its locks, and run again."""
+    @contextmanager
+    def _cut_at_failover(self, call: ActorCall) -> Iterator[None]:
+        """Do not let a transaction's call wait for a failover: it must release its locks, and run again."""
         loop, ownership = asyncio.get_running_loop(), self._ownership
         timer: asyncio.TimerHandle
 
@@ -90,32 +90,24 @@ class Locator:
             nonlocal timer
             timer = loop.call_later(_CHECK, check)
             is_seeking = call.stage is Stage.SEEKING and ownership.permit() is not None
-            if is_seeking and ownership.awaited(call.reference.addressable_type):
+            if is_seeking and ownership.homes.awaited(call.reference.addressable_type):
                 call.cut("it has none yet", ClusterError)
 
         timer = loop.call_later(_CHECK, check)
         try:
-            return await self.seek(call, attempts)
+            yield
         finally:
             timer.cancel()
-
-    def known_way(self, call: ActorCall, attempts: int) -> Forward | None:
-        """Return the node to forward the call to, if we know it without waiting and the actor has no cell here."""
-        check_names(call.reference, call.method)
-        if (actor_type := self._registry.get(call.reference.addressable_type)) is not None:
-            call.reference = actor_type.canonical(call.reference, call.method)
-        home = self.other_home(call.reference)
-        return None if attempts or home is None or call.reference in self._population.cells else Forward(home, 1)
 
     def other_home(self, reference: AddressableReference) -> NodeId | None:
         """Return the other node that is the actor's home, if we know it without waiting."""
         home = self._ownership.known_home(reference)
         return None if home == self._node_id else home
 
-    async def _find_place(self, call: ActorCall, actor_type: ActorType | None, attempts: int) -> Cell | Forward:
+    async def _find_place(self, call: ActorCall, actor_type: ActorType | None, forwards: int) -> Cell | Forward:
         is_admitted = False
         while True:
-            forward = await self._route(call, actor_type is not None, attempts)
+            forward = await self._route(call, actor_type is not None, forwards)
             if forward is not None:
                 return forward
             if (cell := self._population.cells.get(call.reference)) is not None:
@@ -132,7 +124,7 @@ class Locator:
             call.stage = Stage.CROWDED
             await self._population.make_room()
 
-    async def _route(self, call: ActorCall, is_hosted: bool, attempts: int) -> Forward | None:
+    async def _route(self, call: ActorCall, is_hosted: bool, forwards: int) -> Forward | None:
         """Return the node to forward the call to; None: run it here, as this node may run the actor now."""
         reference, ownership = call.reference, self._ownership
         while True:
@@ -142,22 +134,22 @@ class Locator:
                 return None
             if cell is not None and epoch is not None:
                 cell.drop()  # other nodes may have run the actor since the cell's epoch
-                await self._hand_over(cell, call)
+                await self._end_here(cell, call)
                 continue
             try:
-                home = await ownership.home_of(reference, was_forwarded=attempts > 0)
+                home = await ownership.home_of(reference, was_forwarded=forwards > 0)
             except OrbitError as error:
                 error.executed = Executed.NO  # the home lookup may have run, but not the call
                 raise
-            forward = route(reference, home, self_id=self._node_id, is_hosted=is_hosted, attempts=attempts)
+            forward = route(reference, home, self_id=self._node_id, is_hosted=is_hosted, attempts=forwards)
             if forward is not None:
                 if cell is not None and not cell.epoch:
-                    await self._hand_over(cell, call)  # nothing else ends the cell before the actor lives elsewhere
+                    await self._end_here(cell, call)  # nothing else ends the cell before the actor lives elsewhere
                 return forward
             if ownership.epoch_of(reference) is None:
-                raise self._population.not_ours(reference)
+                raise ownership.refusal(reference)
 
-    async def _hand_over(self, cell: Cell, call: ActorCall) -> None:
+    async def _end_here(self, cell: Cell, call: ActorCall) -> None:
         """End the actor here before it restarts, here or elsewhere."""
         call.refuse_circle()
         _log.debug("= %s is to end here", quote(str(cell.reference)))

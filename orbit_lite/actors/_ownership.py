@@ -8,6 +8,7 @@ cluster gives after the release.
 
 from __future__ import annotations
 
+from orbit_lite.errors import LeaseExpired, quote
 from orbit_lite.model import AddressableReference, Homes, NodeId
 from orbit_lite.model.shards import node_of
 
@@ -19,32 +20,32 @@ class Ownership:
 
     def __init__(self, node_id: NodeId, homes: Homes) -> None:
         self._node_id = node_id
-        self._homes = homes
-        #: See `Homes.permit`. Bound directly, because every actor call needs it.
+        self.homes = homes
+        #: See `Homes`. Bound directly, because every actor call needs them.
         self.permit = homes.permit
         self.known_home = homes.known_home
         self._used_up: dict[AddressableReference, int] = {}
 
     def epoch_of(self, reference: AddressableReference) -> int | None:
         """Return the epoch under which the actor may run here now; None if it may not."""
-        epoch = self._homes.epoch_of(reference)
+        epoch = self.homes.epoch_of(reference)
         return None if epoch == self._used_up.get(reference) else epoch
 
-    def awaited(self, addressable_type: str) -> str | None:
-        """See `Homes.awaited`."""
-        return self._homes.awaited(addressable_type)
+    def refusal(self, reference: AddressableReference) -> LeaseExpired:
+        """Return the error for an actor whose home is here, but which this node may not run now."""
+        name = quote(str(reference))
+        return LeaseExpired(f"node {self._node_id} may not run {name}: the cluster has no word from it")
 
     async def home_of(self, reference: AddressableReference, *, was_forwarded: bool) -> NodeId:
         """Return the actor's node; give the actor a home if it has none. Raises OrbitError.
 
         was_forwarded: another node believes that the actor lives here, so one of the two may have stale data.
         """
-        if (epoch := self._used_up.get(reference)) is not None:
-            await self._release(reference, epoch)
-        home = await self._homes.resolve_addressable(reference)
+        await self.release(reference)
+        home = await self.homes.resolve_addressable(reference)
         if was_forwarded and node_of(home) != node_of(self._node_id):
-            await self._homes.refresh(reference)
-            home = await self._homes.resolve_addressable(reference)
+            await self.homes.refresh(reference)
+            home = await self.homes.resolve_addressable(reference)
         return home
 
     def give_up(self, reference: AddressableReference, epoch: int) -> bool:
@@ -52,7 +53,7 @@ class Ownership:
 
         Call it in the same step in which the actor ends, without an `await` in between.
         """
-        if self._homes.epoch_of(reference) != epoch:
+        if self.homes.epoch_of(reference) != epoch:
             return False  # it is not ours any more, or may not be: we have nothing to give back
         self._used_up[reference] = epoch
         return True
@@ -65,9 +66,6 @@ class Ownership:
     async def release(self, reference: AddressableReference) -> None:
         """Release the home of an actor that was given up. Raises OrbitError if that may not have taken effect."""
         if (epoch := self._used_up.get(reference)) is not None:
-            await self._release(reference, epoch)
-
-    async def _release(self, reference: AddressableReference, epoch: int) -> None:
-        await self._homes.release(reference, epoch)  # idempotent
-        if self._used_up.get(reference) == epoch:
-            del self._used_up[reference]
+            await self.homes.release(reference, epoch)  # idempotent
+            if self._used_up.get(reference) == epoch:
+                del self._used_up[reference]

@@ -15,7 +15,7 @@ from orbit_lite.actors.calls import SEEKING, ActorCall
 from orbit_lite.errors import OverloadedError
 from orbit_lite.model import NodeId
 
-__all__ = ["InFlight", "Passing"]
+__all__ = ["Forwarded", "InFlight"]
 
 #: Approximate bytes that a call takes besides its arguments.
 CALL_SIZE = 2_048
@@ -23,8 +23,8 @@ CALL_SIZE = 2_048
 _LOOK = 1e-6
 
 
-class Passing:
-    """A short call that only passes through this node, on the fast path. away: where it went."""
+class Forwarded:
+    """A short call that this node only forwards, on the fast path. away: where it went."""
 
     __slots__ = ("away", "id")
 
@@ -49,7 +49,7 @@ class InFlight:
         self._held = 0
         # Dicts, not sets, so that every run of a simulation iterates in the same order.
         self._calls: dict[ActorCall, None] = {}
-        self._away: dict[ActorCall | Passing, None] = {}
+        self._away: dict[ActorCall | Forwarded, None] = {}
         self._next_look = math.inf
         self._timer: asyncio.TimerHandle | None = None
         self._quiet: asyncio.Future[None] | None = None
@@ -78,7 +78,7 @@ class InFlight:
         self._held += size
         call.size += size
 
-    def all_calls(self) -> list[ActorCall | Passing]:
+    def all_calls(self) -> list[ActorCall | Forwarded]:
         """Return the calls that run or wait here, and those that were forwarded to other nodes."""
         return [*self._calls, *self._away]
 
@@ -88,19 +88,19 @@ class InFlight:
         self._away[call] = None
         call.away = node_id
         if self._quiet is not None:
-            self._settle()
+            self._wake_if_quiet()
 
-    def pass_on(self, id: str, node_id: NodeId) -> Passing | None:
-        """Do the same as `add` and `hand_over`; `passed` must follow. Return None where `add` would raise."""
+    def add_forwarded(self, id: str, node_id: NodeId) -> Forwarded | None:
+        """Like `add` and `hand_over`; `remove_forwarded` must follow. Return None where `add` would raise."""
         if self._memory - self._held < 2 * CALL_SIZE:
             return None
         self._held += CALL_SIZE
-        call = Passing(id, node_id)
+        call = Forwarded(id, node_id)
         self._away[call] = None
         return call
 
-    def passed(self, call: Passing) -> None:
-        """Forget a call of `pass_on`."""
+    def remove_forwarded(self, call: Forwarded) -> None:
+        """Forget a call of `add_forwarded`."""
         self._held -= CALL_SIZE
         del self._away[call]
 
@@ -124,7 +124,7 @@ class InFlight:
         else:
             self._away.pop(call, None)
         if self._quiet is not None:
-            self._settle()
+            self._wake_if_quiet()
 
     def _full(self, size: int) -> OverloadedError:
         held = f"{len(self._calls)} calls hold {self._held} of {self._memory} bytes here (call_memory_bytes)"
@@ -138,7 +138,7 @@ class InFlight:
             self._quiet = asyncio.get_running_loop().create_future()
         await asyncio.wait([self._quiet], timeout=timeout)
 
-    def _settle(self) -> None:
+    def _wake_if_quiet(self) -> None:
         if self._quiet is not None and not self._calls:
             self._quiet.set_result(None)
             self._quiet = None

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from orbit_lite.actors import ActorConfig, ActorsDrained, ActorSystem, actor
-from orbit_lite.actors import _system as driver
 from orbit_lite.actors.routing import refuse_repeat
 from orbit_lite.directory import Placement
 from orbit_lite.errors import (
@@ -312,7 +311,7 @@ async def test_a_call_that_was_passed_on_too_often_is_not_found(host: Host) -> N
 async def test_two_nodes_that_each_think_the_other_hosts_an_actor_give_up(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(driver, "_RETRIES", 0)
+    monkeypatch.setattr("orbit_lite.model._retries._NODE_RETRIES", 0)
     hops: list[int] = []
 
     class Mirror:
@@ -957,7 +956,7 @@ async def test_a_task_of_ours_that_breaks_is_logged(host: Host, caplog: pytest.L
         raise RuntimeError("a defect")
 
     system = host(Counter)
-    task = system._population.spawn(breaks(), "the task")
+    task = system._population._tasks.spawn(breaks(), "the task")
     await asyncio.wait([task])
     await settle()
     assert [record.message for record in caplog.records if record.levelno == logging.ERROR] == ["the task failed"]

@@ -36,6 +36,7 @@ CORES = {
 SHELLS = {
     "orbit_lite.actors._blocking",
     "orbit_lite.actors._culprit",
+    "orbit_lite.actors._dispatch",
     "orbit_lite.actors._fairness",
     "orbit_lite.actors._home_loop",
     "orbit_lite.actors._probation",

@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from orbit_lite.actors.calls import ActorCall, Stage
-from orbit_lite.actors.in_flight import InFlight, Passing
+from orbit_lite.actors.in_flight import Forwarded, InFlight
 from orbit_lite.actors.mailbox import Mailbox
 from orbit_lite.actors.transactions.ports import OtherTrails
 from orbit_lite.errors import DeadlockError, OrbitError, quote
@@ -100,7 +100,7 @@ class DeadlockDetector:
         self._spawn = spawn
         self._looks: dict[Busy, _Look] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._known: dict[object, list[ActorCall | Passing]] | None = None
+        self._known: dict[object, list[ActorCall | Forwarded]] | None = None
 
     # ------------------------------------------------------------ actors that may be stuck
 
@@ -169,7 +169,7 @@ class DeadlockDetector:
                 return cycle
         return None
 
-    def _calls_of(self, whom: ActorCall | TransactionContext | str) -> Sequence[ActorCall | Passing]:
+    def _calls_of(self, whom: ActorCall | TransactionContext | str) -> Sequence[ActorCall | Forwarded]:
         """Return the calls that a method awaits, or those of a transaction, or those with an id.
 
         All searches of one turn of the loop share one pass over the calls: an overloaded node has many of both.
@@ -193,7 +193,7 @@ class DeadlockDetector:
                 return cycle
         return None
 
-    async def _follow(self, call: ActorCall | Passing, trail: Trail) -> Trail | None:
+    async def _follow(self, call: ActorCall | Forwarded, trail: Trail) -> Trail | None:
         if call.away is not None:
             return None if self._others is None else await self._others.follow(call.away, call.id, trail)
         if call.stage is Stage.WAITING:

@@ -13,12 +13,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
-from orbit_lite.actors.calls import current_call
+from orbit_lite.actors.calls import ActorCall, current_call
 from orbit_lite.actors.transactions.coordinator import CANCELLED, Coordinator, State
 from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.actors.transactions.ports import Enlisted, OtherCoordinators
 from orbit_lite.actors.transactions.running import Run, run_transaction
-from orbit_lite.durable._scope import Joined
+from orbit_lite.durable._scope import Scope, current_scope
 from orbit_lite.errors import (
     CommitRefused,
     ConfigurationError,
@@ -49,7 +49,7 @@ from orbit_lite.model import (
 from orbit_lite.telemetry import Sample
 from orbit_lite.values._arguments import parse_result, render_arguments
 
-__all__ = ["LocalRun", "RemoteRun", "Transactions"]
+__all__ = ["LocalRun", "Transactions"]
 
 _Result = TypeVar("_Result")
 
@@ -176,16 +176,36 @@ class Transactions:
             if len(self._aborted) > _MOST_ABORTED:
                 del self._aborted[next(iter(self._aborted))]
 
-    def release_late(self, attempt: TransactionContext) -> None:
-        """Release what a call has locked after the message of its attempt's end had overtaken it."""
-        if attempt in self._aborted:
-            self.locks.roll_back(attempt)
-
-    def join(self, attempt: TransactionContext) -> Joined:
-        """Return the attempt for the calls that an actor makes within it."""
-        if attempt.coordinator == self.node_id:
-            return self.find(attempt)
-        return RemoteRun(self.owner, self.others, attempt)
+    async def take_part(
+        self, call: ActorCall, attempt: TransactionContext, run_in_cell: Callable[[ActorCall], Awaitable[JsonText]]
+    ) -> JsonText:
+        """Run a call of a transaction in its cell. The calls that the method makes belong to the transaction, too."""
+        call.caller = None
+        run = self.find(attempt) if attempt.coordinator == self.node_id else RemoteRun(self.owner, self.others, attempt)
+        scope = Scope(run)
+        token, has_returned = current_scope.set(scope), False
+        try:
+            try:
+                result = await run_in_cell(call)
+                has_returned = True
+            finally:
+                scope.end_method(has_returned=has_returned)
+                current_scope.reset(token)
+                if attempt in self._aborted:  # the message of the attempt's end has overtaken this call
+                    self.locks.roll_back(attempt)
+        except asyncio.CancelledError:
+            if isinstance(run, RemoteRun):  # no reply tells the coordinator of the lock
+                self.locks.ask_now(attempt)
+            raise
+        except OrbitError as error:
+            if isinstance(run, RemoteRun) and run.flaw:
+                error.details = tuple(
+                    replace(held, flaw=run.flaw) if isinstance(held, Held) else held for held in error.details
+                )
+            raise
+        if isinstance(run, RemoteRun) and run.flaw:
+            raise TransactionAborted(run.flaw, retryable=False)
+        return result
 
     @property
     def others(self) -> OtherCoordinators:

@@ -14,6 +14,7 @@ from itertools import chain
 from typing import Any, Final, Protocol, TypeVar
 
 from orbit_lite.actors import ActorSystem
+from orbit_lite.actors._dispatch import is_new_work
 from orbit_lite.actors.calls import ActorCall, current_call
 from orbit_lite.actors.views import ActorsDrained
 from orbit_lite.durable._scope import scope_of
@@ -45,7 +46,7 @@ class ShardActors(ActorSystem):
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> Coroutine[Any, Any, Json]:
         """See `ActorSystem`. A draining shard serves whatever its siblings send, so they refuse new work themselves."""
-        if self._is_draining and scope_of(self) is None and ((call := current_call.get()) is None or call.is_over):
+        if self._is_draining and scope_of(self) is None and is_new_work():
             return self._invoke_elsewhere(reference, method, args, timeout)
         return super().invoke(reference, method, args, timeout=timeout)
 
