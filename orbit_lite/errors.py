@@ -18,7 +18,9 @@ This module imports nothing else of the library; `orbit_lite.rpc` has the tables
 from __future__ import annotations
 
 import builtins
+import contextlib
 import enum
+import json
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
@@ -54,6 +56,7 @@ __all__ = [
     "TimeoutError",
     "TransactionAborted",
     "TransactionInDoubt",
+    "UniqueViolation",
     "from_description",
     "kind_of",
     "quote",
@@ -64,6 +67,8 @@ PLATFORM = "orbit-lite"
 
 #: Trailing metadata with the exception of an actor's method: a JSON array of class name, arguments and attributes.
 RAISED_METADATA = "orbit-raised"
+#: The same with the attributes of a UniqueViolation, as a JSON array.
+_UNIQUE_METADATA = "orbit-unique"
 
 #: Characters of a peer's text that messages and logs keep.
 QUOTE_LIMIT = 200
@@ -319,6 +324,32 @@ class CommitRefused(ClusterError):
     code = Status.ABORTED
     orb_code = "ORB-1308"
     retryable = True
+
+
+class UniqueViolation(CommitRefused):
+    """A change was refused because another actor has the same value in a unique field. Nothing has changed.
+
+    index: the name of the index. actor, holder: the actor that wanted the value and the one that has it, each as type,
+    kind of key and key, such as "Chat:s:lobby".
+    """
+
+    code = Status.ALREADY_EXISTS
+    orb_code = "ORB-1313"
+    retryable = False
+
+    index = actor = holder = ""
+
+    def __init__(self, message: str, *, index: str = "", actor: str = "", holder: str = "", **context: Any) -> None:
+        super().__init__(message, **context)
+        self.index, self.actor, self.holder = index, actor, holder
+
+    def complete(self) -> None:
+        with contextlib.suppress(KeyError, TypeError, ValueError, RecursionError):
+            self.index, self.actor, self.holder = map(str, json.loads(dict(self.metadata)[_UNIQUE_METADATA]))
+
+    @property
+    def particulars(self) -> tuple[tuple[str, str], ...]:
+        return ((_UNIQUE_METADATA, json.dumps([self.index, self.actor, self.holder])),)
 
 
 class StateUnknown(ClusterError):

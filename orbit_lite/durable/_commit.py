@@ -10,14 +10,16 @@ from typing import Final
 from orbit_lite.converters.records import actor_to_text, change_to_proto
 from orbit_lite.errors import OrbitError, SerializationError
 from orbit_lite.model import Change, ChangeSet
+from orbit_lite.model._limits import change_problem
+from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry.tracing import Moment
 from orbit_proto.orbit import lite
 
 __all__ = ["Commit"]
 
-#: Most bytes that the encoding adds to an answer, and to a change besides the name of its actor.
-_PER_ANSWER: Final = 12
+#: Most bytes that the encoding adds to an answer, a row or an index key, and to a change or a space besides its name.
+_PER_ITEM: Final = 12
 _PER_CHANGE: Final = 80
 #: Answers up to this many characters are always kept.
 _SHORT: Final = 1_000
@@ -27,10 +29,23 @@ class Commit:
     """Changes that take effect together. actors: their text forms. waiting: done when the changes are.
 
     moments: where the calls that made them are in their traces. data: what `encode` returned. parts: how many parts of
-    it have left, if it is larger than an entry.
+    it have left, if it is larger than an entry. version: the oldest one of entries that can express it.
     """
 
-    __slots__ = ("_answers", "_repeated", "_size", "actors", "changes", "data", "moments", "parts", "set", "waiting")
+    __slots__ = (
+        "_answers",
+        "_repeated",
+        "_rows",
+        "_size",
+        "actors",
+        "changes",
+        "data",
+        "moments",
+        "parts",
+        "set",
+        "version",
+        "waiting",
+    )
 
     def __init__(self, set: ChangeSet, done: asyncio.Future[None]) -> None:
         self.set = set
@@ -40,7 +55,12 @@ class Commit:
         self.moments: tuple[Moment, ...] = ()
         self.data = b""
         self.parts = 0
-        #: The combined answers of one actor's merged changes, and the most bytes of these changes without the state.
+        self.version = 2 if set.nested else 1
+        for change in self.changes:
+            if change.spaces or change.index_keys:
+                self.version = 3
+        #: The answers and rows of one actor's merged changes, and the most bytes of these changes without the state.
+        self._rows: dict[str, dict[bytes, bytes | None]] = {}
         self._answers: dict[str, str] = {}
         self._repeated: dict[str, str] = {}
         self._size = 0
@@ -50,10 +70,21 @@ class Commit:
         """Whether later changes of the same actor may join."""
         return len(self.changes) == 1 and not self.set.transaction and not self.set.nested
 
-    def take(self, change: Change, room: int) -> bool:
+    @property
+    def novelty(self) -> str:
+        """What the commit has that version 1 of entries cannot express."""
+        if self.version == 3:
+            return "a change of a collection or an index"
+        if self.set.nested:
+            return "a nested transaction with an id"
+        return f"a commit of {len(self.data):,} bytes, more than max_entry_bytes,"
+
+    def take(self, later: Commit, room: int) -> bool:
         """Merge the actor's next change, if it builds on this one and both fit into `room` bytes. Return if it did."""
-        earlier = self.changes[0]
+        earlier, change = self.changes[0], later.changes[0]
         if change.epoch != earlier.epoch or change.read != earlier.version or earlier.state is None or self.data:
+            return False
+        if max(self.version, later.version) == 3 and not self._may_share_fate(later):
             return False
         try:
             size = (self._size or _PER_CHANGE + 4 * len(self.actors[0]) + _size(earlier)) + _size(change)
@@ -61,10 +92,10 @@ class Commit:
             return False
         if size + len(change.state or b"") > room:
             return False
-        later, cancelled = change.later, change.cancelled
+        calls, cancelled = change.later, change.cancelled
         if earlier.later or earlier.cancelled:
-            replaced = {*cancelled, *(call.name for call in later)}
-            later = [*(call for call in earlier.later if call.name not in replaced), *later]
+            replaced = {*cancelled, *(call.name for call in calls)}
+            calls = [*(call for call in earlier.later if call.name not in replaced), *calls]
             cancelled = [*earlier.cancelled, *cancelled]
         if not self._size:  # this is the second change
             self._answers.update(earlier.answers)
@@ -80,18 +111,51 @@ class Commit:
             change.state,
             self._answers,
             self._repeated,
-            later,
+            calls,
             cancelled,
+            self._merged(earlier.spaces, change.spaces) if change.spaces else earlier.spaces,
+            change.index_keys,
         )
+        self.waiting += later.waiting
+        self.moments += later.moments
         return True
+
+    def _may_share_fate(self, later: Commit) -> bool:
+        """Return whether neither change is a fill, and only what refuses this one can refuse the later one."""
+        earlier, change = self.changes[0], later.changes[0]
+        return (
+            self.version >= later.version
+            and earlier.version != earlier.read
+            and change.version != change.read
+            and _checked_keys(earlier) == _checked_keys(change)
+        )
+
+    def _merged(self, earlier: Mapping[str, SpaceChange], later: Mapping[str, SpaceChange]) -> dict[str, SpaceChange]:
+        """Return what has the effect of two changes of spaces, one after the other."""
+        spaces = dict(earlier)
+        for name, change in later.items():
+            first = spaces.get(name)
+            if first is None or change.is_cleared:
+                spaces[name] = change
+                continue
+            rows = self._rows.get(name)
+            if rows is None or rows is not first.rows:  # copied once: it may be the caller's
+                rows = self._rows[name] = dict(first.rows)
+            rows.update(change.rows)
+            header = first.header if change.header is None else change.header
+            spaces[name] = SpaceChange(rows, first.is_cleared, max(first.floor, change.floor), header)
+        return spaces
 
     def encode(self, room: int) -> bytes:
         """Return the commit as a piece of an entry: concatenating messages merges them. No change joins it afterwards.
 
         If it is larger than `room` bytes, its long answers are not kept. Raises SerializationError, also for a
-        single state that is larger.
+        single state that is larger, and for rows past their limits.
         """
         if not self.data:
+            if self.version == 3 and not self._size:  # merged changes are checked already
+                for change in self.changes:
+                    _check(change)
             data = self._write()
             self.data = self._write() if len(data) > room and self._shorten(room) else data
         return self.data
@@ -109,20 +173,34 @@ class Commit:
         changes = [change_to_proto(change, actor) for change, actor in zip(self.changes, self.actors, strict=True)]
         told = self.set
         commit = lite.RecordsCommit(changes, told.transaction, told.result, told.begun)
-        if not told.nested:
-            return bytes(lite.RecordsEntry(commits=[commit]))
-        commit.nested = [lite.NestedTransaction(inner.id, inner.result, inner.begun) for inner in told.nested]
-        return bytes(lite.RecordsEntry(commits=[commit], version=2))
+        if told.nested:
+            commit.nested = [lite.NestedTransaction(inner.id, inner.result, inner.begun) for inner in told.nested]
+        return bytes(lite.RecordsEntry(commits=[commit]))
+
+
+def _checked_keys(change: Change) -> list[IndexKey]:
+    return [key for key in change.index_keys if key.is_unique or key.is_reserved]
+
+
+def _check(change: Change) -> None:
+    if problem := change_problem(change):
+        raise SerializationError(problem)
 
 
 def _size(change: Change) -> int:
     """Return the most bytes that a change takes in an entry, without actor and state. Raises SerializationError."""
+    size = 0
+    if change.spaces or change.index_keys:
+        _check(change)
+        for name, space in change.spaces.items():
+            size += _PER_CHANGE + 4 * len(name) + len(space.floor) + len(space.header or b"")
+            size += sum([_PER_ITEM + len(key) + len(value or b"") for key, value in space.rows.items()])
+        size += sum([_PER_ITEM + 4 * len(name) + len(key or b"") for name, key, _, _ in change.index_keys])
     if not change.repeated and not change.later and not change.cancelled:  # for speed
-        size = 0
         for call, answer in change.answers.items():
             if not call.isascii() or not answer.isascii():
                 break
-            size += _PER_ANSWER + len(call) + len(answer)
+            size += _PER_ITEM + len(call) + len(answer)
         else:
             return size
     return len(bytes(change_to_proto(replace(change, state=None), "")))

@@ -27,7 +27,7 @@ from typing import Any, Final, Protocol, TypeVar
 from orbit_lite.background import spawn
 from orbit_lite.converters.records import actor_to_text, call_from_proto
 from orbit_lite.durable._commit import Commit
-from orbit_lite.durable._machine import ACTORS
+from orbit_lite.durable._machine import ACTORS, MOVED
 from orbit_lite.durable._rules import ENTRY_VERSION, RecordsState, Result
 from orbit_lite.durable._store import Store
 from orbit_lite.errors import (
@@ -39,10 +39,12 @@ from orbit_lite.errors import (
     StateUnavailable,
     StateUnknown,
     TransactionAborted,
+    UniqueViolation,
     quote,
 )
 from orbit_lite.model import AddressableReference, ChangeSet, Life, Outcome, RecordedCall, TransactionEnd
 from orbit_lite.model._limits import LONGEST_ID
+from orbit_lite.model._rows import Page, Question
 from orbit_lite.model.records import delivery_of
 from orbit_lite.raft.core.errors import MachineMissing
 from orbit_lite.raft.driver import unix_ms
@@ -57,11 +59,10 @@ _T = TypeVar("_T")
 #: Seconds before giving up on an entry that may be lost, and the pause before each retry.
 _PATIENCE: Final = 30.0
 _PAUSE: Final = 0.05
-MOVED: Final = "the cluster has moved its records to a database: restart this node with the same `state` as the others"
 #: Maximum bytes of a claim, an abort or an update.
 _LONGEST_QUESTION: Final = LONGEST_ID + 1024
 #: Seconds to wait for the members' versions, and for this node to catch up before a transaction with an id.
-_VERSION_PATIENCE: Final = 5.0
+_VERSION_PATIENCE: Final = 10.0
 _READ_PATIENCE: Final = 1.0
 
 
@@ -90,6 +91,7 @@ class _Entry:
 
     pieces: list[bytes]
     left: int
+    version: int = 1
     partial: Commit | None = None
     commits: list[Commit] = field(default_factory=list)
     questions: list[_Question] = field(default_factory=list)
@@ -104,10 +106,10 @@ class _Entry:
 
     def settle(self, reply: lite.RecordsReply) -> None:
         """Tell all callers what the cluster has decided."""
-        refused = {commit.position: commit.reason for commit in reply.refused}
+        refused = {refusal.position: refusal for refusal in reply.refused}
         for position, commit in enumerate(self.commits):
             if position in refused:
-                _fail(commit.waiting, _refusal(refused[position]))
+                _fail(commit.waiting, _error_of(refused[position]))
             else:
                 for done in commit.waiting:
                     _finish(done, None)
@@ -145,7 +147,8 @@ class Journal:
         self._name = name
         self._clock = clock
         self._now = now
-        self._room = max_bytes - len(bytes(lite.RecordsEntry(name, 1 << 63, 1 << 63)))  # of an entry, for its pieces
+        #: What an entry has for its pieces.
+        self._room = max_bytes - len(bytes(lite.RecordsEntry(name, 1 << 63, 1 << 63, version=ENTRY_VERSION)))
         self._read = read
         self._version = 1  # all members read entries up to this version
         self._upgrading: asyncio.Task[None] | None = None
@@ -210,6 +213,13 @@ class Journal:
         # The recorded call was answered, however long ago. Nobody waits for its result.
         return "null" if await self._store.read(lambda state: state.is_delivered(*delivery)) else None
 
+    async def read(self, questions: Sequence[Question], *, is_fresh: bool = False) -> Sequence[Page]:
+        if self._is_closed:
+            raise DrainingError("the node has stopped: ask another one")
+        if is_fresh and self._read is not None:
+            await self._read(_PATIENCE)
+        return await self._store.pages(questions)
+
     async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
         return [
             RecordedCall(call_from_proto(call), call.at_ms or None, call.attempts, call.problem)
@@ -261,9 +271,7 @@ class Journal:
         if commit.is_single:
             actor = commit.actors[0]
             earlier = self._last.get(actor)
-            if earlier is not None and earlier.take(commit.changes[0], self._room):
-                earlier.waiting.append(done)
-                earlier.moments += commit.moments
+            if earlier is not None and earlier.take(commit, self._room):
                 return done
             self._last[actor] = commit
         else:
@@ -318,12 +326,15 @@ class Journal:
             elif entry.add(piece):
                 self._remove(commit)
                 entry.commits.append(commit)
+                entry.version = max(entry.version, commit.version)
             else:
                 break
         self._commits.extendleft(reversed(passed))
         self._take_questions(entry)
         if len(entry.pieces) == 1:
             return None
+        if entry.version > 1:
+            entry.pieces.append(bytes(lite.RecordsEntry(version=entry.version)))
         self._number += 1
         return entry
 
@@ -333,20 +344,22 @@ class Journal:
         Of a commit that is too large, the next part goes into the entry. It leaves half of the room to others.
         """
         data = commit.encode(self._room)
-        if len(data) <= self._room and not commit.set.nested:  # for speed
-            return data
-        if self._version < 2 and self._needs_version_2(commit):
-            self._upgrading = self._upgrading or spawn(self._upgrade(), "version of the records")
+        is_whole = len(data) <= self._room or not self._store._needs_parts
+        if not is_whole:
+            commit.version = max(commit.version, 2)
+        if commit.version > self._version:
+            self._upgrading = self._upgrading or spawn(self._upgrade(commit.version), "version of the records")
             return None
-        if len(data) <= self._room or not self._store._needs_parts:
+        if is_whole:
             return data
         if entry.partial is not None or self._partial not in (None, commit):
             return None
         size = max(1, self._room // 2)
         if not (part := data[commit.parts * size : (commit.parts + 1) * size]):
-            return bytes(lite.RecordsEntry(commits=[lite.RecordsCommit(parts=commit.parts)], version=2))
-        if entry.add(bytes(lite.RecordsEntry(part=lite.RecordsPart(commit.parts, part), version=2))):
+            return bytes(lite.RecordsEntry(commits=[lite.RecordsCommit(parts=commit.parts)]))
+        if entry.add(bytes(lite.RecordsEntry(part=lite.RecordsPart(commit.parts, part)))):
             commit.parts += 1
+            entry.version = max(entry.version, 2)
             self._partial = entry.partial = commit
         else:
             entry.left = 0  # else later commits could keep it waiting for ever
@@ -389,25 +402,16 @@ class Journal:
 
     # ------------------------------------------------------------ versions
 
-    def _needs_version_2(self, commit: Commit) -> str:
-        """Return what an encoded commit has that version 1 cannot express, or an empty text."""
-        if commit.set.nested:
-            return "a nested transaction with an id"
-        if len(commit.data) > self._room and self._store._needs_parts:
-            return f"a commit of {len(commit.data):,} bytes, more than max_entry_bytes,"
-        return ""
-
-    async def _upgrade(self) -> None:
-        """Have the log confirm that all members read the newest version, or refuse the commits that need it."""
+    async def _upgrade(self, version: int) -> None:
+        """Have the log confirm that all members read a version of entries, or refuse the commits that need it."""
         try:
-            await self._log.propose(ACTORS, b"", version=ENTRY_VERSION, timeout=_VERSION_PATIENCE)
+            await self._log.propose(ACTORS, b"", version=version, timeout=_VERSION_PATIENCE)
         except OrbitError as error:
-            for commit in list(self._commits):
-                if what := self._needs_version_2(commit):
-                    problem = f"{what} needs a newer release on all members: {error.message}"
-                    self._refuse(commit, _refusal(problem, retryable=not isinstance(error, MachineMissing)))
+            for commit in [commit for commit in self._commits if commit.version >= version]:
+                problem = f"{commit.novelty} needs a newer release on all members: {error.message}"
+                self._refuse(commit, _refusal(problem, retryable=not isinstance(error, MachineMissing)))
         else:
-            self._version = ENTRY_VERSION
+            self._version = version
         finally:
             self._upgrading = None
         self._wake()
@@ -471,6 +475,13 @@ def _final(transaction: str) -> str:
 
 def _refusal(reason: str, *, retryable: bool = True) -> CommitRefused:
     return CommitRefused(f"nothing has changed: {reason}", retryable=retryable)
+
+
+def _error_of(refusal: lite.RefusedCommit) -> CommitRefused:
+    if not refusal.holder:
+        return _refusal(refusal.reason)
+    message = f"nothing has changed: {refusal.reason}"
+    return UniqueViolation(message, index=refusal.index, actor=refusal.actor, holder=refusal.holder)
 
 
 def _finish(waiting: asyncio.Future[_T], result: _T) -> None:

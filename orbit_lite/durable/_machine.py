@@ -12,12 +12,14 @@ from typing import BinaryIO, Final, NoReturn, TypeVar
 
 from orbit_lite.converters.records import change_from_proto
 from orbit_lite.durable._opening import distrust, draft_in, open_draft, open_tables
+from orbit_lite.durable._reading import answer
 from orbit_lite.durable._rules import ENTRY_VERSION, Recent, RecordsState, Result, StoredCall
 from orbit_lite.durable._sqlite import Damaged, SqliteTables, dump_head, index_of
 from orbit_lite.durable._store import Counts
-from orbit_lite.errors import InternalError
+from orbit_lite.errors import InternalError, StateUnavailable
 from orbit_lite.model import Life, TransactionEnd
 from orbit_lite.model._limits import LARGEST_TRANSACTION
+from orbit_lite.model._rows import Page, Question
 from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.storage.database import is_damage
 from orbit_proto.orbit import lite
@@ -28,10 +30,13 @@ _Answer = TypeVar("_Answer")
 
 #: The machine's name in the log.
 ACTORS: Final = "actors"
+MOVED: Final = "the cluster has moved its records to a database: restart this node with the same `state` as the others"
 
 #: Bytes of buffered changes that trigger a write, and that make entries wait for the write.
 _WRITE_BYTES: Final = 4 << 20
 _MOST_BYTES: Final = 2 * LARGEST_TRANSACTION
+#: Outdated keys that scans may pass before that triggers a write, too.
+_MOST_SKIPPED: Final = 10_000
 #: Bytes of a piece of a snapshot.
 _PIECE: Final = 1 << 20
 #: The clock stops this long after the last entry.
@@ -59,6 +64,7 @@ class RecordsMachine:
         self._writing.set_result(None)
         self._clock_ms = self._advanced_ms = 0
         self._is_whole = True  # no entry was applied in part
+        self._is_restored = True  # no other member's records are about to replace these
         self._listeners: list[tuple[Callable[[TransactionEnd], None], Container[str]]] = []
         #: Called after an entry that has recorded or changed calls.
         self.on_recorded: Callable[[], None] | None = None
@@ -93,7 +99,7 @@ class RecordsMachine:
                 self._is_whole = False
                 reply = self.state.apply(index, entry)
                 self._is_whole = True
-                if self.state.recent.weight >= _WRITE_BYTES:
+                if self.state.recent.weight >= _WRITE_BYTES or self.state.skipped >= _MOST_SKIPPED:
                     self._write_soon()
         except (Damaged, sqlite3.Error, OSError) as error:
             self._fail(error)
@@ -114,13 +120,22 @@ class RecordsMachine:
     def ask(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """Run a query function on the state. Raises as `apply` does."""
         try:
-            return question(self.state)
-        except (Damaged, sqlite3.Error) as error:
+            with self._lock:
+                if self.state.skipped >= _MOST_SKIPPED and self._is_whole and self._is_restored:
+                    self._write_soon()
+                return question(self.state)
+        except (Damaged, sqlite3.Error, OSError) as error:
             self._fail(error)
 
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """See Store."""
         return self.ask(question)
+
+    async def pages(self, questions: Sequence[Question]) -> list[Page]:
+        """See Store."""
+        if self.state.head.moved_to:
+            raise StateUnavailable(MOVED)
+        return self.ask(lambda state: [answer(state, question) for question in questions])
 
     async def take_due(self, now_ms: int, limit: int, under_way: Container[int]) -> list[StoredCall]:
         """See Store."""
@@ -128,7 +143,8 @@ class RecordsMachine:
 
     def is_alive(self, actor: str, epoch: int) -> bool:
         """See Store."""
-        return self.life(actor, epoch) is not None
+        record = self.ask(lambda state: state.record(actor))
+        return record is not None and record[0] == epoch
 
     def counts(self) -> Counts:
         """See Store."""
@@ -224,6 +240,7 @@ class RecordsMachine:
 
     def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
         """See LargeStateMachine."""
+        self._is_restored = False
         self.flush()
         with draft_in(self._folder) as copy:
             with copy.open("wb") as file:
@@ -235,6 +252,7 @@ class RecordsMachine:
         if head.index != index:
             raise InternalError(f"the records from another member are as of entry {head.index}, not {index}")
         self.state = RecordsState(self._tables, head)
+        self._is_restored = True
 
     def close(self) -> None:
         """Write everything out, unless `apply` has failed, and release the file. Raises StoreFailed."""

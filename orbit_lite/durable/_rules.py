@@ -1,8 +1,5 @@
 """The records of all durable actors as of one log entry, and the rules by which an entry changes them.
 
-Recent changes are in memory; everything else is in the tables, which another thread writes. The tables hold the state
-as of an earlier entry, so a look-up checks the newer changes first.
-
 - **A life** of an actor begins with a claim, and its epoch is the index of the claim's entry. A change is valid only if
   its epoch is that of the actor's latest life, and if it builds on the record's current version.
 - **An entry applies once.** Its author numbers its entries and sends one at a time, so the last reply to each author is
@@ -17,16 +14,19 @@ as of an earlier entry, so a look-up checks the newer changes first.
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Container, Generator, Mapping, Sequence
+from collections.abc import Container
 from contextlib import closing
 from dataclasses import dataclass, field
 from heapq import merge
-from typing import Final, Protocol, TypeAlias
+from typing import Final
 
-from orbit_lite.converters.records import check_fields
+from orbit_lite.converters.records import check_fields, unpack_index_keys
+from orbit_lite.durable._index_entries import IndexEntries
+from orbit_lite.durable._layers import OVERHEAD, Answer, Layers, Recent, Record, Result, StoredCall, Tables
+from orbit_lite.durable._rows import Rows
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, Life
+from orbit_lite.model._rows import Space
 from orbit_lite.model.records import delivery_of
 from orbit_proto.orbit import lite
 
@@ -43,27 +43,16 @@ __all__ = [
     "delivery_id",
 ]
 
-#: The newest version of entries. 2: nested transactions, and commits in parts.
-ENTRY_VERSION: Final = 2
+#: The newest version of entries. 2: nested transactions, and commits in parts. 3: rows and index keys.
+ENTRY_VERSION: Final = 3
 
 #: Results expire in groups, one group per span of time.
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
 _SPANS_KEPT: Final = 2
 
-#: epoch, version, state. Version 0: the actor has a life but no record yet.
-Record: TypeAlias = tuple[int, int, bytes | None]
-#: Number of the span, index of the entry, result. A result of None: the transaction was aborted.
-Result: TypeAlias = tuple[int, int, str | None]
-#: Number of the span, id of a call, result.
-Answer: TypeAlias = tuple[int, str, str]
-#: The actor that recorded the call, and the call.
-StoredCall: TypeAlias = tuple[str, lite.RecordedCall]
-
 _DELIVERED: Final = "@"
 #: Fields that most changes lack. Reading an absent list creates it.
 _RARE: Final = frozenset({"repeated", "cancelled", "later"})
-#: Bytes that a change takes in memory besides its texts and its state, roughly.
-_OVERHEAD: Final = 400
 
 
 @dataclass(slots=True)
@@ -89,76 +78,6 @@ class Head:
     moved_to: str = ""
 
 
-class Recent:
-    """Rows that have changed since the tables were written; None: deleted. weight: bytes in memory, roughly.
-
-    numbers: the recorded calls' numbers, by actor and name. times: when a recorded call is tried, and its number, in
-    order; it may have changed since. since: index of the last entry before these changes.
-    """
-
-    __slots__ = ("calls", "numbers", "records", "repeated", "results", "since", "times", "weight")
-
-    def __init__(self, since: int = 0) -> None:
-        self.since = since
-        self.records: dict[str, Record | None] = {}
-        self.repeated: dict[str, Sequence[Answer]] = {}
-        self.results: dict[tuple[str, str], Result] = {}
-        self.calls: dict[int, StoredCall | None] = {}
-        self.numbers: dict[str, dict[str, int | None]] = {}
-        self.times: list[tuple[int, int]] = []
-        self.weight = 0
-
-    def keep(self, actor: str, call: lite.RecordedCall) -> None:
-        """Note a recorded call as it is now."""
-        self.calls[call.number] = actor, call
-        self.numbers.setdefault(actor, {})[call.name] = call.number
-        self.weight += _OVERHEAD + len(call.arguments)
-        if call.at_ms:
-            time = call.at_ms, call.number
-            at = bisect_left(self.times, time)
-            if self.times[at : at + 1] != [time]:
-                self.times.insert(at, time)
-
-
-class Tables(Protocol):
-    """The rows as of an earlier entry."""
-
-    def record(self, actor: str) -> Record | None: ...
-
-    def repeated(self, actor: str) -> Sequence[Answer]:
-        """Return the answers to calls of the actor that came more than once."""
-        ...
-
-    def result(self, call: str, actor: str, spans: Sequence[int]) -> Result | None:
-        """Return the result of a call of the actor, or of a transaction, for which `actor` is empty.
-
-        spans: where to look for it, one after the other.
-        """
-        ...
-
-    def call(self, number: int) -> StoredCall | None: ...
-
-    def numbers(self, actor: str) -> Mapping[str, int]:
-        """Return the numbers of the actor's recorded calls by name."""
-        ...
-
-    def due(self) -> Generator[tuple[int, int], None, None]:
-        """Yield time and number of the recorded calls that are to be tried, the earliest first. Close it at the end."""
-        ...
-
-    def parked(self, limit: int) -> Sequence[StoredCall]:
-        """Return recorded calls that are no longer retried, by number."""
-        ...
-
-    def number(self, actor: str, name: str) -> int | None:
-        """Return the number of the actor's recorded call of this name."""
-        ...
-
-    def names(self, start: str, end: str, limit: int) -> Sequence[str]:
-        """Return the actors with a state from `start` up to `end`, sorted."""
-        ...
-
-
 def delivery_id(call: lite.RecordedCall) -> str:
     """Return the id under which the next attempt makes a recorded call."""
     return f"@{call.number}/{call.due_ms}/{call.attempts}"
@@ -174,60 +93,52 @@ def _part_name(author: str, position: int) -> str:
     return f":part:{position}:{author}"
 
 
-class RecordsState:
+class RecordsState(Layers):
     """tables: may do I/O; `take_recent` returns what they lack."""
 
     def __init__(self, tables: Tables, head: Head | None = None) -> None:
         self.head = head or Head()
-        self.recent = Recent(self.head.index)
-        self._tables = tables
-        #: What is being written to the tables, or was written last.
-        self._before = Recent(self.head.index)
+        super().__init__(tables, self.head.index)
+        self.rows = Rows(self)
+        self.indexes = IndexEntries(self)
 
     def take_recent(self) -> Recent:
         """Return what has changed since the last call. It must be in the tables before the next call."""
-        self._before, self.recent = self.recent, Recent(self.head.index)
-        return self._before
+        self.before, self.recent, self.skipped = self.recent, Recent(self.head.index), 0
+        return self.before
 
-    # ------------------------------------------------------------ rows
-
-    def record(self, actor: str) -> Record | None:
-        """Return the actor's record, or None if it has neither a record nor a life."""
-        for layer in (self.recent, self._before):
-            if actor in layer.records:
-                return layer.records[actor]
-        return self._tables.record(actor)
+    # ------------------------------------------------------------ look-ups
 
     def repeated(self, actor: str) -> list[Answer]:
         """Return the kept answers to calls of the actor that came more than once."""
-        for layer in (self.recent, self._before):
+        for layer in (self.recent, self.before):
             if actor in layer.repeated:
                 answers = layer.repeated[actor]
                 break
         else:
-            answers = self._tables.repeated(actor)
+            answers = self.tables.repeated(actor)
         return [answer for answer in answers if self._is_kept(answer[0])]
 
     def result(self, call: str, actor: str = "", *, after: int = 0) -> Result | None:
         """Return the kept result of an actor's call, or of a transaction, if it is from an entry after `after`."""
         key = call, actor
-        result = self.recent.results.get(key) or self._before.results.get(key)
-        if result is None and after <= self._before.since:  # a look-up in the tables takes longer than a commit
-            result = self._tables.result(call, actor, range(self._span, self.oldest_span - 1, -1))
+        result = self.recent.results.get(key) or self.before.results.get(key)
+        if result is None and after <= self.before.since:  # a look-up in the tables takes longer than a commit
+            result = self.tables.result(call, actor, range(self._span, self.oldest_span - 1, -1))
         return result if result is not None and self._is_kept(result[0]) and result[1] > after else None
 
     def call(self, number: int) -> StoredCall | None:
         """Return a recorded call by its number."""
-        for layer in (self.recent, self._before):
+        for layer in (self.recent, self.before):
             if number in layer.calls:
                 return layer.calls[number]
-        return self._tables.call(number)
+        return self.tables.call(number)
 
     def _number(self, actor: str, name: str) -> int | None:
-        for layer in (self.recent, self._before):
+        for layer in (self.recent, self.before):
             if name in (numbers := layer.numbers.get(actor, {})):
                 return numbers[name]
-        return self._tables.number(actor, name)
+        return self.tables.number(actor, name)
 
     def is_delivered(self, number: int, due_ms: int) -> bool:
         """Return whether a recorded call need not be made any more: it was answered, cancelled or replaced.
@@ -240,8 +151,8 @@ class RecordsState:
     def due(self, limit: int, skip: Container[int] = ()) -> list[StoredCall]:
         """Return the recorded calls that are to be tried next, the earliest first. skip: numbers to leave out."""
         found = dict[int, StoredCall]()
-        with closing(self._tables.due()) as written:
-            for at_ms, number in merge(written, self._before.times, self.recent.times):
+        with closing(self.tables.due()) as written:
+            for at_ms, number in merge(written, self.before.times, self.recent.times):
                 stored = None if number in found or number in skip else self.call(number)
                 if stored is not None and stored[1].at_ms == at_ms:  # else it was rescheduled
                     found[number] = stored
@@ -251,8 +162,8 @@ class RecordsState:
 
     def calls_of(self, actor: str) -> list[lite.RecordedCall]:
         """Return the calls that an actor has recorded, by number."""
-        numbers: dict[str, int | None] = {**self._tables.numbers(actor)}
-        for layer in (self._before, self.recent):
+        numbers: dict[str, int | None] = {**self.tables.numbers(actor)}
+        for layer in (self.before, self.recent):
             numbers |= layer.numbers.get(actor, {})
         there = sorted(number for number in numbers.values() if number is not None)
         return [stored[1] for number in there if (stored := self.call(number)) is not None]
@@ -261,15 +172,15 @@ class RecordsState:
         """Return at most `limit` recorded calls that are no longer retried, by number."""
         if not self.head.parked:
             return []
-        found: dict[int, StoredCall | None] = {stored[1].number: stored for stored in self._tables.parked(limit)}
-        found |= self._before.calls | self.recent.calls
+        found: dict[int, StoredCall | None] = {stored[1].number: stored for stored in self.tables.parked(limit)}
+        found |= self.before.calls | self.recent.calls
         return [stored for _, stored in sorted(found.items()) if stored is not None and not stored[1].at_ms][:limit]
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
         """Return at most `limit` actors with a state from `start` up to `end`, sorted."""
-        recent = {**self._before.records, **self.recent.records}
+        recent = {**self.before.records, **self.recent.records}
         changed = {actor: record for actor, record in recent.items() if start <= actor < end}
-        found = {*self._tables.names(start, end, limit + len(changed))} - changed.keys()
+        found = {*self.tables.names(start, end, limit + len(changed))} - changed.keys()
         found |= {actor for actor, record in changed.items() if record is not None and record[2] is not None}
         return sorted(found)[:limit]
 
@@ -297,11 +208,13 @@ class RecordsState:
                 whole = lite.RecordsEntry.FromString(b"".join(parts))
                 _check_version(whole)
                 [entry.commits[position]] = whole.commits
-        refused = [
-            lite.RefusedCommit(position, problem)
-            for position, commit in enumerate(entry.commits)
-            if (problem := self._commit(commit))
-        ]
+        refused = []
+        for position, commit in enumerate(entry.commits):
+            if (refusal := self._refusal(commit)) is None:
+                self._commit(commit)
+            else:
+                refusal.position = position
+                refused.append(refusal)
         for actor in entry.claims:
             self._claim(actor)
         outcomes = [self._abort(transaction) for transaction in entry.aborts]
@@ -347,7 +260,7 @@ class RecordsState:
         elif self.record(_part_name(author, part.position - 1)) is None:
             return
         self.recent.records[_part_name(author, part.position)] = self.head.index, 0, part.data
-        self.recent.weight += _OVERHEAD + len(part.data)
+        self.recent.weight += OVERHEAD + len(part.data)
 
     def _take_parts(self, author: str) -> list[bytes]:
         """Delete an author's parts, and return them."""
@@ -357,15 +270,23 @@ class RecordsState:
             self.recent.records[name] = None
         return parts
 
-    def _commit(self, commit: lite.RecordsCommit) -> str:
-        """Apply all changes or none. Return the reason for a refusal, or an empty string."""
+    def _refusal(self, commit: lite.RecordsCommit) -> lite.RefusedCommit | None:
+        """Return why none of a commit's changes may be applied, or None."""
+        if reason := self._conflict(commit):
+            return lite.RefusedCommit(reason=reason)
+        for change in commit.changes:
+            if change.index_keys:
+                return self.indexes.refusal(commit.changes)
+        return None
+
+    def _conflict(self, commit: lite.RecordsCommit) -> str:
+        """Return how a commit conflicts with earlier entries, or an empty text."""
         if commit.parts:
             return "its first parts came too long ago"
         changes, transaction = commit.changes, commit.transaction
         if transaction and (problem := self._problem_with(transaction, commit.begun)):
             return problem
-        nested: Sequence[lite.NestedTransaction] = vars(commit).get("nested", ())
-        for inner in nested:
+        for inner in vars(commit).get("nested", ()):
             if problem := self._problem_with(inner.id, inner.begun):
                 return f"nested transaction {quote(inner.id)}: {problem}"
         for change in changes:
@@ -376,13 +297,15 @@ class RecordsState:
                 return f"the record of {quote(change.actor)} has version {record[1]}, not {change.read}"
         if len(changes) > 1 and len({change.actor for change in changes}) < len(changes):
             return "it changes an actor twice"
-        for change in changes:
-            self._change(change)
-        for inner in nested:
-            self._remember(inner.id, "", inner.result)
-        if transaction:
-            self._remember(transaction, "", commit.result)
         return ""
+
+    def _commit(self, commit: lite.RecordsCommit) -> None:
+        for change in commit.changes:
+            self._change(change)
+        for inner in vars(commit).get("nested", ()):
+            self._remember(inner.id, "", inner.result)
+        if commit.transaction:
+            self._remember(commit.transaction, "", commit.result)
 
     def _problem_with(self, transaction: str, begun: int) -> str:
         """Return why an attempt cannot commit, or an empty text. begun: its coordinator knew the results up to then."""
@@ -395,12 +318,18 @@ class RecordsState:
 
     def _change(self, change: lite.RecordChange) -> None:
         actor, state = change.actor, change.state
-        recent = self.recent
+        recent, present = self.recent, vars(change)  # reading an absent list creates it
         if change.version != change.read:
             recent.records[actor] = None if state is None else (change.epoch, change.version, state)
             self.head.records += (state is not None) - (change.read > 0)  # version 0: there was none
-            recent.weight += _OVERHEAD + len(state or b"")
-        present = vars(change)  # reading an absent list creates it
+            recent.weight += OVERHEAD + len(state or b"")
+            self.indexes.replace(actor, None if state is None else change.index_keys)
+            if state is None:
+                self.rows.delete(actor)
+            elif present.get("spaces"):
+                self.rows.apply(change)
+        elif change.read and change.index_keys:
+            self.indexes.fill(actor, change.index_keys)
         if answers := present.get("answers"):
             for call, result in zip(answers[::2], answers[1::2], strict=True):
                 if not (call.startswith(_DELIVERED) and self._is_delivery(call, result)):
@@ -427,20 +356,24 @@ class RecordsState:
     def _remember(self, call: str, actor: str, result: str | None) -> None:
         head, recent = self.head, self.recent
         recent.results[call, actor] = head.now_ms // SPAN_MS, head.index, result
-        recent.weight += _OVERHEAD + len(result or "")
+        recent.weight += OVERHEAD + len(result or "")
 
     def _claim(self, actor: str) -> None:
         """Begin a new life of the actor."""
         _, version, state = self.record(actor) or (0, 0, None)
         self.recent.records[actor] = self.head.index, version, state
-        self.recent.weight += _OVERHEAD + len(state or b"")
+        self.recent.weight += OVERHEAD + len(state or b"")
 
     def life(self, actor: str, epoch: int) -> Life | None:
         """Return the actor's current life, or None if it no longer has this epoch."""
         record = self.record(actor)
         if record is None or record[0] != epoch:
             return None
-        return Life(*record, {call: result for _, call, result in self.repeated(actor)})
+        repeated = {call: result for _, call, result in self.repeated(actor)}
+        if not record[1]:
+            return Life(*record, repeated)
+        spaces = {name: Space(space.size, space.floor, space.header) for name, space in self.rows.spaces(actor).items()}
+        return Life(*record, repeated, spaces, unpack_index_keys(self.indexes.packed(actor)))
 
     def _abort(self, transaction: str) -> lite.TransactionOutcome:
         """Abort all attempts of a transaction that have begun, unless one has committed."""
@@ -467,7 +400,7 @@ class RecordsState:
             self.head.calls -= 1
             self.head.parked -= not call.at_ms
             self.recent.calls[number] = self.recent.numbers.setdefault(actor, {})[call.name] = None
-            self.recent.weight += _OVERHEAD
+            self.recent.weight += OVERHEAD
 
     def _is_delivery(self, call_id: str, result: str) -> bool:
         """Note the answer to a recorded call, which need not be kept: the call is then removed or retried."""

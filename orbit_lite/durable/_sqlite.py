@@ -1,12 +1,11 @@
 """The SQLite file that holds the records of all durable actors.
 
-One thread writes: many changes at a time, in statements of hundreds of rows, because each statement releases the GIL
-and must reacquire it. Another thread reads concurrently, on its own connection. The file is in WAL mode with
-`synchronous=NORMAL`: after a crash it holds the state of an earlier write, completely, and the log has the entries
-since.
+One thread writes: many changes at a time. Another thread reads concurrently, on its own connection. The file is in WAL
+mode with `synchronous=NORMAL`: after a crash it holds the state of an earlier write, completely, and the log has the
+entries since.
 
-**What is noticed.** The head names the file's owner and its last entry, and has a checksum. So does each record, which
-is checked when an actor begins a life with it. SQLite detects damaged pages when it uses them. The whole file is only
+**What is noticed.** The head names the file's owner and its last entry, and has a checksum. So does each record and
+each row, which is checked when it is read. SQLite detects damaged pages when it uses them. The whole file is only
 checked when it comes from another member, because that takes a second for a million records. A file that was found
 damaged is never used again: see opening.py.
 """
@@ -19,12 +18,13 @@ import sqlite3
 import weakref
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final
 from zlib import crc32
 
 from orbit_lite.durable._rules import Answer, Head, Recent, Record, Result, StoredCall
+from orbit_lite.durable._sql import ROWS, Damaged, batches, first, for_keys, put
+from orbit_lite.durable._sqlite_rows import SCHEMA, RowTables, add_tables, copy_rows, has_rows
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model._formats import check_format
 from orbit_lite.storage.files import sync
@@ -34,7 +34,8 @@ __all__ = ["Damaged", "SqliteTables", "dump_head", "index_of"]
 
 #: "ORBA" in SQLite's header.
 _APPLICATION: Final = 0x4F524241
-_VERSION: Final = 1
+#: The newest format. 2 adds the tables of `_sqlite_rows`.
+_VERSION: Final = 2
 _SCHEMA: Final = (
     "CREATE TABLE head (id INTEGER PRIMARY KEY CHECK (id = 1), body TEXT NOT NULL, checksum INTEGER NOT NULL)",
     "CREATE TABLE records (id INTEGER PRIMARY KEY, actor TEXT NOT NULL UNIQUE, epoch INTEGER NOT NULL,"
@@ -62,17 +63,11 @@ _WRITER: Final = (
 _FORGET: Final = (
     "DELETE FROM results WHERE (span, call, actor) IN (SELECT span, call, actor FROM results WHERE span < ? LIMIT ?)"
 )
-#: Rows per statement, of five values at most. SQLite allows 32766 values since 3.32, and 999 before.
-_ROWS: Final = 500 if sqlite3.sqlite_version_info >= (3, 32) else 199
 #: The first SQLite with ON CONFLICT … DO UPDATE. No statement may need a later one: RHEL 8 has 3.26.
 _OLDEST_SQLITE: Final = (3, 24)
 
 
-class Damaged(Exception):
-    """The file is corrupt; the message says how."""
-
-
-class SqliteTables:
+class SqliteTables(RowTables):
     """The rows as of the last `write`. path: the database file; None: in memory."""
 
     def __init__(self, path: Path | None) -> None:
@@ -120,12 +115,8 @@ class SqliteTables:
         """Return the head and the file's owner. Raises Damaged; ConfigurationError for a newer format."""
         return _read_head(self._reader, "main")
 
-    def _one(self, query: str, *values: object) -> Any:
-        rows = self._reader.execute(query, values).fetchall()  # to the end: an open statement keeps the -wal file
-        return rows[0] if rows else None
-
     def record(self, actor: str) -> Record | None:
-        row = self._one("SELECT epoch, version, state, checksum FROM records WHERE actor = ?", actor)
+        row = first(self._reader, "SELECT epoch, version, state, checksum FROM records WHERE actor = ?", actor)
         if row is None:
             return None
         epoch, version, state, checksum = row
@@ -134,20 +125,20 @@ class SqliteTables:
         return epoch, version, state
 
     def repeated(self, actor: str) -> Sequence[Answer]:
-        row = self._one("SELECT answers FROM repeated WHERE actor = ?", actor)
+        row = first(self._reader, "SELECT answers FROM repeated WHERE actor = ?", actor)
         return () if row is None else [(span, call, result) for span, call, result in json.loads(row[0])]
 
     def result(self, call: str, actor: str, spans: Sequence[int]) -> Result | None:
         query = "SELECT span, entry, result FROM results WHERE span = ? AND call = ? AND actor = ?"
-        rows = (self._one(query, span, call, actor) for span in spans)
+        rows = (first(self._reader, query, span, call, actor) for span in spans)
         return next((row for row in rows if row is not None), None)
 
     def number(self, actor: str, name: str) -> int | None:
-        row = self._one("SELECT number FROM calls WHERE actor = ? AND name = ?", actor, name)
+        row = first(self._reader, "SELECT number FROM calls WHERE actor = ? AND name = ?", actor, name)
         return None if row is None else row[0]
 
     def call(self, number: int) -> StoredCall | None:
-        row = self._one("SELECT actor, call FROM calls WHERE number = ?", number)
+        row = first(self._reader, "SELECT actor, call FROM calls WHERE number = ?", number)
         return None if row is None else (row[0], lite.RecordedCall.FromString(row[1]))
 
     def numbers(self, actor: str) -> dict[str, int]:
@@ -171,22 +162,23 @@ class SqliteTables:
         """Yield all rows in batches, omitting results before this span. Nothing may change meanwhile."""
         query = "SELECT span, call, actor, entry, result FROM results WHERE span >= ? ORDER BY span DESC"
         execute = self._reader.execute
-        for rows in _batches(execute(query, (oldest_span,))):  # the last result of an id comes first, and wins
+        for rows in batches(execute(query, (oldest_span,))):  # the last result of an id comes first, and wins
             batch = Recent()
             batch.results = {(call, actor): (span, entry, text) for span, call, actor, entry, text in reversed(rows)}
             yield batch
-        for rows in _batches(execute("SELECT actor, state FROM records")):
+        for rows in batches(execute("SELECT actor, state FROM records")):
             batch = Recent()
             batch.records = {actor: self.record(actor) for actor, _ in rows}  # which checks it
             yield batch
-        for rows in _batches(execute("SELECT actor, answers FROM repeated")):
+        for rows in batches(execute("SELECT actor, answers FROM repeated")):
             batch = Recent()
             batch.repeated = {actor: json.loads(answers) for actor, answers in rows}
             yield batch
-        for rows in _batches(execute("SELECT number, actor, call FROM calls")):
+        for rows in batches(execute("SELECT number, actor, call FROM calls")):
             batch = Recent()
             batch.calls = {number: (actor, lite.RecordedCall.FromString(call)) for number, actor, call in rows}
             yield batch
+        yield from self._export_rows()
 
     # ------------------------------------------------------------ writing
 
@@ -199,8 +191,9 @@ class SqliteTables:
         execute = self._writer.execute
         execute("BEGIN IMMEDIATE").fetchall()
         try:
+            self._write_records(recent)
             self._write_rows(recent)
-            execute(_FORGET, (forget_before, max(_ROWS, 2 * len(recent.results)))).fetchall()
+            execute(_FORGET, (forget_before, max(ROWS, 2 * len(recent.results)))).fetchall()
             execute("DELETE FROM repeated WHERE span < ?", (forget_before,)).fetchall()
             self._write_head(head)
             execute("COMMIT").fetchall()
@@ -213,24 +206,28 @@ class SqliteTables:
     def _write_head(self, head: str) -> None:
         self._writer.execute("REPLACE INTO head VALUES (1, ?, ?)", (head, crc32(head.encode()))).fetchall()
 
-    def _write_rows(self, recent: Recent) -> None:
+    def _write_records(self, recent: Recent) -> None:
         records = sorted(recent.records.items())
-        self._delete("DELETE FROM records WHERE actor IN", [actor for actor, record in records if record is None])
-        self._put(
+        for_keys(
+            self._writer, "DELETE FROM records WHERE actor IN", [actor for actor, record in records if record is None]
+        )
+        put(
+            self._writer,
             "INSERT INTO records (actor, epoch, version, state, checksum) VALUES",
             [(actor, *record, _checksum(*record)) for actor, record in records if record is not None],
             " ON CONFLICT (actor) DO UPDATE SET epoch = excluded.epoch, version = excluded.version,"
             " state = excluded.state, checksum = excluded.checksum",
         )
         repeated = [(actor, answers[-1][0], json.dumps(answers)) for actor, answers in sorted(recent.repeated.items())]
-        self._put("REPLACE INTO repeated (actor, span, answers) VALUES", repeated)
+        put(self._writer, "REPLACE INTO repeated (actor, span, answers) VALUES", repeated)
         results = sorted((span, *key, entry, result) for key, (span, entry, result) in recent.results.items())
-        self._put("REPLACE INTO results (span, call, actor, entry, result) VALUES", results)
+        put(self._writer, "REPLACE INTO results (span, call, actor, entry, result) VALUES", results)
         calls = sorted(recent.calls.items())
-        self._delete(
-            "DELETE FROM calls WHERE number IN", [number for number, _ in calls]
+        for_keys(
+            self._writer, "DELETE FROM calls WHERE number IN", [number for number, _ in calls]
         )  # a name may have got another number
-        self._put(
+        put(
+            self._writer,
             "INSERT INTO calls (number, actor, name, at_ms, call) VALUES",
             [
                 (number, stored[0], stored[1].name, stored[1].at_ms, bytes(stored[1]))
@@ -238,17 +235,6 @@ class SqliteTables:
                 if stored
             ],
         )
-
-    def _put(self, start: str, rows: Iterable[tuple[object, ...]], end: str = "") -> None:
-        waiting = iter(rows)
-        while part := list(islice(waiting, _ROWS)):
-            places = ",".join([f"({','.join('?' * len(part[0]))})"] * len(part))
-            self._writer.execute(f"{start} {places}{end}", list(chain.from_iterable(part))).fetchall()
-
-    def _delete(self, start: str, keys: Sequence[object]) -> None:
-        for at in range(0, len(keys), _ROWS):
-            part = keys[at : at + _ROWS]
-            self._writer.execute(f"{start} ({','.join('?' * len(part))})", part).fetchall()
 
     def sync(self) -> None:
         """Make everything written durable. Raises OSError."""
@@ -259,16 +245,10 @@ class SqliteTables:
 
     def copy_to(self, path: Path) -> None:
         """Write a copy to an empty file, in any thread, while others continue reading and writing."""
-        with closing(_connect(path)) as empty:
-            _begin_file(empty)
-            empty.execute("COMMIT")
         connection = self._writer if self.path is None else _connect(self.path)
         try:
-            with _attached(connection, path):  # VACUUM INTO needs SQLite 3.27
-                for statement in ("PRAGMA copy.synchronous=OFF", "BEGIN"):
-                    connection.execute(statement).fetchall()
-                _copy_rows(connection, ("head", *_TABLES), "main", "copy")
-                connection.execute("COMMIT").fetchall()
+            while not _copy_file(connection, path):
+                pass
         finally:
             if connection is not self._writer:
                 connection.close()
@@ -280,7 +260,9 @@ class SqliteTables:
             head, _ = _read_head(self._writer, "copy")
             _check(self._writer, "copy")
             execute("BEGIN IMMEDIATE").fetchall()
-            _copy_rows(self._writer, _TABLES, "copy", "main")
+            if has_rows(self._writer, "copy") and not has_rows(self._writer):
+                add_tables(self._writer)
+            _copy_tables(self._writer, _TABLES, "copy", "main")
             self._write_head(dump_head(head, owner))
             execute("COMMIT").fetchall()
         execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
@@ -289,8 +271,28 @@ class SqliteTables:
 
 def _begin_file(connection: sqlite3.Connection) -> None:
     """Create the tables in an empty file. The caller commits."""
-    for statement in ("BEGIN", f"PRAGMA application_id={_APPLICATION}", f"PRAGMA user_version={_VERSION}", *_SCHEMA):
+    for statement in ("BEGIN", f"PRAGMA application_id={_APPLICATION}", "PRAGMA user_version=1", *_SCHEMA):
         connection.execute(statement).fetchall()
+
+
+def _copy_file(connection: sqlite3.Connection, path: Path) -> bool:
+    """Copy all tables to another file, in the same format. Return False if the format has changed meanwhile."""
+    with closing(_connect(path)) as copy:
+        if not first(copy, "PRAGMA user_version")[0]:
+            _begin_file(copy)
+            copy.execute("COMMIT")
+        if has_rows(connection):
+            copy.execute("BEGIN")
+            add_tables(copy)
+            copy.execute("COMMIT")
+    with _attached(connection, path):  # VACUUM INTO needs SQLite 3.27
+        for statement in ("PRAGMA copy.synchronous=OFF", "BEGIN"):
+            connection.execute(statement).fetchall()
+        if has_rows(connection) != has_rows(connection, "copy"):
+            return False
+        _copy_tables(connection, ("head", *_TABLES), "main", "copy")
+        connection.execute("COMMIT").fetchall()
+    return True
 
 
 @contextmanager
@@ -305,24 +307,13 @@ def _attached(connection: sqlite3.Connection, path: Path) -> Iterator[None]:
         connection.execute("DETACH copy").fetchall()
 
 
-def _copy_rows(connection: sqlite3.Connection, tables: Iterable[str], source: str, target: str) -> None:
+def _copy_tables(connection: sqlite3.Connection, tables: Iterable[str], source: str, target: str) -> None:
     """Replace the rows of these tables. source, target: SQLite's names for the files."""
     for table in tables:
         connection.execute(f"DELETE FROM {target}.{table}").fetchall()  # noqa: S608  # constants
         connection.execute(f"INSERT INTO {target}.{table} SELECT * FROM {source}.{table}").fetchall()  # noqa: S608
-
-
-def _batches(rows: Iterable[Any]) -> Iterator[list[Any]]:
-    """Yield lists of about a megabyte. Only the last value of a row may be large."""
-    batch, size = [], 0
-    for row in rows:
-        batch.append(row)
-        size += 200 + len(row[-1] or "")
-        if size >= 1 << 20:
-            yield batch
-            batch, size = [], 0
-    if batch:
-        yield batch
+    if has_rows(connection, target):
+        copy_rows(connection, source, target)
 
 
 def _connect(path: Path | None) -> sqlite3.Connection:
@@ -342,7 +333,8 @@ def _read_head(connection: sqlite3.Connection, schema: str) -> tuple[Head, str]:
     check_format("the file with the records of actors", max(version, 1), _VERSION)
     statements = connection.execute(f"SELECT sql FROM {schema}.sqlite_master WHERE sql IS NOT NULL").fetchall()  # noqa: S608
     rows = connection.execute(f"SELECT body, checksum FROM {schema}.head").fetchall()  # noqa: S608
-    if {sql for (sql,) in statements} != set(_SCHEMA) or len(rows) != 1 or crc32(rows[0][0].encode()) != rows[0][1]:
+    expected = {*_SCHEMA, *(SCHEMA if version >= 2 else ())}
+    if {sql for (sql,) in statements} != expected or len(rows) != 1 or crc32(rows[0][0].encode()) != rows[0][1]:
         raise Damaged("its head is not what was written")
     document = json.loads(rows[0][0])
     return _load_head(document), document["owner"]

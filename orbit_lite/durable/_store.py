@@ -8,6 +8,7 @@ from typing import Protocol, TypeVar
 
 from orbit_lite.durable._rules import RecordsState, StoredCall
 from orbit_lite.model import TransactionEnd
+from orbit_lite.model._rows import Page, Question
 
 __all__ = ["Counts", "Store"]
 
@@ -49,6 +50,9 @@ class Store(Protocol):
 
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """Run a query function on the records. It may run several times, and must change nothing."""
+
+    async def pages(self, questions: Sequence[Question]) -> Sequence[Page]:
+        """See `Records.read`."""
 
     async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> Sequence[StoredCall]:
         """Return the recorded calls that this node should make next, the earliest first. Some may not be due yet.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from orbit_lite.model.records import ChangeSet
+from orbit_lite.model.records import Change, ChangeSet
 
 #: Bytes of an actor's state. Each change writes all of it, and it must fit into an entry of every release's log.
 LARGEST_STATE: Final = 1_000_000
@@ -29,6 +29,14 @@ LARGEST_TRANSACTION: Final = 32 << 20
 MOST_SCHEDULED: Final = 100_000
 #: Bytes of the arguments of the calls that an actor schedules at once. Each must fit into a message when it is due.
 LARGEST_SCHEDULED: Final = 8 << 20
+#: Bytes of a row's value and key, of a space's header, and of a key in an index. PostgreSQL indexes about 2,700 bytes.
+LARGEST_ROW: Final = 1_000_000
+LONGEST_ROW_KEY: Final = 1_024
+LARGEST_HEADER: Final = 1_024
+LONGEST_INDEX_KEY: Final = 1_024
+#: Rows that one commit writes or deletes, and their bytes for one actor, which must fit into a message.
+MOST_ROWS: Final = 100_000
+LARGEST_ROWS: Final = 8 << 20
 #: Bytes of an entry, for stores without `max_entry_bytes`. A call's result is kept for retries if it fits into one.
 LARGEST_ENTRY: Final = 3 << 19
 #: Seconds for which a node that drains keeps its streams open.
@@ -47,15 +55,55 @@ def schedule_problem(calls: int, size: int) -> str:
     )
 
 
+def rows_problem(rows: int, size: int) -> str:
+    """Return why an actor cannot change so many rows with so many bytes at once, or an empty text."""
+    return _past(rows, MOST_ROWS, "rows changed at once") or _past(size, LARGEST_ROWS, "bytes of rows changed at once")
+
+
+def change_problem(change: Change) -> str:
+    """Return why the store cannot take the rows or the index keys of a change, or an empty text."""
+    for name, key, _, _ in change.index_keys:
+        if not 0 < len(name) <= LONGEST_NAME:
+            return f"the name of an index has {len(name):,} characters, and needs 1 to {LONGEST_NAME}"
+        if len(key or b"") > LONGEST_INDEX_KEY:
+            return _past(len(key or b""), LONGEST_INDEX_KEY, "bytes in a key of an index")
+    if not change.spaces:
+        return ""
+    if change.version == change.read:
+        return "a change of rows needs a new version"
+    for name, space in change.spaces.items():
+        longest_key = max(map(len, [space.floor, *space.rows]))
+        if problem := (
+            _past(len(name), LONGEST_NAME, "characters in the name of a collection")
+            or _past(longest_key, LONGEST_ROW_KEY, "bytes in the key of a row")
+            or _past(max(map(len, filter(None, space.rows.values())), default=0), LARGEST_ROW, "bytes in a row")
+            or _past(len(space.header or b""), LARGEST_HEADER, "bytes in the header of a collection")
+        ):
+            return problem
+    return rows_problem(*rows_in([change]))
+
+
+def rows_in(changes: Iterable[Change]) -> tuple[int, int]:
+    """Return how many rows changes write or delete, and the bytes of their keys and values."""
+    count = size = 0
+    for change in changes:
+        for space in change.spaces.values():
+            count += len(space.rows)
+            size += sum(map(len, space.rows)) + sum(map(len, filter(None, space.rows.values())))
+    return count, size
+
+
 def transaction_problem(transaction: ChangeSet) -> str:
     """Return why a transaction is too large to commit, or an empty text."""
     changes = transaction.changes
     scheduled = [call.arguments for change in changes for call in change.later]
-    size = sum([len(change.state or b"") for change in changes if change.version != change.read])
+    rows, size = rows_in(changes)
+    size += sum([len(change.state or b"") for change in changes if change.version != change.read])
     size += _bytes([transaction.result, *scheduled, *(inner.result for inner in transaction.nested)])
     return (
         _past(len(changes), MOST_ACTORS, "durable actors in one transaction")
         or _past(len(scheduled), MOST_SCHEDULED, "calls scheduled at once")
+        or _past(rows, MOST_ROWS, "rows changed at once")
         or _past(size, LARGEST_TRANSACTION, "bytes of changed states, scheduled calls and results in one transaction")
     )
 

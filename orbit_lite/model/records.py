@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from orbit_lite.model._rows import IndexKey, Page, Question, Space, SpaceChange
 from orbit_lite.model.identifiers import AddressableReference
 
 __all__ = [
@@ -76,13 +77,16 @@ class Life:
     """A claim's result: the epoch of the actor's new life, and the contents of its record.
 
     version: counts the commits; 0: there is no record. state: as the actor's class wrote it; None: nothing. repeated:
-    `Change.repeated` from earlier lives: the last MOST_REPEATED, unless older than ANSWERS_KEPT.
+    `Change.repeated` from earlier lives: the last MOST_REPEATED, unless older than ANSWERS_KEPT. spaces: those with
+    rows, a floor or a header, by name. index_keys: as they are stored.
     """
 
     epoch: int
     version: int = 0
     state: bytes | None = None
     repeated: Mapping[str, str] = field(default_factory=dict)
+    spaces: Mapping[str, Space] = field(default_factory=dict)
+    index_keys: Sequence[IndexKey] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +102,10 @@ class Change:
     millions of them, so a claim does not return them. repeated: the same for the few calls that arrived twice. Each
     later life gets them from its claim: the first attempt of such a call may still be in flight, and must not run any
     more. A result that does not fit into an entry of the log is kept as a failure that says so.
+
+    spaces: changes of rows, by the name of their space; they need a new version. Deleting the record deletes all rows.
+    index_keys: with a new version, all that the actor has afterwards. Without one, the change is a fill: it replaces
+    the actor's keys in the indexes that it names. A fill needs no claim, only the epoch and version of a `SavedActor`.
     """
 
     actor: AddressableReference
@@ -109,6 +117,8 @@ class Change:
     repeated: Mapping[str, str] = field(default_factory=dict)
     later: Sequence[LaterCall] = ()
     cancelled: Sequence[str] = ()
+    spaces: Mapping[str, SpaceChange] = field(default_factory=dict)
+    index_keys: Sequence[IndexKey] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,7 +218,16 @@ class Records(Protocol):
 
         The result completes when they are durable and applied on this node; it need not be awaited. It raises
         CommitRefused when nothing has changed, and StateUnknown when the outcome is unknown. A transaction whose id has
-        committed before is refused, too; `recall` then has its outcome.
+        committed before is refused, too; `recall` then has its outcome. UniqueViolation is the CommitRefused for a
+        unique key that another actor has.
+        """
+        ...
+
+    async def read(self, questions: Sequence[Question], *, is_fresh: bool = False) -> Sequence[Page]:
+        """Return a page for each question, all as of one moment.
+
+        is_fresh: that moment is after every commit that any node has acknowledged. Raises CommitRefused for a question
+        about rows whose epoch has ended.
         """
         ...
 

@@ -172,6 +172,12 @@ CODES: dict[str, Explanation] = {
         "Let the error leave the method, then the caller may try again. Better break the cycle: call without awaiting "
         "the answer, by `context.later`, or let one side return what the other needs.",
     ),
+    "ORB-1313": Explanation(
+        "UniqueViolation",
+        "Another actor of the type has the same value in a field that is marked `Unique`. Nothing has changed.",
+        "The message names the field and that actor.",
+        "Choose another value, or change the other actor first.",
+    ),
     "ORB-1320": Explanation(
         "LoadShed",
         "Calls keep waiting longer than `max_queue_time` for the server's event loop. The server shed this one, or its "

@@ -4,19 +4,37 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator
-from dataclasses import dataclass, replace
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import count
 from pathlib import Path
 from typing import Any
 
 import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
 
 from orbit_lite import OrbitNode
+from orbit_lite.converters.records import actor_to_text
 from orbit_lite.durable._journal import Log
 from orbit_lite.durable._rules import delivery_id
 from orbit_lite.durable._store import Store
-from orbit_lite.errors import CommitRefused, TransactionAborted
+from orbit_lite.errors import CommitRefused, TransactionAborted, UniqueViolation
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Life, Outcome, StringKey
+from orbit_lite.model._limits import LARGEST_ROW
+from orbit_lite.model._rows import (
+    ActorPage,
+    GetActors,
+    GetRows,
+    IndexKey,
+    RowPage,
+    SavedActor,
+    ScanActors,
+    ScanIndex,
+    ScanRows,
+    Space,
+    SpaceChange,
+)
 from orbit_lite.model.records import NestedTransaction
 from orbit_lite.records import ACTORS, Journal, LoneLog, RecordsAdministration, RecordsMachine
 from orbit_proto.orbit import lite
@@ -38,6 +56,8 @@ class Place:
     other: Journal
     log: Log
     store: Store
+    #: Moves the records on, by a number from 0 to 2: to the tables, to a reopened file, or to another member.
+    disturb: Callable[[int], None] = lambda _: None
 
     async def change(self, actor: AddressableReference, state: bytes | None = b"1", **more: Any) -> Change:
         """Claim an actor, and return its next change."""
@@ -56,7 +76,32 @@ class Place:
         return begun
 
 
-@pytest.fixture(params=["memory", "raft", pytest.param("postgres", marks=pytest.mark.slow)])
+class Restarting:
+    """A log, and a store on disk that can be replaced under its journals."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folders = (folder / str(number) for number in count())
+        self.folder = next(self.folders)
+        self.machine = RecordsMachine(self.folder)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(LoneLog(self.machine) if name == "propose" else self.machine, name)
+
+    def disturb(self, how: int) -> None:
+        old = self.machine
+        if how == 0:
+            old.flush()
+        elif how == 1:
+            old.close()
+            self.machine = RecordsMachine(self.folder)
+        else:
+            self.folder = next(self.folders)
+            self.machine = RecordsMachine(self.folder)
+            self.machine.restore_pieces(*old.snapshot())
+            old.close()
+
+
+@pytest.fixture(params=["memory", "file", "raft", pytest.param("postgres", marks=pytest.mark.slow)])
 def kind(request: pytest.FixtureRequest) -> Any:
     return request.getfixturevalue("connect") if request.param == "postgres" else request.param
 
@@ -69,7 +114,11 @@ async def place(kind: Any, tmp_path: Path) -> AsyncIterator[Place]:
 
     if kind == "memory":
         machine = RecordsMachine()
-        yield on(LoneLog(machine), machine)
+        yield replace(on(LoneLog(machine), machine), disturb=lambda _: machine.flush())
+    elif kind == "file":
+        file: Any = Restarting(tmp_path)
+        yield replace(on(file, file), disturb=file.disturb)
+        file.close()
     elif kind == "raft":
         async with OrbitNode(port=0, data_dir=tmp_path) as node:
             assert node._cluster.raft is not None
@@ -259,3 +308,283 @@ async def test_keys_and_states_may_be_anything(place: Place) -> None:
     assert await operator.find("Account", long + "2", 10) == [account(long + "2")]
     await place.save(ALICE, large := random.randbytes(1_000_000))
     assert await place.state(ALICE) == large
+
+
+# ---------------------------------------------------------------- rows and indexes
+
+_KEYS = st.sampled_from([b"", b"\0", b"a", b"a\0", b"b", b"\xff", b"\xff" * 1024])
+_INDEXES = ["city", "slug"]
+_SPACE_CHANGES = st.builds(
+    SpaceChange,
+    st.dictionaries(_KEYS, st.none() | st.binary(max_size=2)),
+    st.sampled_from([False, False, False, True]),
+    st.just(b"") | st.just(b"") | _KEYS,
+    st.none() | st.binary(max_size=1),
+)
+_FEW_KEYS = st.sampled_from([b"", b"a", b"a\0", None])
+_INDEX_KEYS = st.one_of(
+    st.just(()),
+    st.tuples(st.builds(IndexKey, st.just("city"), _FEW_KEYS)),
+    *[st.tuples(*(st.builds(IndexKey, st.just(name), _FEW_KEYS, st.just(name == "slug")) for name in _INDEXES))] * 4,
+    st.tuples(
+        st.builds(IndexKey, st.just("slug"), _FEW_KEYS),
+        st.builds(IndexKey, st.just("slug"), _FEW_KEYS, st.just(False), st.just(True)),
+    ),
+)
+_ACTORS = st.sampled_from(["a", "a\0", "é"])
+#: State, spaces, index keys.
+_EDITS = st.tuples(
+    st.sampled_from([b"1", b"2", b"3", b"4", b"", None]),
+    st.dictionaries(st.sampled_from(["list", "map"]), _SPACE_CHANGES),
+    _INDEX_KEYS,
+)
+_STEPS = st.one_of(
+    st.tuples(st.just("commit"), st.dictionaries(_ACTORS, _EDITS, min_size=1)),
+    st.tuples(st.just("hurry"), _ACTORS, st.lists(_EDITS, min_size=1, max_size=4)),
+    st.tuples(st.just("fill"), _ACTORS, st.builds(IndexKey, st.sampled_from(_INDEXES), _FEW_KEYS, st.booleans())),
+    st.tuples(st.just("claim"), _ACTORS),
+    st.tuples(st.just("disturb"), st.integers(0, 2)),
+)
+#: Start, end, limit, whether it is reversed.
+_RANGES = st.tuples(st.just(b"") | _KEYS, st.none() | _KEYS, st.sampled_from([1, 2, 1000]), st.booleans())
+_TYPES = (f"Modelled{number}" for number in count())
+
+
+@dataclass
+class Plain:
+    """An actor in the model. spaces: the rows, floor and header of each."""
+
+    epoch: int
+    version: int = 0
+    state: bytes | None = None
+    spaces: dict[str, tuple[dict[bytes, bytes], bytes, bytes]] = field(default_factory=dict)
+    keys: Sequence[IndexKey] = ()
+
+    def after(self, change: Change) -> Plain:
+        if change.state is None:
+            return Plain(0)
+        spaces = dict(self.spaces)
+        for name, edit in change.spaces.items():
+            rows, floor, header = spaces[name] if name in spaces and not edit.is_cleared else ({}, b"", b"")
+            floor = max(floor, edit.floor)
+            rows = {key: value for key, value in {**rows, **edit.rows}.items() if value is not None and key >= floor}
+            spaces[name] = rows, floor, header if edit.header is None else edit.header
+        spaces = {name: space for name, space in spaces.items() if any(space)}
+        return Plain(self.epoch, change.version, change.state, spaces, change.index_keys)
+
+    def space(self, name: str) -> Space:
+        rows, floor, header = self.spaces.get(name, ({}, b"", b""))
+        return Space(None if floor else len(rows), floor, header)
+
+    def has(self, index: str, key: bytes | None) -> bool:
+        return any(one[:2] == (index, key) for one in self.keys)
+
+    def lacks(self, index: str) -> bool:
+        return self.version > 0 and all(one.name != index or one.is_reserved for one in self.keys)
+
+
+class Model:
+    """Takes each step with the store and with plain dicts, for a type of actors of its own."""
+
+    def __init__(self, place: Place) -> None:
+        self.place, self.type = place, next(_TYPES)
+        self.actors: dict[AddressableReference, Plain] = {}
+
+    async def claim(self, key: str) -> None:
+        actor = AddressableReference(self.type, StringKey(key))
+        life, plain = await self.place.one.claim(actor), self.actors.setdefault(actor, Plain(0))
+        plain.epoch = life.epoch
+        assert (life.version, life.state, set(life.index_keys)) == (plain.version, plain.state, set(plain.keys))
+        assert life.spaces == {name: plain.space(name) for name in plain.spaces}
+
+    async def active(self, key: str) -> AddressableReference:
+        actor = AddressableReference(self.type, StringKey(key))
+        if not self.actors.get(actor, Plain(0)).epoch:
+            await self.claim(key)
+        return actor
+
+    def change(self, actor: AddressableReference, edit: Any, ahead: int = 0) -> Change:
+        (state, spaces, keys), read = edit, self.actors[actor].version + ahead
+        return Change(actor, self.actors[actor].epoch, read, read + 1, state, spaces=spaces, index_keys=keys)
+
+    async def expect(self, changes: list[Change], commit: Any) -> None:
+        before = self.actors
+        if any((one.epoch, one.read) != (before[one.actor].epoch, before[one.actor].version) for one in changes):
+            with pytest.raises(CommitRefused):
+                await commit
+            return
+        after = before | {one.actor: before[one.actor].after(one) for one in changes}
+        gained = [
+            (actor, name, key)
+            for actor, plain in after.items()
+            for name, key, is_unique, is_reserved in plain.keys
+            if (is_unique or is_reserved) and key is not None and not before[actor].has(name, key)
+        ]
+        clashes = {
+            (name, actor_to_text(actor), actor_to_text(other))
+            for actor, name, key in gained
+            for other, plain in after.items()
+            if other != actor and plain.has(name, key)
+        }
+        if clashes:
+            with pytest.raises(UniqueViolation) as refusal:
+                await commit
+            assert (refusal.value.index, refusal.value.actor, refusal.value.holder) in clashes
+            assert not refusal.value.retryable
+        elif any(plain.lacks(name) for _, name, _ in gained for plain in after.values()):
+            with pytest.raises(CommitRefused, match="is not ready"):
+                await commit
+        else:
+            await commit
+            self.actors = after
+
+    async def commit(self, edits: dict[str, Any]) -> None:
+        changes = [self.change(await self.active(key), edit) for key, edit in edits.items()]
+        await self.expect(changes, self.place.one.commit(ChangeSet(changes)))
+
+    async def hurry(self, key: str, edits: list[Any]) -> None:
+        """Send changes of one actor without waiting, so that they may be merged."""
+        actor = await self.active(key)
+        changes = [self.change(actor, edit, ahead) for ahead, edit in enumerate(edits)]
+        for change, commit in [(change, self.place.one.commit(ChangeSet([change]))) for change in changes]:
+            await self.expect([change], commit)
+
+    async def fill(self, key: str, new: IndexKey) -> None:
+        actor = AddressableReference(self.type, StringKey(key))
+        plain = self.actors.get(actor, Plain(0))
+        if plain.version:
+            fill = Change(actor, plain.epoch, plain.version, plain.version, index_keys=[new])
+            await self.place.other.commit(ChangeSet([fill]))
+            plain.keys = [*(one for one in plain.keys if one.name != new.name or one.is_reserved), new]
+
+    async def disturb(self, how: int) -> None:
+        self.place.disturb(how)
+
+    async def check_rows(self, start: bytes, end: bytes | None, limit: int, is_reversed: bool) -> None:
+        questions: list[Any] = []
+        expected = []
+        for actor, plain in self.actors.items():
+            for name in ("list", "map") if plain.epoch else ():
+                rows, size = plain.spaces.get(name, [{}])[0], plain.space(name).count
+                found = [row for row in sorted(rows.items(), reverse=is_reversed) if _within(row[0], start, end)]
+                keys = [b"b", start, b"a"]
+                questions.append(ScanRows(actor, plain.epoch, name, start, end, limit, is_reversed))
+                expected.append(RowPage(plain.version, size, found[:limit], len(found) > limit))
+                questions.append(GetRows(actor, plain.epoch, name, keys))
+                expected.append(RowPage(plain.version, size, [(key, rows.get(key)) for key in keys]))
+        pages: Any = await self.place.one.read(questions)
+        assert [replace(page, rows=list(page.rows)) for page in pages] == expected
+
+    async def check_actors(self, start: bytes, end: bytes | None, limit: int, is_reversed: bool) -> None:
+        saved = [
+            SavedActor(actor, b"", plain.epoch, plain.version, plain.state or b"", sorted(plain.keys, key=repr))
+            for actor, plain in sorted(self.actors.items(), key=lambda item: actor_to_text(item[0]))
+            if plain.version
+        ]
+        order = -1 if is_reversed else 1
+        options: Any = {"limit": limit, "is_reversed": is_reversed, "with_keys": True}
+        assert await self.all(GetActors([one.actor for one in saved])) == saved
+        assert await self.all(ScanActors(self.type, **options)) == saved[::order]
+        for name in _INDEXES:
+            lacking = [one for one in saved if self.actors[one.actor].lacks(name)]
+            assert await self.all(ScanActors(self.type, [name], **options)) == lacking[::order]
+            entries = [
+                replace(one, key=key)
+                for one in saved
+                for index, key, _, is_reserved in one.index_keys
+                if index == name and key is not None and not is_reserved and _within(key, start, end)
+            ]
+            entries.sort(key=lambda one: one.key)
+            assert await self.all(ScanIndex(self.type, name, start, end, **options)) == entries[::order]
+
+    async def all(self, question: Any) -> list[SavedActor]:
+        found = []
+        while True:
+            [page] = await self.place.other.read([question], is_fresh=True)
+            assert isinstance(page, ActorPage)
+            found += [replace(one, index_keys=sorted(one.index_keys, key=repr)) for one in page.actors]
+            if not page.has_more:
+                return found
+            last = page.actors[-1]
+            assert len(page.actors) == question.limit
+            question = replace(question, after=(last.key, last.actor) if type(question) is ScanIndex else last.actor)
+
+
+def _within(key: bytes, start: bytes, end: bytes | None) -> bool:
+    return start <= key and (end is None or key < end)
+
+
+@settings(suppress_health_check=list(HealthCheck), max_examples=max(1, settings().max_examples // 4))
+@given(st.lists(st.tuples(_STEPS, _RANGES), min_size=6, max_size=20))
+async def test_rows_and_indexes_are_those_of_a_plain_model(place: Place, steps: list[Any]) -> None:
+    model = Model(place)
+    for (step, *arguments), bounds in steps:
+        await getattr(model, step)(*arguments)
+        await model.check_rows(*bounds)
+        await model.check_actors(*bounds)
+
+
+async def test_rows_are_read_only_by_the_latest_activation(place: Place) -> None:
+    change = await place.change(ALICE, spaces={"map": SpaceChange({b"k": b"v"})})
+    await place.one.commit(ChangeSet([change]))
+    await place.other.claim(ALICE)
+    for question in (GetRows(ALICE, change.epoch, "map", [b"k"]), ScanRows(ALICE, change.epoch, "map")):
+        with pytest.raises(CommitRefused):
+            await place.one.read([question])
+
+
+async def test_a_fill_is_refused_once_its_record_has_changed_or_was_made_anew(place: Place) -> None:
+    first = await place.change(ALICE)
+    await place.one.commit(ChangeSet([first]))
+    fill = ChangeSet([Change(ALICE, first.epoch, 1, 1, index_keys=[IndexKey("city", b"old")])])
+    await place.one.commit(ChangeSet([Change(ALICE, first.epoch, 1, 2, None)]))
+    await place.save(ALICE, b"new")
+    with pytest.raises(CommitRefused):
+        await place.other.commit(fill)
+    [page] = await place.other.read([ScanIndex("Account", "city")], is_fresh=True)
+    assert isinstance(page, ActorPage)
+    assert not page.actors
+
+
+async def test_of_actors_that_race_for_a_unique_key_one_wins_and_other_commits_go_on(place: Place) -> None:
+    keys = [[IndexKey("slug", b"x" if number % 3 else bytes([number]), is_unique=True)] for number in range(12)]
+    changes = [await place.change(account(str(number)), index_keys=keys[number]) for number in range(12)]
+    commits = [(place.one, place.other)[at % 2].commit(ChangeSet([one])) for at, one in enumerate(changes)]
+    results = await asyncio.gather(*commits, return_exceptions=True)
+    assert results[::3] == [None] * 4
+    assert [type(result) for result in results].count(UniqueViolation) == 7
+    assert results.count(None) == 5
+
+
+async def test_rows_may_be_larger_than_an_entry_and_come_back_in_bounded_pages(place: Place) -> None:
+    large = {bytes([number]): bytes([number]) * LARGEST_ROW for number in range(3)}
+    many = {number.to_bytes(2): b"" for number in range(1_500)}
+    change = await place.change(ALICE, spaces={"large": SpaceChange(large), "many": SpaceChange(many)})
+    await place.one.commit(ChangeSet([change]))
+    place.disturb(1)
+    for name, rows in (("large", large), ("many", many)):
+        for first in (ScanRows(ALICE, change.epoch, name, limit=10_000), GetRows(ALICE, change.epoch, name, [*rows])):
+            page: Any = (await place.one.read([first]))[0]
+            assert (page.count, page.has_more) == (len(rows), True)
+            assert 0 < len(page.rows) < len(rows)
+            assert list(page.rows) == list(rows.items())[: len(page.rows)]
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        {"spaces": {"map": SpaceChange({b"k" * 1025: b""})}},
+        {"spaces": {"map": SpaceChange({b"k": bytes(LARGEST_ROW + 1)})}},
+        {"spaces": {"map": SpaceChange(header=bytes(1025))}},
+        {"index_keys": [IndexKey("city", bytes(1025))]},
+        {"index_keys": [IndexKey("", b"")]},
+    ],
+)
+async def test_a_change_past_a_limit_is_refused_alone(place: Place, more: dict[str, Any]) -> None:
+    first = await place.change(ALICE, spaces={"map": SpaceChange({b"k": b"v"})})
+    right = place.one.commit(ChangeSet([first]))
+    with pytest.raises(CommitRefused, match=r"limit of|needs 1 to") as refusal:
+        await place.one.commit(ChangeSet([Change(ALICE, first.epoch, 1, 2, b"2", **more)]))
+    assert not refusal.value.retryable
+    await right
+    assert await place.state(ALICE) == b"1"

@@ -216,6 +216,12 @@ class Excerpt:
     def parked(self, limit: int) -> list[StoredCall]:
         return [_stored_call(row) for row in self._rows(_PARKED, (limit,))]
 
+    def spaces(self, actor: str) -> dict[str, Any]:
+        return {}
+
+    def index_keys(self, actor: str) -> bytes:
+        return b""
+
     def names(self, start: str, end: str, limit: int) -> list[str]:
         rows = self._rows(_NAMES, (key_of(start)[:_PLAIN], key_of(end)[:_PLAIN] + b"\xff", limit))
         return [name for (actor,) in rows if start <= (name := actor.decode()) < end]

@@ -294,6 +294,11 @@ class NestedTransaction(orbit_lite.codec.Message):
 
 @dataclass(eq=False, repr=False)
 class RecordChange(orbit_lite.codec.Message):
+    """
+    index_keys: for each key a byte of flags (1: unique, 2: it has no key, 4: reserved), the sizes of name and key in two
+     bytes each, big-endian, then name and key.
+    """
+
     actor: str = betterproto.string_field(1)
     epoch: int = betterproto.uint64_field(2)
     read: int = betterproto.uint64_field(3)
@@ -303,6 +308,22 @@ class RecordChange(orbit_lite.codec.Message):
     repeated: List[str] = betterproto.string_field(7)
     later: List["RecordedCall"] = betterproto.message_field(8)
     cancelled: List[str] = betterproto.string_field(9)
+    spaces: List["SpaceChange"] = betterproto.message_field(10)
+    index_keys: bytes = betterproto.bytes_field(11)
+
+
+@dataclass(eq=False, repr=False)
+class SpaceChange(orbit_lite.codec.Message):
+    """
+    See SpaceChange in model/_rows.py. rows: keys, each followed by its value. deleted: keys.
+    """
+
+    name: str = betterproto.string_field(1)
+    rows: List[bytes] = betterproto.bytes_field(2)
+    deleted: List[bytes] = betterproto.bytes_field(3)
+    is_cleared: bool = betterproto.bool_field(4)
+    floor: bytes = betterproto.bytes_field(5)
+    header: Optional[bytes] = betterproto.bytes_field(6, optional=True)
 
 
 @dataclass(eq=False, repr=False)
@@ -359,10 +380,15 @@ class RecordsReply(orbit_lite.codec.Message):
 
 @dataclass(eq=False, repr=False)
 class RefusedCommit(orbit_lite.codec.Message):
-    """position: of the commit in the entry."""
+    """
+    position: of the commit in the entry. index, actor, holder: the actor wanted a unique key that the holder has.
+    """
 
     position: int = betterproto.uint32_field(1)
     reason: str = betterproto.string_field(2)
+    index: str = betterproto.string_field(3)
+    actor: str = betterproto.string_field(4)
+    holder: str = betterproto.string_field(5)
 
 
 @dataclass(eq=False, repr=False)

@@ -1,0 +1,181 @@
+"""Where the records are: recent changes in memory, over tables that another thread writes.
+
+The tables hold the state as of an earlier entry, so a look-up checks the newer changes first.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
+
+from orbit_proto.orbit import lite
+
+#: epoch, version, state. Version 0: the actor was claimed and has no record yet.
+Record: TypeAlias = tuple[int, int, bytes | None]
+#: Number of the span, index of the entry, result. A result of None: the transaction was aborted.
+Result: TypeAlias = tuple[int, int, str | None]
+#: Number of the span, id of a call, result.
+Answer: TypeAlias = tuple[int, str, str]
+#: The actor that scheduled the call, and the call.
+StoredCall: TypeAlias = tuple[str, lite.RecordedCall]
+#: An entry of an index: the key and the actor.
+Position: TypeAlias = tuple[bytes, str]
+
+#: Bytes that a change or a row takes in memory besides its texts and its value, roughly.
+OVERHEAD: Final = 400
+
+_Key = TypeVar("_Key", bytes, Position)
+
+
+class StoredSpace(NamedTuple):
+    """A `Space`, and the id under which its rows are stored. A cleared space gets an id that was never used."""
+
+    id: bytes
+    size: int | None
+    floor: bytes
+    header: bytes
+
+
+class SortedKeys(Generic[_Key]):
+    """A set of keys that is sorted only when it is scanned, so writes stay cheap."""
+
+    __slots__ = ("_changes", "_keys")
+
+    def __init__(self) -> None:
+        self._keys: list[_Key] = []
+        self._changes: dict[_Key, bool] = {}
+
+    def note(self, key: _Key, is_present: bool) -> None:
+        """Add or remove a key."""
+        self._changes[key] = is_present
+
+    def scan(self, start: _Key, end: _Key | None, is_reversed: bool) -> Iterator[_Key]:
+        """Return the keys with start <= key < end. Nothing may change while they are read."""
+        keys, changes = self._keys, self._changes
+        if 32 * len(changes) > len(keys):
+            keys[:] = sorted([key for key in keys if key not in changes] + [key for key in changes if changes[key]])
+        else:
+            for key, is_present in changes.items():
+                if keys[(at := bisect_left(keys, key)) : at + 1] == [key]:
+                    del keys[at]
+                if is_present:
+                    keys.insert(at, key)
+        changes.clear()
+        places = range(bisect_left(keys, start), len(keys) if end is None else bisect_left(keys, end))
+        return map(keys.__getitem__, reversed(places) if is_reversed else places)
+
+
+@dataclass(slots=True, eq=False)
+class Recent:
+    """What has changed since the tables were written. A value of None: deleted.
+
+    Attributes:
+        since: index of the last entry before these changes.
+        numbers: the scheduled calls' numbers, by actor and name.
+        times: when a scheduled call is tried, and its number, in order; it may have changed since.
+        spaces: all spaces of an actor, by name.
+        rows: by the id of their space, and by key.
+        dropped: by the id of a space, the key below which its rows are garbage; None: all are.
+        index_keys: all of a saved actor's, packed. Each change of a record sets them; a claim does not.
+        weight: bytes in memory, roughly.
+    """
+
+    since: int = 0
+    records: dict[str, Record | None] = field(default_factory=dict)
+    repeated: dict[str, Sequence[Answer]] = field(default_factory=dict)
+    results: dict[tuple[str, str], Result] = field(default_factory=dict)
+    calls: dict[int, StoredCall | None] = field(default_factory=dict)
+    numbers: dict[str, dict[str, int | None]] = field(default_factory=dict)
+    times: list[tuple[int, int]] = field(default_factory=list)
+    spaces: dict[str, Mapping[str, StoredSpace]] = field(default_factory=dict)
+    rows: dict[bytes, dict[bytes, bytes | None]] = field(default_factory=dict)
+    dropped: dict[bytes, bytes | None] = field(default_factory=dict)
+    index_keys: dict[str, bytes | None] = field(default_factory=dict)
+    weight: int = 0
+    #: For scans: the keys of `rows`, the entries of each index, and the `index_keys` that those entries reflect for the
+    #: actors that have changed since the last scan.
+    sorted_rows: dict[bytes, SortedKeys[bytes]] = field(default_factory=dict)
+    sorted_entries: dict[str, SortedKeys[Position]] = field(default_factory=dict)
+    unsorted: dict[str, bytes | None] = field(default_factory=dict)
+
+    def keep(self, actor: str, call: lite.RecordedCall) -> None:
+        """Note a scheduled call as it is now."""
+        self.calls[call.number] = actor, call
+        self.numbers.setdefault(actor, {})[call.name] = call.number
+        self.weight += OVERHEAD + len(call.arguments)
+        if call.at_ms:
+            insort(self.times, (call.at_ms, call.number))
+
+
+class Tables(Protocol):
+    """The records as of an earlier entry. Ranges include their start and exclude their end; None is open."""
+
+    def record(self, actor: str) -> Record | None: ...
+
+    def repeated(self, actor: str) -> Sequence[Answer]:
+        """Return the answers to calls of the actor that came more than once."""
+
+    def result(self, call: str, actor: str, spans: Sequence[int]) -> Result | None:
+        """Return the result of a call of the actor, or of a transaction, for which `actor` is empty.
+
+        spans: where to look for it, one after the other.
+        """
+
+    def call(self, number: int) -> StoredCall | None: ...
+
+    def numbers(self, actor: str) -> Mapping[str, int]:
+        """Return the numbers of the actor's scheduled calls by name."""
+
+    def due(self) -> Generator[tuple[int, int], None, None]:
+        """Yield time and number of the scheduled calls that are to be tried, earliest first. Close it at the end."""
+
+    def parked(self, limit: int) -> Sequence[StoredCall]:
+        """Return scheduled calls that are no longer retried, by number."""
+
+    def number(self, actor: str, name: str) -> int | None:
+        """Return the number of the actor's scheduled call of this name."""
+
+    def names(self, start: str, end: str, limit: int) -> Sequence[str]:
+        """Return the actors with a state from `start` up to `end`, sorted."""
+
+    def spaces(self, actor: str) -> Mapping[str, StoredSpace]: ...
+
+    def row(self, space: bytes, key: bytes) -> bytes | None: ...
+
+    def count_rows(self, space: bytes, keys: Collection[bytes]) -> int:
+        """Return how many of these keys have a row."""
+
+    def scan_rows(
+        self, space: bytes, start: bytes, end: bytes | None, is_reversed: bool
+    ) -> Generator[tuple[bytes, bytes], None, None]:
+        """Yield keys and values. Close it at the end."""
+
+    def index_keys(self, actor: str) -> bytes:
+        """Return the actor's packed index keys; empty if it has none."""
+
+    def scan_index(self, index: str, start: Position, end: Position | None, is_reversed: bool) -> Iterator[Position]:
+        """Yield the entries of an index; see `entries_of`."""
+
+
+class Layers:
+    """The recent changes, those before them, and the tables.
+
+    Attributes:
+        before: what is being written to the tables, or was written last.
+        skipped: how many outdated keys scans have passed since `take_recent`. Writing the changes removes them.
+    """
+
+    def __init__(self, tables: Tables, index: int) -> None:
+        self.tables = tables
+        self.recent = Recent(index)
+        self.before = Recent(index)
+        self.skipped = 0
+
+    def record(self, actor: str) -> Record | None:
+        """Return the actor's record, or None if it has neither a record nor a claim."""
+        for layer in (self.recent, self.before):
+            if actor in layer.records:
+                return layer.records[actor]
+        return self.tables.record(actor)

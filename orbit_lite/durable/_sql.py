@@ -1,0 +1,53 @@
+"""Runs SQLite's statements for many rows at once, because each one releases the GIL and must reacquire it.
+
+Every statement is read to its end: an open one keeps the -wal file from being reused.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+from typing import Any, Final
+
+#: Rows per statement, of five values at most. SQLite allows 32766 values since 3.32, and 999 before.
+ROWS: Final = 500 if sqlite3.sqlite_version_info >= (3, 32) else 199
+
+
+class Damaged(Exception):
+    """The file is corrupt; the message says how."""
+
+
+def first(connection: sqlite3.Connection, query: str, *values: object) -> Any:
+    """Return the first row of a query, or None."""
+    rows = connection.execute(query, values).fetchall()
+    return rows[0] if rows else None
+
+
+def for_keys(connection: sqlite3.Connection, start: str, keys: Iterable[object], *values: object) -> list[Any]:
+    """Run a statement that ends with IN for these keys, and return its rows. values: for its other parameters."""
+    waiting, rows = iter(keys), []
+    while part := list(islice(waiting, ROWS)):
+        rows += connection.execute(f"{start} ({','.join('?' * len(part))})", [*values, *part]).fetchall()
+    return rows
+
+
+def put(connection: sqlite3.Connection, start: str, rows: Iterable[tuple[object, ...]], end: str = "") -> None:
+    """Run a statement for these rows. start: its text up to VALUES. end: its text after the rows."""
+    waiting = iter(rows)
+    while part := list(islice(waiting, ROWS)):
+        places = ",".join([f"({','.join('?' * len(part[0]))})"] * len(part))
+        connection.execute(f"{start} {places}{end}", list(chain.from_iterable(part))).fetchall()
+
+
+def batches(rows: Iterable[Any]) -> Iterator[list[Any]]:
+    """Yield lists of about a megabyte. Only the last value of a row may be large."""
+    batch, size = [], 0
+    for row in rows:
+        batch.append(row)
+        size += 200 + len(row[-1] or "")
+        if size >= 1 << 20:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch

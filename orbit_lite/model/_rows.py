@@ -1,0 +1,174 @@
+"""An actor's rows and index keys, and the questions that read them.
+
+An actor has named spaces, one for each collection. A space maps keys to values; both are bytes, and keys order as
+bytes. An index maps keys to the saved actors of one type. The store never interprets a key or a value.
+
+Questions are plain values, so each layer between an actor and the store passes on all of them with one method. Every
+answer is a bounded page: it may be shorter than asked for, but it is never empty while `has_more` is true.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple, TypeAlias
+
+from orbit_lite.model.identifiers import AddressableReference
+
+#: Most items in a page, and the bytes after which it ends. A node reads a page in one step of its event loop.
+PAGE_ITEMS: Final = 1_000
+PAGE_BYTES: Final = 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class Space:
+    """What the store knows about a space without reading its rows.
+
+    Attributes:
+        count: how many rows it has. None if it has a floor: nobody counts the rows that a floor drops.
+        floor: it has no keys below this one.
+        header: a few bytes of the owner's, such as the end of a list.
+    """
+
+    count: int | None = 0
+    floor: bytes = b""
+    header: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class SpaceChange:
+    """What a change does to one space. Clearing and raising the floor cost the same for any number of rows.
+
+    Attributes:
+        rows: values by key; None deletes the row.
+        is_cleared: first drop all rows, the floor and the header.
+        floor: drop all keys below this one, also in `rows` and in later changes. Only clearing lowers a floor.
+        header: the new `Space.header`; None keeps it.
+    """
+
+    rows: Mapping[bytes, bytes | None] = field(default_factory=dict)
+    is_cleared: bool = False
+    floor: bytes = b""
+    header: bytes | None = None
+
+
+class IndexKey(NamedTuple):
+    """An actor's place in an index of its type.
+
+    Attributes:
+        name: the index. It must change when the meaning of its keys does.
+        key: None if the actor keeps the index and has no entry in it.
+        is_unique: if the actor gains this key, refuse the commit while another saved actor has the key or lacks the
+            index. A fill is never checked.
+        is_reserved: the actor may need this key later, beside its present one. It is checked like a unique key, and no
+            other actor can gain it. Scans do not show it.
+    """
+
+    name: str
+    key: bytes | None
+    is_unique: bool = False
+    is_reserved: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class GetRows:
+    """Asks for rows by key. The `RowPage` has the keys in the same order, with None for a missing row."""
+
+    actor: AddressableReference
+    epoch: int
+    space: str
+    keys: Sequence[bytes] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ScanRows:
+    """Asks for the rows with start <= key < end, as a `RowPage`. An end of None is open."""
+
+    actor: AddressableReference
+    epoch: int
+    space: str
+    start: bytes = b""
+    end: bytes | None = None
+    limit: int = PAGE_ITEMS
+    is_reversed: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RowPage:
+    """Rows as of one version of their actor's record. count: `Space.count` at that version."""
+
+    version: int
+    count: int | None
+    rows: Sequence[tuple[bytes, bytes | None]]
+    has_more: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ScanIndex:
+    """Asks for the actors with start <= key < end in an index, as an `ActorPage`, ordered by key and then by actor.
+
+    Attributes:
+        after: the key and the actor with which the previous page ended.
+        with_records: whether the page has each actor's epoch, version and state.
+        with_keys: whether it has each actor's keys in all indexes.
+    """
+
+    actor_type: str
+    index: str
+    start: bytes = b""
+    end: bytes | None = None
+    after: tuple[bytes, AddressableReference] | None = None
+    limit: int = PAGE_ITEMS
+    is_reversed: bool = False
+    with_records: bool = True
+    with_keys: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ScanActors:
+    """Asks for the saved actors of a type, as an `ActorPage`, ordered by actor.
+
+    Attributes:
+        lacking: if not empty, only the actors that lack one of these indexes. They are ready when there is none.
+        after: the actor with which the previous page ended.
+        with_records, with_keys: as in `ScanIndex`.
+    """
+
+    actor_type: str
+    lacking: Sequence[str] = ()
+    after: AddressableReference | None = None
+    limit: int = PAGE_ITEMS
+    is_reversed: bool = False
+    with_records: bool = True
+    with_keys: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class GetActors:
+    """Asks for records and index keys, as an `ActorPage` in the same order. An actor without a record has version 0."""
+
+    actors: Sequence[AddressableReference]
+
+
+@dataclass(frozen=True, slots=True)
+class SavedActor:
+    """An actor that a scan has found. key: its key in the index, for `ScanIndex`. The rest is as saved."""
+
+    actor: AddressableReference
+    key: bytes = b""
+    epoch: int = 0
+    version: int = 0
+    state: bytes = b""
+    index_keys: Sequence[IndexKey] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ActorPage:
+    """Saved actors in the order of the scan."""
+
+    actors: Sequence[SavedActor]
+    has_more: bool = False
+
+
+Question: TypeAlias = GetRows | ScanRows | ScanIndex | ScanActors | GetActors
+Page: TypeAlias = RowPage | ActorPage
