@@ -30,6 +30,8 @@ AskWitness: TypeAlias = Callable[[NodeId, Renew | Testify], Awaitable[Answer]]
 
 #: Share of the interval after which a node without support asks again, and the leader asks for testimony again.
 _HASTE: Final = 1 / 8
+#: Shortest wait in seconds. A wait for a rounding error would never end in virtual time.
+_MOMENT: Final = 0.001
 
 
 class Heartbeats:
@@ -236,7 +238,7 @@ class Heartbeats:
             return math.inf
         left = _leases.length_of(known) - self._witness.silence(known, now)
         if node_id == self._log.node_id or (left > 0 and not _leases.is_suspected(known)):
-            return left if left > 0 else math.inf
+            return max(left, _MOMENT) if left > 0 else math.inf
         self._begin(("judge", node_id), self._end, known)
         return self._pace.interval * _HASTE
 

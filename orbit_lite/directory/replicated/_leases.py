@@ -281,11 +281,7 @@ def is_over(
 ) -> bool:
     """Return whether a suspected life's lease had ended when the leader sent `Testify`.
 
-    took: seconds since then. voters: the leader's. settled: seconds for which they had been committed by then.
+    answers: of the leader's `voters`. took: seconds since then. settled: seconds for which those had been committed.
     """
-    certain = [
-        witness
-        for witness, answer in answers.items()
-        if witness in voters and answer.voters == voters and (answer.silence or 0.0) - took >= length
-    ]
+    certain = [each for each in answers.values() if each.voters == voters and (each.silence or 0.0) - took >= length]
     return settled >= length and 2 * len(certain) > len(voters)

@@ -7,6 +7,7 @@ import contextlib
 import math
 import random
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -59,6 +60,18 @@ def test_a_witness_testifies_only_when_it_supports_no_more() -> None:
     assert witness.renew(Renew(A, 7), suspected, 111.0, is_current=True) is None
     assert witness.renew(Renew(A, 8), suspected, 111.0, is_current=True) is not None
     assert witness.testify(question, suspected, 112.0) == 9.0
+    assert witness.testify(_leases.Testify(A, 7, suspected.revision + 2), suspected, 112.0) is None
+    assert witness.renew(Renew(A, 6), LIFE, 113.0, is_current=True) is None
+
+
+def test_a_witness_that_forgets_a_life_never_overstates_its_silence() -> None:
+    witness = Witness(0.0)
+    for later in range(10):
+        witness.renew(Renew(A, LIFE.incarnation + later), None, 100.0 + later, is_current=True)
+    assert witness.silence(LIFE, 110.0) <= 10.0
+    witness.renew(Renew(A, LIFE.incarnation), None, 200.0, is_current=True)
+    witness.forget(A)
+    assert witness.silence(LIFE, 201.0) <= 1.0
 
 
 @pytest.mark.parametrize(
@@ -265,7 +278,8 @@ async def test_an_upgrade_and_a_roll_back_cost_no_lease_and_the_lease_in_the_log
             await town.start(C)
             await asyncio.sleep(5.0)
             assert lengths() == {length}
-            assert town.directories[A].lease_ends < asyncio.get_running_loop().time() + FAILOVER  # for shards
+            promise = town.directories[A].lease_ends  # for shards
+            assert promise <= town.directories[A]._registration.promised < asyncio.get_running_loop().time() + FAILOVER
         await town.kill(B)
         assert LEASE * 2 / 3 < await town.moved(town.actors_of(B)[0]) < LEASE + 8.0
         assert not town.lost
@@ -319,3 +333,14 @@ async def test_a_node_takes_no_lease_that_is_shorter_than_its_promise_to_shards(
         while _leases.length_of(town.directories[B].machine.nodes[A].register) == math.inf:  # noqa: ASYNC110
             await asyncio.sleep(0.05)
         assert promised - FAILOVER < asyncio.get_running_loop().time() < promised
+
+
+@virtual_time
+async def test_witnesses_count_from_a_registration_since_shards_may_not_hear_of_its_length() -> None:
+    async with running() as town:
+        victim = town.node(leads=False)
+        town.cut = {(victim, other) for other in NAMES}
+        await asyncio.sleep(FAILOVER / 2)
+        await town.directories[victim].set_self(replace(info(victim), port=2))
+        await town.kill(victim)
+        assert await town.moved(town.actors_of(victim)[0]) > FAILOVER - 0.1
