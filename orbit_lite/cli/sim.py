@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 
 __all__ = ["sim"]
 
-_PROGRESS_INTERVAL = 1.0  # seconds
+#: Seconds between two reports of progress: on a terminal, and in a log.
+_TERMINAL_INTERVAL, _LOG_INTERVAL = 1.0, 30.0
 
 
 @click.command(short_help="Run simulated clusters with injected faults.")
@@ -89,7 +90,7 @@ def sim(
         run, rules, summary = run_directory, DIRECTORY_RULES, Summary(expected=tuple(DIRECTORY_FAULTS))
     if leases:
         run, rules, summary = run_leases, LEASE_RULES, Summary(expected=LEASE_EFFECTS)
-    shown = began
+    shown, is_live = began, is_terminal(sys.stderr)
     failed = None
     jobs = min(seeds, jobs or os.cpu_count() or 1)
     batch = run_seeds(range(first_seed, first_seed + seeds), jobs=jobs, run=run, nodes=nodes, config=config)
@@ -99,10 +100,11 @@ def sim(
             if not report.ok:
                 failed = report
                 break
-            if not as_json and is_terminal(sys.stderr) and time.monotonic() - shown > _PROGRESS_INTERVAL:
+            if time.monotonic() - shown > (_TERMINAL_INTERVAL if is_live else _LOG_INTERVAL):
                 shown = time.monotonic()
-                print(f"\r{summary.seeds} of {seeds} seeds", end="", file=unescaped(sys.stderr), flush=True)
-    if shown != began:
+                line = f"{summary.seeds} of {seeds} seeds have passed, up to seed {report.seed}"
+                print(line, end="\r" if is_live else "\n", file=unescaped(sys.stderr), flush=True)
+    if is_live and shown != began:
         print(end="\r\033[K", file=unescaped(sys.stderr), flush=True)
     elapsed = time.monotonic() - began
     shortest = failed if failed is None or brief else explain(failed, run=run, config=config)
