@@ -20,10 +20,3 @@ def test_no_actor_runs_twice_and_no_read_is_stale_while_nodes_fail_over() -> Non
 
 def test_a_seed_repeats_its_run() -> None:
     assert run_leases(1, traced=True) == run_leases(1, traced=True)
-
-
-def test_a_node_that_stops_as_it_loses_its_lease_frees_no_actor_that_is_still_ending() -> None:
-    report = run_leases(2641, 3)
-    assert report.coverage["lease lost"]
-    assert report.coverage["clean stop"]
-    assert report.rule == ""

@@ -18,3 +18,6 @@ def test_each_rule_is_found_once(name: str) -> None:
     assert text.count(mutant["old"]) == 1
     changed = text.replace(mutant["old"], mutant["new"])
     compile(changed, mutant["file"], "exec")
+    if "test" in mutant:
+        file, test = mutant["test"].split("::")
+        assert f"def {test}(" in (ROOT / file).read_text(encoding="utf-8")

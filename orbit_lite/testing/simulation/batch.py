@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import multiprocessing
 import signal
 from collections import Counter
@@ -126,5 +127,11 @@ def run_seeds(
 
 
 def _run_briefly(run: Run, seed: int, **options: Any) -> Report:
-    report = run(seed, **options)
+    was_enabled = gc.isenabled()
+    gc.disable()  # nearly all objects of a run live until its end
+    try:
+        report = run(seed, **options)
+    finally:
+        if was_enabled:
+            gc.enable()
     return replace(report, actions=()) if report.ok else report

@@ -8,10 +8,12 @@ from __future__ import annotations
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import lru_cache, partial
+from unittest.mock import patch
 
 from orbit_lite.directory import NodeChange
 from orbit_lite.directory.lease import CLOCK_DRIFT
+from orbit_lite.directory.replicated import commands, machine
 from orbit_lite.directory.replicated._leases import held_by, is_expiry, is_suspected, length_of
 from orbit_lite.directory.replicated.machine import Change, PlacementChange
 from orbit_lite.model import AddressableReference, NodeId
@@ -29,6 +31,8 @@ __all__ = ["Cluster"]
 _ACTORS = [AddressableReference.of("Account", number) for number in range(4)]
 #: Seconds between two calls to each actor on a node.
 _CALL_INTERVAL = 1.0
+#: Each replica reads each entry, and reads it again after a restart.
+_decoded = lru_cache(4096)(commands.decode_command)
 
 
 class Cluster:
@@ -54,12 +58,12 @@ class Cluster:
         self._saved = Counter[AddressableReference]()
         self._epochs = Counter[AddressableReference]()
         self._applied = 0
-        self._promises = Promises(world, self.fail)
+        self._promises = Promises(world, self.nodes, self.fail)
         self._broken: list[Violation] = []
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        with quiet(self._broken, self.world), repeatable(self.world):
+        with quiet(self._broken, self.world), repeatable(self.world), patch.object(machine, "decode_command", _decoded):
             try:
                 yield
             finally:
@@ -68,8 +72,8 @@ class Cluster:
                     node.is_leaving = True
                     node.loop.clean_up()
 
-    def start(self, name: str, *, is_old: bool) -> None:
-        """Start a process on the node's disk, and kill the one before."""
+    def start(self, name: str, *, is_old: bool, replay: float = 0.0) -> None:
+        """Start a process on the node's disk, and kill the one before. replay: seconds until it applies its log."""
         luck, stored = self._random, self._founding
         if before := self.nodes.get(name):
             before.loop.is_alive, stored = False, before.log.stored
@@ -82,13 +86,16 @@ class Cluster:
             lease_duration=self.lease_duration,
             is_old=is_old,
             run=self._run,
+            asks=self._promises.asks,
             answered=self._promises.answered,
             tell=self._tell,
         )
         self._processes.append(node)
         self.world.note(name, f"starts{' as an earlier release' * is_old}, its clock runs at {rate:.3f}")
         node.log.machine.listen(partial(self._follow, node))
+        node.log.apply_time = replay
         loop.post(node.start)
+        node.log.apply_time = 0.0
         loop.call_later(luck.random() * _CALL_INTERVAL, self._keep_calling, node)
 
     @property

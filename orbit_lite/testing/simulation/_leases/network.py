@@ -6,6 +6,7 @@ import asyncio
 import math
 from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import chain
 from typing import Any, Protocol, TypeAlias
 
 from orbit_lite.errors import OrbitError, TimeoutError
@@ -40,20 +41,34 @@ class Network:
         self._world = world
         self._random = world.stream("network").random
         self._delays: dict[Link, tuple[float, float]] = {}
+        self._held: dict[Link, list[Callable[[], object]]] = {}
 
     def delay(self, links: Iterable[Link], by: float, seconds: float) -> None:
         """Delay the messages that are sent in the next seconds. by: inf loses them."""
         self._delays.update(dict.fromkeys(links, (by, self._world.now + seconds)))
 
+    def hold(self, links: Iterable[Link]) -> None:
+        """Keep the messages back until `release`."""
+        for link in links:
+            self._held.setdefault(link, [])
+
+    def release(self) -> None:
+        for deliver in chain(*self._held.values()):
+            self._world.after(0.0, deliver)
+        self._held.clear()
+
     def heal(self) -> None:
         self.late = 0.0
         self._delays.clear()
+        self.release()
 
     def send(self, link: Link, deliver: Callable[..., object], *arguments: Any) -> None:
         delay = self._random() * (_TIMEOUT if self.late and self._random() < self.late else _LATENCY)
         if (fault := self._delays.get(link)) is not None and self._world.now < fault[1]:
             delay += fault[0]
-        if delay < math.inf:
+        if link in self._held:
+            self._held[link].append(partial(deliver, *arguments))
+        elif delay < math.inf:
             self._world.after(delay, deliver, *arguments)
 
     def call(self, way: str, caller: Station, to: NodeId, serve: Callable[[Any, Reply], None], done: Reply) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
@@ -32,7 +33,7 @@ class Activation:
 
 
 class Node:
-    """is_old: it behaves as a release without heartbeats. The callbacks get its methods, its answers, and events."""
+    """is_old: it behaves as a release without heartbeats. Callbacks get its methods, heartbeats and events."""
 
     def __init__(
         self,
@@ -43,6 +44,7 @@ class Node:
         lease_duration: float,
         is_old: bool,
         run: Callable[[Node, AddressableReference, Activation], None],
+        asks: Callable[[Node], None],
         answered: Callable[[Node, Renew | Testify, Answer], None],
         tell: Callable[[Node, str], None],
     ) -> None:
@@ -66,12 +68,14 @@ class Node:
         )
         self._network = network
         self._run = run
+        self._asks = asks
         self._answered = answered
         self._tell = tell
         self._tasks = Tasks()
-        self._promised = 0.0  # until when a shard, which hears nothing more, would run the actors
+        self._promised = -math.inf  # until when a shard, which hears nothing more, would run the actors
         self._seeking: set[AddressableReference] = set()
-        self._ending: dict[AddressableReference, float] = {}  # until when `on_deactivate` may run
+        self._ending: set[AddressableReference] = set()  # their `on_deactivate` may run until `_vacant_from`
+        self._vacant_from = -math.inf
 
     def start(self) -> None:
         self.log.pump()
@@ -83,22 +87,23 @@ class Node:
 
     def leave(self) -> None:
         """End the actors, and say goodbye."""
-        self.is_leaving = True
+        self.is_leaving, self._promised = True, -math.inf
         self.actors.clear()
         self._tasks.spawn(self.directory.stop(), "stop")
 
     # ------------------------------------------------------------ leases
 
     async def _ask_witness(self, witness: NodeId, request: Renew | Testify) -> Answer:
+        self._asks(self)
         answer: Answer = await self._network.ask(LEASES, self, witness, lambda node: node.witness(request))
-        if isinstance(request, Testify) and answer.silence is not None:
-            self._tell(self, "testimony")
         return answer
 
     def witness(self, request: Renew | Testify) -> Answer:
         if self.is_old:
             raise ClusterError("no such service", code=Status.UNIMPLEMENTED)
         self._answered(self, request, answer := self.directory._witness(request))
+        if isinstance(request, Testify) and answer.silence is not None:
+            self._tell(self, "testimony")
         return answer
 
     @property
@@ -106,8 +111,24 @@ class Node:
         """The node's own end of the lease. Shards may get an earlier one."""
         return self.directory._registration.lease.ends
 
+    @property
+    def works_until(self) -> float:
+        """The time until which code of its actors may run, in shards too, if the node hears nothing more."""
+        return max(self._vacant_from, self.lease_ends + GRACE, self._promised + GRACE)
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether work of a lost lease may still run."""
+        return self.loop.time() < self._vacant_from
+
+    @property
+    def support(self) -> tuple[int, float]:
+        """The node's incarnation, and the time since which it believes that a majority has supported it."""
+        return self.directory._registration.incarnation, self.directory._registration.support.since
+
     def _lease_lost(self, left: float) -> None:
-        self._ending |= dict.fromkeys(self.actors, max(self.loop.time() + left, self._promised))
+        if not self.is_leaving:
+            self._ending, self._vacant_from = set(self.actors), max(self.loop.time() + left, self._promised + GRACE)
         self.actors.clear()
         self._tell(self, "lease lost")
 
@@ -127,7 +148,7 @@ class Node:
             if activation is None or activation.epoch != epoch:
                 activation = self.actors[actor] = Activation(epoch, permit)
             activation.permit = permit
-        self._promised = directory.lease_ends
+        self._promised = max(self._promised, directory.lease_ends)
         self._run(self, actor, activation)
 
     async def _seek(self, actor: AddressableReference) -> None:
@@ -143,4 +164,4 @@ class Node:
         is_active = activation is not None and (
             now < self._promised or self.directory.epoch_of(actor) == activation.epoch
         )
-        return is_active or now < self._ending.get(actor, 0.0)
+        return is_active or (actor in self._ending and self.is_ending)

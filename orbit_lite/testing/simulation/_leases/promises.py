@@ -5,10 +5,11 @@ The rules of the leases back each other up. One that is broken seldom lets an ac
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from orbit_lite.directory.replicated._leases import Answer, Renew, Testify, is_expiry, is_suspected, length_of
 from orbit_lite.directory.replicated.commands import Register
+from orbit_lite.model import NodeId, NodeStatus
 from orbit_lite.testing.simulation._leases.node import GRACE, Node
 from orbit_lite.testing.simulation.world import World
 
@@ -19,14 +20,34 @@ _ROUNDING = 1e-6
 
 
 class Promises:
-    """fail: gets a broken rule and the details."""
+    """nodes: the latest process of each. fail: gets a broken rule and the details."""
 
-    def __init__(self, world: World, fail: Callable[[str, str], None]) -> None:
+    def __init__(self, world: World, nodes: Mapping[str, Node], fail: Callable[[str, str], None]) -> None:
         self._world = world
+        self._nodes = nodes
         self._fail = fail
         self._entries: dict[str, Register | None] = {}  # the latest committed one of each node
         self._supported: dict[tuple[str, str, int], float] = {}  # by witness, node and incarnation
+        self._voters: frozenset[NodeId] = frozenset()  # the latest committed ones
+        self._voters_index, self._voters_since = -1, 0.0
         self._testified: dict[tuple[str, str, int], int] = {}  # the suspicion's revision
+
+    def asks(self, node: Node) -> None:
+        """Check a node that sends a heartbeat: no majority may be able to deny the support that it counts on."""
+        core, now = node.log.core, self._world.now
+        if self._voters_index < core.log.configuration_index and not core.is_changing:
+            self._voters, self._voters_since = core.configuration.voters, now
+            self._voters_index = core.log.configuration_index
+        incarnation, since = node.support
+        since = now - (node.loop.time() - since) / node.loop.rate - _ROUNDING
+        if since > self._voters_since:
+            others = [voter.key for voter in self._voters if voter.key != node.name]
+            silent = [name for name in others if self._supported.get((name, node.name, incarnation), 0.0) < since]
+            if 2 * len(silent) > len(self._voters) and not self._are_voters_changing():
+                self._fail("support", f"{node.name} counts on support that {', '.join(sorted(silent))} did not give")
+
+    def _are_voters_changing(self) -> bool:
+        return any(node.log.core.log.configuration_index > self._voters_index for node in self._nodes.values())
 
     def answered(self, witness: Node, request: Renew | Testify, answer: Answer) -> None:
         """Check a witness's answer."""
@@ -50,11 +71,15 @@ class Promises:
         before, self._entries[node.name] = self._entries.get(node.name), entry
         if entry is not None and before is not None and is_expiry(entry) and not is_suspected(before):
             self._fail("verdict", f"{node.name} expires, although it has registered again")
-        left = (node.lease_ends + GRACE - node.loop.time()) / node.loop.rate
         if not node.loop.is_alive:
             return
+        left = (node.works_until - node.loop.time()) / node.loop.rate
         if left > _ROUNDING and (entry is None or is_expiry(entry)):
             self._fail("verdict", f"{node.name} expires, although it counts on {left:.2f} s more")
+        is_new_life = entry is not None and before is not None and entry.incarnation > before.incarnation
+        if node.is_ending and (is_new_life or (entry is not None and entry.info.status is NodeStatus.STOPPED)):
+            self._fail("vacancy", f"{node.name} frees its actors, which may run for {left:.2f} s more")
+        left = (node.lease_ends + GRACE - node.loop.time()) / node.loop.rate
         for each in (before, entry):
             if each is not None and left > length_of(each) + _ROUNDING:
                 self._fail("length", f"{node.name} counts on {left:.2f} s, and has registered {length_of(each):g} s")

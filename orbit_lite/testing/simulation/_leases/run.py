@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Callable
+from functools import partial
 from itertools import product
 from random import Random
 
@@ -13,7 +14,7 @@ from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.raft import Member
 from orbit_lite.testing.simulation._leases.cluster import Cluster
 from orbit_lite.testing.simulation._leases.network import LEASES, RAFT, Link
-from orbit_lite.testing.simulation._leases.node import FAILOVER, Node
+from orbit_lite.testing.simulation._leases.node import FAILOVER, GRACE, Node
 from orbit_lite.testing.simulation.faults import Action, draw_weighted
 from orbit_lite.testing.simulation.run import Plan, Report
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
@@ -26,6 +27,8 @@ LEASE_RULES = {
     "fresh reads": "A method sees all that earlier methods of its actor have saved, on any node.",
     "growing epochs": "Each activation of an actor has a larger epoch than the one before.",
     "stuck actors stay": "While all voters hear that a method blocks its node, its actor starts nowhere else.",
+    "support": "A node counts on no support that a majority of the voters could deny.",
+    "vacancy": "A node frees its actors, by a new life or a goodbye, only when the work of a lost lease has ended.",
     "testimony": "A witness states no longer a silence than it has kept, and keeps it while the suspicion lasts.",
     "verdict": "An expiry takes effect only while its suspicion lasts, and after the end of the lease.",
     "length": "A node never counts on a longer lease than the log has for it.",
@@ -46,8 +49,10 @@ _FAULTS = {
     "heartbeats lost": 2,
     "heartbeats late": 2,
     "heartbeats fade": 2,
-    "bare majority": 4,
-    "late registration": 1,
+    "bare majority": 5,
+    "late registration": 3,
+    "outvoted": 2,
+    "stop without a lease": 1,
     "log cut off": 2,
     "slow disk": 1,
     "slow replica": 2,
@@ -107,7 +112,7 @@ class _Schedule:
         self._world, self._network = cluster.world, cluster.network
         self._plan = plan
         self._ambushes: list[Action] = []
-        self._on_suspicion: dict[str, tuple[float, Callable[[], None]]] = {}
+        self._traps: dict[tuple[str, str], tuple[float, Callable[[], None]]] = {}  # by node and event, with a delay
         self._is_intact = True  # no process or connection has failed yet
         self._is_healing = False
         self._end = _END + 1.25 * FAILOVER
@@ -144,8 +149,8 @@ class _Schedule:
     def _watch(self, node: Node, event: str) -> None:
         if event == "lease lost" and self._is_intact:
             self._cluster.fail("no false failover", f"{node.name} has lost its lease")
-        if event == "suspicion" and node.name in self._on_suspicion and not self._is_healing:
-            self._world.after(*self._on_suspicion.pop(node.name))
+        if (node.name, event) in self._traps and not self._is_healing:
+            self._world.after(*self._traps.pop((node.name, event)))
         if self._ambushes:
             action = self._ambushes.pop()
             if action.kind == "pause":  # between two callbacks
@@ -175,8 +180,10 @@ class _Schedule:
             case "restart" | "other release":
                 cluster.start(node.name, is_old=node.is_old != (kind == "other release"))
             case "clean stop":
-                node.loop.post(node.leave)
-                node.loop.post(world.after, seconds, self._revive, node)  # a paused node leaves later
+                self._stop(node, seconds)
+            case "stop without a lease":
+                self._network.delay(product([LEASES], cluster.names, [node.name]), math.inf, FAILOVER)
+                self._traps[node.name, "lease lost"] = luck.uniform(0.0, GRACE), partial(self._stop, node, seconds)
             case "pause":
                 node.loop.pause(seconds, timers_last=luck.random() < 0.5)
             case "slow disk" | "slow replica":
@@ -193,11 +200,19 @@ class _Schedule:
                 world.after(by, self._network.delay, links, math.inf, FAILOVER + seconds)
             case "late registration":
                 self._delay_registration(node, seconds, luck)
+            case "outvoted":
+                self._outvote(node, FAILOVER + seconds, luck)
+            case "bare majority" if cluster.lease_duration == FAILOVER:  # a longer lease would outlast the run
+                self._elect_old_leader(luck)
             case "bare majority":
                 self._leave_bare_majority(node, 2 * FAILOVER + seconds, luck)
             case "partition" | "one-way partition" | "heartbeats lost" | "heartbeats late" | "log cut off":
                 by = luck.uniform(0.1, 0.9) * FAILOVER if kind == "heartbeats late" else math.inf
                 self._network.delay(self._links(kind, node.name, luck), by, seconds)
+
+    def _stop(self, node: Node, seconds: float) -> None:
+        node.loop.post(node.leave)
+        node.loop.post(self._world.after, seconds, self._revive, node)  # a paused node leaves later
 
     def _revive(self, node: Node) -> None:
         if self._cluster.nodes[node.name] is node and (node.is_leaving or not node.loop.is_alive):
@@ -213,46 +228,81 @@ class _Schedule:
         out, back = list(product(ways, side, rest)), list(product(ways, rest, side))
         return out + back if kind == "partition" else luck.choice((out, back))
 
+    def _isolate(self, name: str, near: list[str], seconds: float) -> None:
+        """Cut a node off from the log, and let its heartbeats reach only these witnesses."""
+        others = [other for other in self._cluster.names if other != name]
+        far = [other for other in others if other not in near]
+        links = [*product([RAFT], [name], others), *product([RAFT], others, [name]), *product([LEASES], [name], far)]
+        self._network.delay(links, math.inf, seconds)
+
+    def _followers(self, luck: Random) -> list[str]:
+        """Return the voters except the leader, shuffled; none without a leader."""
+        if (leader := self._cluster.leader) is None:
+            return []
+        names = sorted(voter.key for voter in leader.log.core.configuration.voters if voter.key != leader.name)
+        return luck.sample(names, len(names))
+
+    def _learners(self) -> list[str]:
+        leader = self._cluster.leader
+        voters = leader.log.core.configuration.voters if leader else ()
+        return [name for name in self._cluster.names if NodeId(name) not in voters]
+
     def _leave_bare_majority(self, node: Node, seconds: float, luck: Random) -> None:
         """Let the node reach just enough witnesses, but no leader. Disturb them when the leader suspects it."""
-        cluster, leader, voters = self._cluster, self._cluster.leader, node.log.core.configuration.voters
-        if leader is None:
+        cluster, followers = self._cluster, self._followers(luck)
+        if not followers:
             return
-        node = node if node is not leader else cluster.nodes[luck.choice(cluster.names)]
-        others = [name for name in cluster.names if name != node.name]
-        near = [name for name in others if name != leader.name and NodeId(name) in voters][: len(voters) // 2]
-        far = [name for name in others if name not in near]
-        links = [*product([RAFT], [node.name], others), *product([RAFT], others, [node.name])]
-        learners = [name for name in far if NodeId(name) not in voters]
-        twist = "voters change" if learners else luck.choice(("restart", "slow replica", "other release"))
-        if twist == "other release" and cluster.lease_duration == FAILOVER:  # it can outlast the lease in the log
-            seconds += 2 * FAILOVER
-            self._end = max(self._end, self._world.now + 4 * FAILOVER)
-        self._network.delay([*links, *product([LEASES], [node.name], far)], math.inf, seconds)
+        name = followers[0] if node is cluster.leader else node.name
+        near = [other for other in followers if other != name][: (len(followers) + 1) // 2]
+        self._isolate(name, near, seconds)
+        delay = luck.uniform(0.0, 0.3 * FAILOVER)
+        if learners := [other for other in self._learners() if other != name]:
+            self._traps[name, "suspicion"] = delay, partial(self._change_voters, learners + near)
+        elif luck.random() < 0.6:
+            for other in near:
+                self._traps[other, "testimony"] = delay, partial(self._restart, other, luck.uniform(0.0, FAILOVER / 2))
+        else:
+            for other in near:
+                self._slow_down(cluster.nodes[other], "apply_time", luck.uniform(0.0, FAILOVER), seconds)
 
-        def disturb() -> None:
-            if twist == "restart":
-                self._network.delay(product([RAFT], far, near), math.inf, luck.choice((0.0, FAILOVER / 2)))
-                for name in near:
-                    cluster.start(name, is_old=cluster.nodes[name].is_old)
-            elif twist == "voters change":
-                self._change_voters(learners + near)
+    def _restart(self, name: str, seconds: float) -> None:
+        """Restart a node, which needs some seconds to apply its log again and to hear of the leader."""
+        self._network.delay(product([RAFT], self._cluster.names, [name]), math.inf, seconds)
+        self._cluster.start(name, is_old=self._cluster.nodes[name].is_old, replay=seconds)
 
-        if twist == "other release":
-            cluster.start(leader.name, is_old=True)
-            self._world.after(FAILOVER, self._hand_over, leader.name)
-        elif twist == "slow replica":
-            for name in near:
-                self._slow_down(cluster.nodes[name], "apply_time", luck.uniform(0.0, FAILOVER), seconds)
-        self._on_suspicion[node.name] = luck.uniform(0.0, 0.3 * FAILOVER), disturb
+    def _outvote(self, node: Node, seconds: float, luck: Random) -> None:
+        """Change the voters behind a node's back, so that the one witness that it reaches counts less or not at all."""
+        if followers := [name for name in self._followers(luck) if name != node.name]:
+            self._isolate(node.name, followers[:1], seconds)
+            demoted = luck.sample(followers, luck.randint(0, min(2, len(followers))))
+            self._change_voters([*self._learners(), node.name, *demoted])
+
+    def _elect_old_leader(self, luck: Random) -> None:
+        """Let an earlier release lead. It ends a lease by the log's clock, although a majority supports the node."""
+        cluster, world, followers = self._cluster, self._world, self._followers(luck)
+        if len(followers) < 2:
+            return
+        name, old = followers[:2]
+        self._network.delay([(LEASES, name, old)], math.inf, 1.0)
+        cluster.start(old, is_old=True)
+        world.after(0.6, self._hand_over, old)
+        world.after(0.7, self._isolate, name, [other for other in cluster.names if other != old], 4 * FAILOVER)
+        self._end = max(self._end, world.now + 4 * FAILOVER)
 
     def _delay_registration(self, node: Node, seconds: float, luck: Random) -> None:
-        """Let the node's last registration arrive while the leader waits for testimony."""
-        names = self._cluster.names
-        self._network.delay(product([LEASES], names, names), FAILOVER / 8, 2 * FAILOVER)
-        self._network.delay(product([RAFT], [node.name], names), luck.uniform(1.3, 1.7) * FAILOVER, 0.01)
+        """Let the node's last registration reach the leader between a testimony and the expiry."""
+        self._network.hold(product([RAFT], [node.name], self._cluster.names))
         node.loop.post(node.register_anew)
-        node.loop.pause(2 * FAILOVER + seconds, timers_last=False)
+        node.loop.pause(FAILOVER + seconds, timers_last=False)
+        self._world.after(FAILOVER + seconds, self._network.release)
+        for name in self._followers(luck):
+            self._release_at(name, luck.randint(1, 2))
+
+    def _release_at(self, witness: str, testimonies: int) -> None:
+        if testimonies:
+            self._traps[witness, "testimony"] = 0.0, partial(self._release_at, witness, testimonies - 1)
+        else:
+            self._network.release()
 
     def _slow_down(self, node: Node, step: str, by: float, seconds: float) -> None:
         setattr(node.log, step, by)
