@@ -23,7 +23,7 @@ from orbit_lite.client._nodes import Failover, Nodes
 from orbit_lite.client._renewal import FileRenewal
 from orbit_lite.client._sessions import Session, Sessions
 from orbit_lite.client._sharded_peer import ShardedPeer
-from orbit_lite.client._transactions import ClientRun, Coordinator, Coordinators
+from orbit_lite.client._transactions import ClientRun, CoordinatingNode, Coordinators
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.converters.actors import read_result, with_attempt, write_call
 from orbit_lite.durable._scope import current_scope, refuse_stream, scope_of
@@ -323,7 +323,7 @@ class OrbitClient(ActorAccess):
 
         async def begin(since: int | None) -> ClientRun | Outcome:
             nonlocal first
-            run = ClientRun(self, self._settle, id, since, deadline)
+            run = ClientRun(self, self.coordinator, self._settle, transaction=id, since=since, deadline=deadline)
             if id is not None:  # now, so that the function does not run if it has committed, and `outcome` can stop it
                 known, _ = await self._ask_any(partial(self._begin, run, first), deadline)
                 first = run.begun if first is None else first
@@ -338,8 +338,11 @@ class OrbitClient(ActorAccess):
     async def _begin(self, run: ClientRun, first: int | None, url: str, timeout: float) -> Outcome:
         return await run.begin(await self._coordinators.find(url, timeout), first)
 
-    async def coordinator(self, key: Hashable, deadline: float) -> tuple[Coordinator, Callable[[str, str], None]]:
-        """Return a node that coordinates transactions; see `_transactions.Client`."""
+    async def coordinator(self, key: Hashable, deadline: float) -> tuple[CoordinatingNode, Callable[[str, str], None]]:
+        """Return a node that coordinates transactions: the home of the actor `key`, if it is known.
+
+        Call the function with the id and URL of the home if the coordinator names another one. Raises OrbitError.
+        """
         found, way = await self._ask_any(self._coordinators.find, deadline, key)
         return found, partial(self._nodes.passed_on, key, way)
 

@@ -12,7 +12,7 @@ import logging
 import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from time import monotonic
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from orbit_lite.background import Tasks
 from orbit_lite.converters.actors import write_call
@@ -29,12 +29,12 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.model import AddressableReference, Json, Outcome
-from orbit_lite.rpc import Channel, Method, PooledChannel
+from orbit_lite.rpc import ConnectionPool, Method
 from orbit_lite.services.transactions.participation import ask_to_nest
 from orbit_lite.values._arguments import parse_result, render_arguments
 from orbit_proto.orbit import lite
 
-__all__ = ["ClientRun", "Coordinator", "Coordinators"]
+__all__ = ["ClientRun", "CoordinatingNode", "Coordinators"]
 
 _log = logging.getLogger("orbit_lite.services.attendance")
 
@@ -43,13 +43,7 @@ _Result = TypeVar("_Result")
 _ATTEND = Method("/orbit.lite.Transactions/Attend", False, True, lite.AttendRequest, lite.AttendResponse)
 
 
-class ChannelSource(Protocol):
-    """Provides channels to endpoints: a ConnectionPool."""
-
-    def channel(self, endpoint: str, *, retry: bool = True) -> Channel | PooledChannel: ...
-
-
-class Coordinator:
+class CoordinatingNode:
     """A node that knows that this client is alive. hello: its answer to Attend."""
 
     def __init__(
@@ -85,16 +79,16 @@ class Coordinator:
 class Coordinators:
     """The nodes that coordinate transactions of one client."""
 
-    def __init__(self, pool: ChannelSource) -> None:
+    def __init__(self, pool: ConnectionPool) -> None:
         self._pool = pool
-        self._found: dict[str, asyncio.Future[Coordinator]] = {}
+        self._found: dict[str, asyncio.Future[CoordinatingNode]] = {}
         self._calls: dict[str, asyncio.Task[None]] = {}
         self._tasks = Tasks()
 
     def __len__(self) -> int:
         return len(self._found)
 
-    async def find(self, url: str, timeout: float) -> Coordinator:
+    async def find(self, url: str, timeout: float) -> CoordinatingNode:
         """Return the node at this address as a coordinator. Raises OrbitError: then nothing has begun."""
         found = self._found.get(url)
         if found is None:
@@ -106,7 +100,7 @@ class Coordinators:
                 raise TimeoutError(f"{url} did not answer in {timeout:.1f} s", executed=Executed.NO)
         return found.result()
 
-    async def _attend(self, url: str, found: asyncio.Future[Coordinator]) -> None:
+    async def _attend(self, url: str, found: asyncio.Future[CoordinatingNode]) -> None:
         problem: OrbitError = ConnectError(f"{url} has left", executed=Executed.NO)
         channel = self._pool.channel(url, retry=False)
         try:
@@ -114,7 +108,7 @@ class Coordinators:
                 await call.send_message(lite.AttendRequest(), end=True)
                 async for reply in call:
                     if not found.done():
-                        found.set_result(Coordinator(self, url, lite.TransactionsStub(channel), reply))
+                        found.set_result(CoordinatingNode(self, url, lite.TransactionsStub(channel), reply))
         except OrbitError as error:
             problem = error
             problem.executed = Executed.NO
@@ -149,47 +143,38 @@ class Coordinators:
         await self._tasks.cancel()
 
 
-class Client(Protocol):
-    """The client whose function runs. Its calls of actors belong to the transaction."""
-
-    async def coordinator(self, key: Hashable, deadline: float) -> tuple[Coordinator, Callable[[str, str], None]]:
-        """Return a coordinator: the home of the actor `key`, if it is known. Raises OrbitError.
-
-        Call the function with the id and URL of the home if the coordinator names another one.
-        """
-        ...
-
-
 class ClientRun:
     """An attempt that a node coordinates for a client. Implements Run.
 
-    settle: asks any node how a transaction ended. transaction: its id, and then `begin` must follow; None: the caller
-    needs none. deadline: the monotonic time at which the transaction must end.
+    owner: the client. choose: its `coordinator`. settle: asks any node how a transaction ended. transaction: its id,
+    and then `begin` must follow; None: the caller needs none. deadline: the monotonic time at which it must end.
     """
 
     def __init__(
         self,
-        client: Client,
+        owner: object,
+        choose: Callable[[Hashable, float], Awaitable[tuple[CoordinatingNode, Callable[[str, str], None]]]],
         settle: Callable[[str], Awaitable[Outcome]],
+        *,
         transaction: str | None,
         since: int | None,
         deadline: float,
     ) -> None:
-        self.owner: object = client
+        self.owner = owner
         self.since = since
         #: See `Records.begin`; None: the node has not told it.
         self.begun: int | None = None
-        self._client = client
+        self._choose = choose
         self._settle = settle
         self._id = transaction or secrets.token_hex(12)
         self._deadline = deadline
         self._flaw = ""
-        self._node: Coordinator | None = None  # from the beginning until it has confirmed the end
+        self._node: CoordinatingNode | None = None  # from the beginning until it has confirmed the end
         self._number = 0
         self._is_over = False
         self._beginning: asyncio.Lock | None = asyncio.Lock()  # None: the attempt has begun
 
-    async def begin(self, node: Coordinator, first: int | None = None) -> Outcome:
+    async def begin(self, node: CoordinatingNode, first: int | None = None) -> Outcome:
         """Begin before the first call. Return the transaction's outcome: if it has committed, nothing has begun.
 
         first: see `Records.begin`. Raises OrbitError: then ask another node.
@@ -206,7 +191,7 @@ class ClientRun:
         self._beginning, self.begun = None, reply.begun
         return OutcomeConverter.from_proto(reply)
 
-    def _use(self, node: Coordinator) -> None:
+    def _use(self, node: CoordinatingNode) -> None:
         if self._is_over:
             raise _ended()
         self._node, self._number = node, next(node.numbers)
@@ -220,7 +205,7 @@ class ClientRun:
         if (beginning := self._beginning) is not None:
             async with beginning:
                 if self._beginning is not None:
-                    node, learn_home = await self._client.coordinator(reference, self._deadline)
+                    node, learn_home = await self._choose(reference, self._deadline)
                     self._use(node)
                     call.id, call.since = self._id, self.since or 0
                     try:
@@ -249,7 +234,7 @@ class ClientRun:
         if (beginning := self._beginning) is not None:
             async with beginning:
                 if self._beginning is not None:
-                    await self.begin((await self._client.coordinator(None, self._deadline))[0])
+                    await self.begin((await self._choose(None, self._deadline))[0])
         if (node := self._node) is None or self._is_over:
             raise _ended()
         request = build(lite.NestRequest, client=node.client, number=self._number, id=transaction, result=result or "")

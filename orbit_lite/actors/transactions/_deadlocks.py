@@ -17,12 +17,11 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Protocol
+from typing import Any
 
 from orbit_lite.actors.calls import ActorCall, Stage
 from orbit_lite.actors.in_flight import Forwarded, InFlight
-from orbit_lite.actors.mailbox import Mailbox
-from orbit_lite.actors.transactions.ports import OtherTrails
+from orbit_lite.actors.transactions.ports import Lockable, OtherCoordinators
 from orbit_lite.errors import DeadlockError, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId, Trail, TransactionContext, Wait
 
@@ -36,20 +35,6 @@ _LOOK = 0.05
 _MOST_LOOKS = 20
 #: Maximum waits that a search follows.
 _LONGEST = 32
-
-
-class Busy(Protocol):
-    """An actor for which calls wait: a Cell."""
-
-    @property
-    def reference(self) -> AddressableReference: ...
-
-    @property
-    def mailbox(self) -> Mailbox[Any]: ...
-
-    def let_in(self, call: ActorCall) -> bool:
-        """Let a call run while the method that caused it waits. Return whether the actor's class allows that."""
-        ...
 
 
 def victim_of(cycle: Trail) -> Wait:
@@ -85,9 +70,9 @@ class DeadlockDetector:
     def __init__(
         self,
         node_id: NodeId,
-        cells: Mapping[AddressableReference, Busy],
+        cells: Mapping[AddressableReference, Lockable],
         in_flight: InFlight,
-        others: OtherTrails | None,
+        others: OtherCoordinators | None,
         *,
         wound: Callable[[TransactionContext], Awaitable[object]],
         spawn: Callable[[Coroutine[Any, Any, None], str], object],
@@ -98,13 +83,13 @@ class DeadlockDetector:
         self._others = others
         self._wound = wound
         self._spawn = spawn
-        self._looks: dict[Busy, _Look] = {}
+        self._looks: dict[Lockable, _Look] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._known: dict[object, list[ActorCall | Forwarded]] | None = None
 
     # ------------------------------------------------------------ actors that may be stuck
 
-    def watch(self, actor: Busy, call: ActorCall) -> None:
+    def watch(self, actor: Lockable, call: ActorCall) -> None:
         """Watch an actor when a call starts waiting for it."""
         call.waits_since = time.time()
         if actor not in self._looks:
@@ -135,7 +120,7 @@ class DeadlockDetector:
         if self._looks:
             self._look_later()
 
-    async def _search(self, actor: Busy, look: _Look) -> None:
+    async def _search(self, actor: Lockable, look: _Look) -> None:
         try:
             cycle = await self._behind(actor, Trail(actor.reference))
             if cycle is None:
@@ -160,7 +145,7 @@ class DeadlockDetector:
 
     # ------------------------------------------------------------ the trail
 
-    async def _behind(self, actor: Busy, trail: Trail) -> Trail | None:
+    async def _behind(self, actor: Lockable, trail: Trail) -> Trail | None:
         """Follow what keeps an actor busy."""
         if actor.mailbox.holder is not None:
             return await self.follow_transaction(actor.mailbox.holder, trail)

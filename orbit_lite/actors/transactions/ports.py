@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Protocol
+from typing import Protocol
 
+from orbit_lite.actors.calls import ActorCall
 from orbit_lite.actors.mailbox import Mailbox
 from orbit_lite.actors.transactions.coordinator import State
 from orbit_lite.model import (
@@ -19,17 +20,21 @@ from orbit_lite.model import (
     TransactionContext,
 )
 
-__all__ = ["Enlisted", "Lockable", "OtherCoordinators", "OtherTrails"]
+__all__ = ["Enlisted", "Lockable", "OtherCoordinators"]
 
 
 class Lockable(Protocol):
-    """An actor that a transaction can lock: a Cell."""
+    """An actor that a transaction can lock, and for which calls wait: a Cell."""
 
     @property
     def reference(self) -> AddressableReference: ...
 
     @property
-    def mailbox(self) -> Mailbox[Any]: ...
+    def mailbox(self) -> Mailbox[ActorCall]: ...
+
+    def let_in(self, call: ActorCall) -> bool:
+        """Let a call run while the method that caused it waits. Return whether the actor's class allows that."""
+        ...
 
     def end_activation(self) -> None:
         """Make the actor reload its record once it is unlocked."""
@@ -63,8 +68,8 @@ class Enlisted(Protocol):
         ...
 
 
-class OtherTrails(Protocol):
-    """Continues deadlock searches on other nodes."""
+class OtherCoordinators(Protocol):
+    """Reaches the coordinators, participants and deadlock detectors of other nodes."""
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
         """Follow a call that was sent to a node. Return the cycle, if there is one. Raises OrbitError."""
@@ -73,10 +78,6 @@ class OtherTrails(Protocol):
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
         """Follow what a transaction waits for, at its coordinator. Raises OrbitError."""
         ...
-
-
-class OtherCoordinators(OtherTrails, Protocol):
-    """Reaches the coordinators and participants of other nodes."""
 
     async def take_part(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from time import monotonic
-from typing import Protocol
 
 from orbit_lite.actors import ActorConfig
 from orbit_lite.converters.actors import home_field, read_result, with_attempt, with_forwards, write_call
@@ -14,7 +13,7 @@ from orbit_lite.errors import ConnectionLost, Executed
 from orbit_lite.fast import FAST
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, NodeResolver
 from orbit_lite.model.shards import node_of
-from orbit_lite.rpc import Channel, Metadata, PooledChannel, current_metadata
+from orbit_lite.rpc import ConnectionPool, Metadata, current_metadata
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services.actors.peer import ActorPeer
 from orbit_lite.services.callers import caller_metadata
@@ -25,13 +24,6 @@ __all__ = ["PeerStreams"]
 _TRACE_CONTEXT = frozenset({"baggage", "traceparent", "tracestate"})
 #: Fast path: seconds for which forwarded calls use a node's address without asking for it again.
 _FRESH = 0.01 if FAST else 0.0
-
-
-class ChannelSource(Protocol):
-    """Provides channels to endpoints: a ConnectionPool."""
-
-    def channel(self, endpoint: str, *, retry: bool = True) -> Channel | PooledChannel: ...
-    def give_up(self, endpoint: str, reason: str) -> None: ...
 
 
 class PeerStreams:
@@ -45,7 +37,7 @@ class PeerStreams:
         self,
         node_id: NodeId,
         resolver: NodeResolver,
-        pool: ChannelSource,
+        pool: ConnectionPool,
         config: ActorConfig | None = None,
         *,
         name_home: Callable[[NodeId, str], tuple[NodeId, str] | None] = lambda node_id, url: (node_id, url),

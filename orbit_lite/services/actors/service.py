@@ -6,11 +6,11 @@ runs in the gRPC handler, so the caller's deadline or cancellation ends it.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import aclosing
 from functools import partial
 from time import monotonic
-from typing import Any, Protocol, cast
+from typing import Any, cast
 
 from orbit_lite.converters.actors import read_call, read_short, write_result
 from orbit_lite.errors import ConversionError, DrainingError, OrbitError
@@ -20,26 +20,11 @@ from orbit_lite.rpc import Internal, Metadata, ServerCall, current_call, current
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services.actors.peer import INVOKE, STREAM
+from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.callers import AllowCall, caller_metadata, check_invocation
 from orbit_proto.orbit import lite
 
 __all__ = ["ActorsService", "for_caller"]
-
-
-class Passage(Protocol):
-    """Forwards calls to other nodes as raw bytes: PeerStreams."""
-
-    async def pass_on(
-        self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
-    ) -> bytes:
-        """Return the InvokeResponse to an InvokeRequest."""
-        ...
-
-    def pass_on_stream(
-        self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
-    ) -> AsyncGenerator[bytes, None]:
-        """Yield each InvokeResponse to an InvokeRequest."""
-        ...
 
 
 class _Response(bytes):
@@ -54,7 +39,7 @@ class ActorsService(lite.ActorsBase):
     """
 
     def __init__(
-        self, node_id: NodeId, handler: PassingHandler, passage: Passage, allow: AllowCall | None = None
+        self, node_id: NodeId, handler: PassingHandler, passage: PeerStreams, allow: AllowCall | None = None
     ) -> None:
         self.node_id = node_id
         #: Set when the node shuts down: it refuses new calls.

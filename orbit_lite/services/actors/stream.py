@@ -21,7 +21,7 @@ import asyncio
 import contextvars
 import logging
 from collections import Counter, OrderedDict
-from typing import Any, Protocol, cast
+from typing import Any, cast
 
 from orbit_lite import _compat
 from orbit_lite.converters import MessageContentConverter, MessageConverter
@@ -49,12 +49,11 @@ from orbit_lite.model import (
     NodeId,
     Unicast,
 )
-from orbit_lite.rpc import Method, ResourceExhausted, current_deadline, rpc_error
-from orbit_lite.rpc.method import CardinalityLike
+from orbit_lite.rpc import Channel, Method, PooledChannel, ResourceExhausted, current_deadline, rpc_error
 from orbit_lite.services.actors.invocation_errors import read_error
 from orbit_proto.orbit.shared import MessageProto
 
-__all__ = ["InvocationStream", "StreamChannel"]
+__all__ = ["InvocationStream"]
 
 log = logging.getLogger("orbit_lite.services")
 
@@ -68,14 +67,6 @@ READ_GRACE = 1.0
 
 #: Seconds in which the peer must end a stream that we have ended.
 CLOSE_GRACE = 0.5
-
-
-class StreamChannel(Protocol):
-    """Opens streams: a Channel, or a pool's channel to one endpoint."""
-
-    def request(
-        self, name: str, cardinality: CardinalityLike, request_type: type[Any], reply_type: type[Any], /
-    ) -> Any: ...
 
 
 class _Call:
@@ -109,7 +100,7 @@ class InvocationStream:
 
     def __init__(
         self,
-        channel: StreamChannel,
+        channel: Channel | PooledChannel,
         *,
         peer: str | None = None,
         source: NodeId | None = None,
@@ -365,6 +356,6 @@ async def _end(stream: Any) -> OrbitError:
     return ConnectionLost("the stream was closed on this side")
 
 
-def _name_of(channel: StreamChannel) -> str:
+def _name_of(channel: Channel | PooledChannel) -> str:
     endpoint = getattr(channel, "endpoint", None)
     return str(getattr(endpoint, "url", endpoint or "peer"))

@@ -15,12 +15,12 @@ import asyncio
 import enum
 import logging
 from collections.abc import AsyncGenerator, Awaitable
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from orbit_lite.converters.raft_lite import IntroductionConverter
 from orbit_lite.errors import ConnectError, ConnectionLost, OrbitError, OverloadedError, Status, TimeoutError, quote
 from orbit_lite.model import Identity, NodeId
-from orbit_lite.raft import ClusterMismatch, LogStore, WipedNode
+from orbit_lite.raft import ClusterMismatch, RaftConsensus, WipedNode
 from orbit_lite.raft.trust import (
     Introduction,
     check_founding,
@@ -35,7 +35,7 @@ from orbit_lite.rpc import Cardinality, Channel, ConnectionPool, Metadata, Peer,
 from orbit_lite.services.raft.service import IDENTIFY
 from orbit_proto.orbit import lite
 
-__all__ = ["CALL_BACK", "Lane", "PeerLink", "Purpose", "Self", "ask_once", "who_is_at"]
+__all__ = ["CALL_BACK", "Lane", "PeerLink", "Purpose", "ask_once", "who_is_at"]
 
 _log = logging.getLogger("orbit_lite.services")
 
@@ -50,27 +50,6 @@ _ANSWER_BYTES = 64 * 1024
 
 #: The question: who answers here?
 _WHO = IDENTIFY, lite.IdentifyRequest(), lite.IdentifyResponse
-
-
-class Self(Protocol):
-    """The node that makes the requests: RaftConsensus."""
-
-    node_id: NodeId
-    cluster_id: str
-    store: LogStore
-
-    @property
-    def founding(self) -> str:
-        """`founding_id` of the node's cluster; empty before it knows one."""
-        ...
-
-    def confirmed_by(self, node_id: NodeId) -> tuple[int, int]:
-        """Return what a node has confirmed to us as its leader: the term, and the index up to which our logs agree."""
-        ...
-
-    async def remember_peer(self, node_id: NodeId, store: str) -> None:
-        """Remember a member's store durably, unless we know another one."""
-        ...
 
 
 class Purpose(enum.Enum):
@@ -114,7 +93,7 @@ class PeerLink:
         self._complaint = ""
         self._is_closed = False
 
-    async def call(self, us: Self | None, path: str, request: Any, reply_type: type[R], purpose: Purpose) -> R:
+    async def call(self, us: RaftConsensus | None, path: str, request: Any, reply_type: type[R], purpose: Purpose) -> R:
         """Send a request, and return the peer's reply. us: the sender; None: do not check who answers.
 
         Raises OrbitError: OverloadedError when too many requests are open, ClusterMismatch and WipedNode when the wrong
@@ -139,7 +118,9 @@ class PeerLink:
         self._check_unchanged(lane, us)
         return reply
 
-    async def stream(self, us: Self | None, path: str, request: Any, reply_type: type[R]) -> AsyncGenerator[R, None]:
+    async def stream(
+        self, us: RaftConsensus | None, path: str, request: Any, reply_type: type[R]
+    ) -> AsyncGenerator[R, None]:
         """Send a request for a large state, and yield the replies. us, errors: as for `call`."""
         lane = self._lane(Purpose.STATES)
         try:
@@ -156,14 +137,14 @@ class PeerLink:
         finally:
             self._drop(lane)  # it is rarely needed
 
-    async def _prepare(self, lane: Lane, us: Self | None) -> None:
+    async def _prepare(self, lane: Lane, us: RaftConsensus | None) -> None:
         """Connect the lane, and make sure that the right node is at its end."""
         if not lane.channel.is_connected:
             await lane.channel.connect()  # now: on its own the channel would back off
         if us is not None and not lane.is_identified:
             await self._identify(lane, us)
 
-    def _check_unchanged(self, lane: Lane, us: Self | None) -> None:
+    def _check_unchanged(self, lane: Lane, us: RaftConsensus | None) -> None:
         if us is not None and not lane.is_identified:
             raise ConnectionLost(
                 f"the connection to {self.node_id} changed before its answer came: another node may have sent it",
@@ -189,7 +170,7 @@ class PeerLink:
 
     # ------------------------------------------------------------ who answers
 
-    async def _identify(self, lane: Lane, us: Self) -> None:
+    async def _identify(self, lane: Lane, us: RaftConsensus) -> None:
         async with lane.identifying:
             if lane.is_identified:
                 return  # another request has asked meanwhile
@@ -213,7 +194,7 @@ class PeerLink:
         if isinstance(identity, Identity) and identity.node_id != self.node_id:
             raise ClusterMismatch(f"{self.address} has the certificate of {quote(identity.name)}, not {self.node_id}")
 
-    async def _recognise(self, said: Introduction, confirmed: tuple[int, int], us: Self) -> None:
+    async def _recognise(self, said: Introduction, confirmed: tuple[int, int], us: RaftConsensus) -> None:
         """Check that this is the right node, and that it still has everything that it has confirmed."""
         check_peer(said, us.cluster_id, self.node_id, us.store.peers().get(self.node_id))
         check_founding(self.node_id, said.founding, us.founding)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncGenerator, Container, Sequence
 from contextlib import aclosing
-from typing import Any, Protocol
+from typing import Any
 
 from orbit_lite.converters import (
     AppendEntriesRequestConverter,
@@ -15,28 +15,26 @@ from orbit_lite.converters import (
 )
 from orbit_lite.converters import raft_lite as convert
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
-from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand, VoteRequest
+from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, VoteRequest
 from orbit_lite.raft import (
     ClusterMismatch,
     InstallSnapshotRequest,
-    LogStore,
     NotLeader,
     PreVoteRequest,
     ProposalDropped,
+    RaftConsensus,
     ReadIndexRequest,
     Request,
-    Response,
     TimeoutNowRequest,
     WipedNode,
 )
-from orbit_lite.raft.pieces import StatePiece
-from orbit_lite.raft.trust import Introduction, check_receiver, check_sender, is_news, store_name
+from orbit_lite.raft.trust import check_receiver, check_sender, is_news, store_name
 from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, current_call
 from orbit_lite.services.callers import check_name, check_voter
 from orbit_lite.services.streaming import ClosingService
 from orbit_proto.orbit import consensus, lite
 
-__all__ = ["IDENTIFY", "MAX_RAFT_MESSAGE", "RaftNode", "RaftServer", "raft_services", "start_raft_server"]
+__all__ = ["IDENTIFY", "MAX_RAFT_MESSAGE", "RaftServer", "raft_services", "start_raft_server"]
 
 #: The largest message that a tonic server receives; AppendEntries and chunks of snapshots stay below it.
 MAX_RAFT_MESSAGE = 4 * 1024 * 1024
@@ -50,44 +48,7 @@ _MOST_CHECKED = 100
 _log = logging.getLogger("orbit_lite.services")
 
 
-class RaftNode(Protocol):
-    """The node that is served: RaftConsensus, or a test's double."""
-
-    node_id: NodeId
-    cluster_id: str
-    store: LogStore
-
-    @property
-    def founding(self) -> str:
-        """`founding_id` of the node's cluster; empty before it knows one."""
-        ...
-
-    async def handle(self, request: Request, *, transfer: bool = False) -> Response:
-        """Return the answer for a peer, once everything that it promises is durable."""
-        ...
-
-    def introduction(self) -> Introduction:
-        """Return who the node is, for peers that ask."""
-        ...
-
-    def admit(self, node_id: NodeId, store: str) -> None:
-        """Check that this peer may speak to the node. Raises ClusterMismatch, WipedNode, or what `handle` raises."""
-        ...
-
-    async def meet(self, node_id: NodeId, store: str) -> None:
-        """Durably record a member's store on first contact. Raises OrbitError."""
-        ...
-
-    def send_state(self, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
-        """Yield the state of a large machine, with the entry at index. Raises ClusterError when it cannot."""
-        ...
-
-    async def propose_forwarded(self, commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
-        """Append for a follower; return the term and the first index. Raises NotLeader, ProposalDropped."""
-        ...
-
-
-def raft_services(node: RaftNode, *, require_identity: bool = True, voters_only: Container[str] = ()) -> list[Any]:
+def raft_services(node: RaftConsensus, *, require_identity: bool = True, voters_only: Container[str] = ()) -> list[Any]:
     """Return the services for a Server.
 
     require_identity: refuse peers that do not identify themselves. False is for tests: any gRPC client can then pretend
@@ -104,7 +65,7 @@ class _Gate:
     `guard` checks the metadata before a request is decoded; `ask` and `check` also check the sender in the request.
     """
 
-    def __init__(self, node: RaftNode, *, require_identity: bool) -> None:
+    def __init__(self, node: RaftConsensus, *, require_identity: bool) -> None:
         self.node = node
         self._require_identity = require_identity
         self._refused: set[tuple[type[OrbitError], str | None]] = set()
@@ -290,7 +251,7 @@ class RaftServer:
 
 
 async def start_raft_server(
-    consensus: RaftNode, address: str, *, require_identity: bool = True, services: Sequence[Any] = ()
+    consensus: RaftConsensus, address: str, *, require_identity: bool = True, services: Sequence[Any] = ()
 ) -> RaftServer:
     """Serve a node's Raft at `host:port`; port 0: any free one. Return when it listens.
 

@@ -37,6 +37,7 @@ from orbit_lite.raft import (
     PreVoteRequest,
     PreVoteResponse,
     ProposalDropped,
+    RaftConsensus,
     ReadIndexRequest,
     ReadIndexResponse,
     TimeoutNowRequest,
@@ -45,7 +46,7 @@ from orbit_lite.raft import (
 from orbit_lite.raft.pieces import StatePiece
 from orbit_lite.raft.trust import Introduction
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services.raft.links import PeerLink, Purpose, Self
+from orbit_lite.services.raft.links import PeerLink, Purpose
 from orbit_lite.services.raft.service import MAX_RAFT_MESSAGE
 from orbit_proto.orbit import consensus, lite
 
@@ -92,10 +93,10 @@ class GrpcRaftTransport:
             for node, address in node_addresses.items()
             if node != node_id
         }
-        self._node: Self | None = None
+        self._node: RaftConsensus | None = None
         self._is_closed = False
 
-    def bind(self, node: Self) -> None:
+    def bind(self, node: RaftConsensus) -> None:
         """Set the node that makes the requests. RaftConsensus does this at its start."""
         self._node = node
 
@@ -161,7 +162,7 @@ class GrpcRaftTransport:
         link, us = self._way_to(target)
         return await link.call(us, path, request, reply_type, purpose)
 
-    def _way_to(self, target: NodeId) -> tuple[PeerLink, Self | None]:
+    def _way_to(self, target: NodeId) -> tuple[PeerLink, RaftConsensus | None]:
         """Return the target's link, and the sending node."""
         if self._require_identity and self._node is None:
             raise ConfigurationError("the transport has no node: start a RaftConsensus with it, or `bind` it")

@@ -7,8 +7,8 @@ import secrets
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Protocol
 
+from orbit_lite.actors.transactions.driver import LocalRun, Transactions
 from orbit_lite.converters.actors import read_call
 from orbit_lite.converters.participation import (
     MAX_ID,
@@ -27,45 +27,14 @@ from orbit_lite.errors import (
     TransactionAborted,
     quote,
 )
-from orbit_lite.model import ANSWERS_KEPT, InvocationRequest, JsonText, NodeId, Outcome, Tentative, TransactionContext
+from orbit_lite.model import ANSWERS_KEPT, InvocationRequest, JsonText, NodeId, Outcome, Tentative
 from orbit_lite.rpc import current_call, current_deadline
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import AllowCall, check_invocation, check_node
 from orbit_lite.services.streaming import ClosingService
 from orbit_proto.orbit import lite
 
-__all__ = ["CoordinatedRun", "Coordinators", "TransactionsService"]
-
-
-class CoordinatedRun(Protocol):
-    """One attempt that this node coordinates: a LocalRun."""
-
-    @property
-    def attempt(self) -> TransactionContext: ...
-
-    async def call(self, request: InvocationRequest, *, timeout: float | None) -> JsonText: ...
-
-    async def nest(self, transaction: str, result: str | None) -> Outcome: ...
-
-    async def commit(self, result: str) -> Outcome: ...
-
-    async def roll_back(self) -> None: ...
-
-    async def abandon(self) -> None: ...
-
-
-class Coordinators(Protocol):
-    """The attempts that this node coordinates: its Transactions."""
-
-    async def begin(
-        self, transaction: str | None, since: int | None = None, *, name: str = "", first: int | None = None
-    ) -> CoordinatedRun | Outcome: ...
-
-    def find(self, attempt: TransactionContext) -> CoordinatedRun: ...
-
-    async def outcome(self, transaction: str) -> Outcome: ...
-
-    async def settle(self, transaction: str) -> Outcome: ...
+__all__ = ["TransactionsService"]
 
 
 #: Maximum number of concurrent attempts per client.
@@ -78,7 +47,7 @@ class _Client:
     """A connected client. runs: its attempts, by number. may_leave: done once the node stops coordinating."""
 
     def __init__(self) -> None:
-        self.runs: dict[int, CoordinatedRun] = {}
+        self.runs: dict[int, LocalRun] = {}
         self._ends: dict[int, float] = {}  # when each attempt expires unless the client sends a request
         self._undone: dict[int, None] = {}  # the last attempts whose end overtook their beginning
         self.may_leave: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -109,7 +78,7 @@ class _Client:
         self._ends = {number: end for number, end in self._ends.items() if number in self.runs}
         return [number for number, end in self._ends.items() if end < now]
 
-    def find(self, number: int) -> CoordinatedRun:
+    def find(self, number: int) -> LocalRun:
         if (run := self.runs.get(number)) is None:
             raise TransactionAborted("the transaction has ended", retryable=True)
         return run
@@ -130,7 +99,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
 
     def __init__(
         self,
-        transactions: Coordinators,
+        transactions: Transactions,
         allow: AllowCall | None = None,
         locate: Callable[[NodeId], Awaitable[tuple[NodeId, str] | None]] | None = None,
     ) -> None:
@@ -200,7 +169,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
 
     async def _begin(
         self, client: _Client, name: str, state: Fields, *, is_named: bool, first: int | None = None
-    ) -> CoordinatedRun | Outcome:
+    ) -> LocalRun | Outcome:
         self._refuse_if_draining()
         number, since = uint64(state, "number"), uint64(state, "since")
         run = await self._transactions.begin(name if is_named else None, since or None, name=name, first=first)

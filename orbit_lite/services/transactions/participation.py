@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Protocol
+from typing import Any
 
 from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
 from orbit_lite.actors.transactions.coordinator import State
+from orbit_lite.actors.transactions.driver import Transactions
 from orbit_lite.converters.participation import (
     HeldConverter,
     OutcomeConverter,
@@ -29,32 +30,24 @@ from orbit_lite.model import (
     Trail,
     TransactionContext,
 )
-from orbit_lite.rpc import Channel, PooledChannel, ServerCall, current_deadline
+from orbit_lite.rpc import Channel, ConnectionPool, PooledChannel, ServerCall, current_deadline
 from orbit_lite.rpc.wire.details import StatusDetail
 from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import addressed_to, caller_metadata, check_node
 from orbit_proto.orbit import lite
 
-__all__ = ["TransactionPeerService", "TransactionPeers", "TransactionsHere", "ask_to_nest"]
+__all__ = ["TransactionPeerService", "TransactionPeers", "ask_to_nest"]
 
 _HELD = "type.googleapis.com/orbit.lite.Held"
-
-
-class TransactionsHere(Protocol):
-    """The transactions of this node: a `Transactions`."""
-
-    def answer(self, attempt: TransactionContext, *, wound: bool) -> State | None: ...
-
-    def release(self, attempt: TransactionContext) -> bool: ...
-
-    def finish(self, attempt: TransactionContext, changes: Sequence[Change]) -> None: ...
+#: Seconds that a node may take to answer a question about a transaction.
+_PATIENCE = 2.0
 
 
 class TransactionPeerService(lite.TransactionPeerBase):
     """Dispatches requests from other nodes to the actors and the transactions of this one."""
 
-    def __init__(self, handler: InvocationHandler, transactions: TransactionsHere, circles: DeadlockDetector) -> None:
+    def __init__(self, handler: InvocationHandler, transactions: Transactions, circles: DeadlockDetector) -> None:
         self._handler = handler
         self._deadlocks = circles
         self._transactions = transactions
@@ -99,10 +92,10 @@ class TransactionPeerService(lite.TransactionPeerBase):
         trail = required(state, "trail", TrailConverter.from_proto)
         transaction = optional(state, "transaction", TransactionContextConverter.from_proto)
         if transaction is None:
-            circle = await self._deadlocks.follow(text(state, "call_id"), trail)
+            cycle = await self._deadlocks.follow(text(state, "call_id"), trail)
         else:
-            circle = await self._deadlocks.follow_transaction(transaction, trail)
-        return build(lite.FollowResponse, circle=None if circle is None else TrailConverter.to_proto(circle))
+            cycle = await self._deadlocks.follow_transaction(transaction, trail)
+        return build(lite.FollowResponse, circle=None if cycle is None else TrailConverter.to_proto(cycle))
 
 
 def _to_detail(detail: object) -> object:
@@ -115,16 +108,10 @@ def _from_detail(detail: object) -> object:
     return detail
 
 
-class ChannelSource(Protocol):
-    """Provides channels to endpoints: a ConnectionPool."""
-
-    def channel(self, endpoint: str, *, retry: bool = True) -> Channel | PooledChannel: ...
-
-
 class TransactionPeers:
     """Calls the coordinators and participants on other nodes. Implements OtherCoordinators."""
 
-    def __init__(self, peers: PeerStreams, pool: ChannelSource) -> None:
+    def __init__(self, peers: PeerStreams, pool: ConnectionPool) -> None:
         self._peers = peers
         self._pool = pool
 
@@ -133,6 +120,10 @@ class TransactionPeers:
 
     async def _peer(self, node_id: NodeId) -> lite.TransactionPeerStub:
         return lite.TransactionPeerStub(await self._channel(node_id), metadata=addressed_to(node_id))
+
+    async def _coordinator(self, attempt: TransactionContext) -> lite.TransactionsStub:
+        node_id = attempt.coordinator
+        return lite.TransactionsStub(await self._channel(node_id), metadata=addressed_to(node_id))
 
     async def take_part(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float
@@ -151,20 +142,15 @@ class TransactionPeers:
         """See OtherCoordinators."""
         if request.transaction is None:
             raise InternalError("a call without a transaction")
-        coordinator = request.transaction.coordinator
-        stub = lite.TransactionsStub(await self._channel(coordinator), metadata=addressed_to(coordinator))
+        stub = await self._coordinator(request.transaction)
         reply = await stub.invoke(TransactedCallConverter.to_proto(request), timeout=timeout)
         return TransactedResultConverter.from_proto(reply)
 
     async def nest(self, attempt: TransactionContext, transaction: str, result: str | None) -> Outcome:
         """See OtherCoordinators."""
-        stub = lite.TransactionsStub(
-            await self._channel(attempt.coordinator), metadata=addressed_to(attempt.coordinator)
-        )
         context = TransactionContextConverter.to_proto(attempt)
-        return await ask_to_nest(
-            stub, build(lite.NestRequest, transaction=context, id=transaction, result=result or "")
-        )
+        request = build(lite.NestRequest, transaction=context, id=transaction, result=result or "")
+        return await ask_to_nest(await self._coordinator(attempt), request)
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
         """See OtherCoordinators."""
@@ -175,11 +161,11 @@ class TransactionPeers:
         return State(state) if state else None
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
-        """See OtherTrails."""
+        """See OtherCoordinators."""
         return await self._follow(node_id, build(lite.FollowRequest, call_id=call_id), trail)
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
-        """See OtherTrails."""
+        """See OtherCoordinators."""
         context = TransactionContextConverter.to_proto(transaction)
         return await self._follow(transaction.coordinator, build(lite.FollowRequest, transaction=context), trail)
 
@@ -210,7 +196,3 @@ async def ask_to_nest(stub: lite.TransactionsStub, request: lite.NestRequest) ->
             raise
         problem = "a nested transaction with an id needs a newer release on all members"
         raise TransactionAborted(problem, retryable=False) from error
-
-
-#: Seconds that a node may take to answer a question about a transaction.
-_PATIENCE = 2.0
