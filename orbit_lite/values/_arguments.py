@@ -115,9 +115,13 @@ def hold_arguments(args: Sequence[Json]) -> tuple[Json, ...] | str:
 
     Raises SerializationError when an argument is not a JSON value; the message says which.
     """
-    if _SCALARS.issuperset(map(type, args)):
-        return tuple([json_copy(arg, f"argument {position}") for position, arg in enumerate(args, 1)])
-    return render_arguments(args)
+    for position, arg in enumerate(args, 1):
+        if (type(arg) is int and _LOW < arg < _HIGH) or (type(arg) is str and arg.isascii()):
+            continue
+        if type(arg) not in _SCALARS:
+            return render_arguments(args)
+        json_copy(arg, f"argument {position}")  # only to check it
+    return tuple(args)
 
 
 def render_json(value: object, name: str) -> str:
@@ -148,16 +152,12 @@ def _simple_texts(values: Sequence[object]) -> list[str] | None:
     return texts
 
 
-def json_copy(value: object, name: str) -> Json:
+def json_copy(value: object, name: str, depth: int = MAX_DEPTH) -> Json:
     """Return a deep copy, so that a call within a node passes the same as a call between nodes.
 
     Tuples become lists, as in JSON. Raises SerializationError for any other value; the message begins with `name`.
     """
-    return _copy(value, name, MAX_DEPTH)
-
-
-def _copy(value: object, name: str, depth: int) -> Json:
-    if value is None or isinstance(value, bool):
+    if value is None or (type(value) is int and _LOW < value < _HIGH) or isinstance(value, bool):
         return value
     if isinstance(value, str):
         _check_text(value, name)
@@ -173,14 +173,14 @@ def _copy(value: object, name: str, depth: int) -> Json:
     if depth <= 0:
         raise SerializationError(f"{name}: nested more than {MAX_DEPTH} levels deep, or within itself")
     if isinstance(value, list | tuple):
-        return [_copy(item, name, depth - 1) for item in value]
+        return [json_copy(item, name, depth - 1) for item in value]
     if isinstance(value, dict):
         copy: dict[str, Json] = {}
         for key, item in value.items():
             if not isinstance(key, str):
                 raise SerializationError(f"{name}: names in a JSON object are text, not {type(key).__name__}")
             _check_text(key, name)
-            copy[str.__str__(key)] = _copy(item, name, depth - 1)
+            copy[str.__str__(key)] = json_copy(item, name, depth - 1)
         return copy
     raise SerializationError(f"{name}: {type(value).__name__} is not a JSON value")
 
