@@ -27,8 +27,8 @@ from orbit_lite.client._transactions import ClientRun, CoordinatingNode, Coordin
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.converters.actors import read_result, with_attempt, write_call
 from orbit_lite.durable._scope import current_scope, refuse_stream, scope_of
-from orbit_lite.errors import ConfigurationError, Executed, OrbitError
-from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, Json, Outcome
+from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.model import AddressableReference, Attempt, Json, Outcome
 from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, RetryConfig, TransportConfig
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.tls import TlsLike
@@ -241,7 +241,6 @@ class OrbitClient(ActorAccess):
         session = self._sessions.current()
         nodes = session.nodes
         call = write_call(reference, method, render_arguments(args), next(session.ids))
-        doubt: OrbitError | None = None  # the first error after which the call may have run
         began, failover = monotonic(), None
         left = self._call_timeout if timeout is None else min(timeout, self._longest)
         deadline = began + left
@@ -255,11 +254,11 @@ class OrbitClient(ActorAccess):
                 break
             except OrbitError as error:
                 if not peer.must_resend(call, error):
-                    if doubt is None and error.executed is not Executed.NO:
-                        doubt, call = error, with_attempt(call, Attempt.IF_DURABLE if first is None else Attempt.AGAIN)
-                        deadline = min(deadline, monotonic() + ANSWERS_KEPT / 2)
-                    failover = failover or Failover(nodes, reference, began)
-                    way = await failover.after(way, error, deadline, doubt)
+                    repeat = Attempt.IF_DURABLE if first is None else Attempt.AGAIN
+                    failover = failover or Failover(nodes, reference, began, deadline, repeat)
+                    way = await failover.after(way, error)
+                    if failover.retries.doubt is error:
+                        call, deadline = with_attempt(call, repeat), failover.retries.deadline
                 left = max(0.0, deadline - monotonic())
         value, home = read_result(reply)
         if home is not None:
@@ -273,11 +272,10 @@ class OrbitClient(ActorAccess):
         refuse_stream(self, reference, method)
         call = write_call(reference, method, render_arguments(args))
         nodes, sent = self._nodes, monotonic()
-        failover = Failover(nodes, reference, sent)
         longest = None if nodes.config is None else nodes.config.of_method(STREAM).timeout
         deadline = sent + ((longest or self._request_timeout) if timeout is None else min(timeout, longest or inf))
         way = nodes.known(reference, sent) or await nodes.pick(deadline)
-        has_begun = False
+        failover, has_begun = Failover(nodes, reference, sent, deadline), False
         while True:
             try:
                 peer = way.peer.shard_for(reference)
@@ -292,7 +290,7 @@ class OrbitClient(ActorAccess):
             except OrbitError as error:
                 if has_begun:
                     raise
-                way = await failover.after(way, error, deadline)
+                way = await failover.after(way, error)
 
     # ------------------------------------------------------------ transactions
 
@@ -359,13 +357,13 @@ class OrbitClient(ActorAccess):
         self, ask: Callable[[str, float], Awaitable[_Result]], deadline: float, key: Hashable = None
     ) -> tuple[_Result, Way[ShardedPeer]]:
         """Return the first answer of any node, and that node. ask: takes the node's URL and the seconds left."""
-        failover = Failover(self._nodes, key, now := monotonic())
+        failover = Failover(self._nodes, key, now := monotonic(), deadline)
         way = self._nodes.known(key, now) or await self._nodes.pick(deadline)
         while True:
             try:
                 return await ask(way.peer.shard_for(key).url, deadline - monotonic()), way
             except OrbitError as error:
-                way = await failover.after(way, error, deadline)
+                way = await failover.after(way, error)
 
     async def close(self) -> None:
         """Close the connections of all event loops. Calls in flight fail, and say whether they may have run."""

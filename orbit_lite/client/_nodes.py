@@ -6,7 +6,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Collection, Hashable
-from dataclasses import replace
+from contextlib import suppress
 from functools import partial
 from math import inf
 from time import monotonic
@@ -25,7 +25,6 @@ from orbit_lite.errors import (
     ConnectError,
     ConnectionLost,
     DeadlockError,
-    DrainingError,
     Executed,
     LoadShed,
     NetworkError,
@@ -34,6 +33,8 @@ from orbit_lite.errors import (
     TimeoutError,
     quote,
 )
+from orbit_lite.model import Attempt
+from orbit_lite.model._retries import Caller, Retries
 from orbit_lite.rpc import ConnectionPool, Endpoint, PooledChannel, current_deadline
 from orbit_lite.services.actors.peer import INVOKE
 from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
@@ -51,8 +52,6 @@ _log = logging.getLogger("orbit_lite.node.client")
 _MEETINGS, _PAUSE = 6, Backoff(growth=2.0)
 #: Minimum seconds before a failed home is called directly again.
 _AWAY = 0.5
-#: Most growth from one pause of a call to the next while a node is away: it finds the actor's new home soon.
-_GROWTH = 1.12
 
 
 class Nodes:
@@ -228,80 +227,66 @@ class Nodes:
 
 
 class Failover:
-    """The retries of one call. key: its actor, or None. sent: when the first attempt began."""
+    """Chooses the nodes for the retries of one call. key: its actor, or None. sent: when the first attempt began.
 
-    def __init__(self, nodes: Nodes, key: Hashable, sent: float) -> None:
+    repeat: see `Retries`.
+    """
+
+    def __init__(
+        self, nodes: Nodes, key: Hashable, sent: float, deadline: float, repeat: Attempt | None = None
+    ) -> None:
         self._nodes = nodes
         self._key = key
         self._sent = sent
         self._tried: set[Way[ShardedPeer]] = set()
-        self._pauses = 0
-        self._rule = None if nodes.rules is None else nodes.rules.retry
-        self._backoff = nodes.pool.policy.failover if self._rule is None else self._rule.backoff
+        self.retries = Retries(Caller.CLIENT, nodes.pool.policy.failover, _within_scope(deadline), repeat)
+        if nodes.rules is not None and (rule := nodes.rules.retry) is not None:
+            self.retries.backoff, self.retries.policy = rule.backoff, (rule.attempts, rule.codes)
 
-    async def after(
-        self, way: Way[ShardedPeer], error: OrbitError, deadline: float, doubt: OrbitError | None = None
-    ) -> Way[ShardedPeer]:
-        """Return the node for the next attempt, after any backoff. Raises the error if there is none.
-
-        doubt: an error after which the call may have run, but may still be retried. It is raised instead of one that
-        only says that the last attempt did not run.
-        """
-        has_run = error.executed is not Executed.NO
-        deadline = _within_scope(deadline)
-        final = error if has_run or doubt is None else doubt
-        may_resend = not has_run or (doubt is not None and self._backoff is not None)
-        if not self._note(way, error) or not may_resend or monotonic() >= deadline:
-            raise final
-        self._tried.add(way)
-        try:
-            following: Way[ShardedPeer] | None = await self._next(deadline)
-            if following in self._tried:  # choose again after the pause: a resolver may remove the node meanwhile
-                following = await self._next(deadline) if await self._pause(error, deadline) else None
-        except ConnectError:
-            following = None
+    async def after(self, way: Way[ShardedPeer], error: OrbitError) -> Way[ShardedPeer]:
+        """Return the node for the next attempt, after any pause. Raises the call's error if there is none."""
+        self._learn(way, error)
+        following = None
+        if self.retries.allow(error, monotonic()) and not self._is_wrong_address(way, error):
+            self._tried.add(way)
+            with suppress(ConnectError):
+                following = await self._choose(error)
         if following is None:
-            raise final
+            raise self.retries.final(error)
         _log.info("the call is retried after an error: %s", error, extra={"code": error.orb_code})
         self._sent = monotonic()
         return following
 
-    async def _next(self, deadline: float) -> Way[ShardedPeer]:
-        return self._nodes.known(self._key, monotonic()) or await self._nodes.pick(deadline, self._tried)
-
-    async def _pause(self, error: OrbitError, deadline: float) -> bool:
-        """Back off before retrying on a node. Return False at once if the deadline or the settings forbid it."""
-        self._pauses += 1
-        rule, backoff = self._rule, self._backoff
-        if backoff is None or (rule is not None and (self._pauses >= rule.attempts or error.code not in rule.codes)):
-            return False
-        if rule is None and not isinstance(error, LoadShed | DrainingError):
-            backoff = replace(backoff, growth=min(backoff.growth, _GROWTH))
-        pause = backoff.after(self._pauses, random.random())
-        if monotonic() + pause >= deadline:
-            return False
+    async def _choose(self, error: OrbitError) -> Way[ShardedPeer] | None:
+        if (way := await self._next()) not in self._tried:
+            return way
+        if (pause := self.retries.pause(error, monotonic(), random.random())) is None:
+            return None
         await asyncio.sleep(pause)
-        return True
+        return await self._next()  # a resolver may have removed the node meanwhile
 
-    def _note(self, way: Way[ShardedPeer], error: OrbitError) -> bool:
-        """Learn from an error, and return whether another attempt may succeed."""
+    async def _next(self) -> Way[ShardedPeer]:
+        return self._nodes.known(self._key, monotonic()) or await self._nodes.pick(self.retries.deadline, self._tried)
+
+    def _learn(self, way: Way[ShardedPeer], error: OrbitError) -> None:
+        """Forget the actor's home and avoid the node, as far as the error is about them."""
         nodes = self._nodes
         if not error.retryable or not isinstance(error, NetworkError | TimeoutError | ClusterError):
-            return False
+            return
         if isinstance(error, LoadShed):  # the home stays known: other nodes would only forward the call to it
-            return True
+            return
         if nodes.homes.of_actor.get(self._key) is way:
             del nodes.homes.of_actor[self._key]
             if isinstance(error, ConnectError | ConnectionLost):  # else each of its actors costs a wait for a dial
                 nodes.homes.forget(way)
                 nodes.unlearn(way)
-        if isinstance(error, OverloadedError):
-            return False  # the actor is overloaded, whichever node takes the call
-        if not isinstance(error, DeadlockError | CommitRefused):  # those are about the actor
+        if not isinstance(error, OverloadedError | DeadlockError | CommitRefused):  # those are about the actor
             nodes.avoid(way, monotonic() - self._sent if error.executed is Executed.NO else 0.0)
-        if way is nodes.only and isinstance(error, ConnectError) and not isinstance(error, BreakerOpen):
-            return bool(nodes._reached)  # a node that was there restarts; otherwise the address is probably wrong
-        return True
+
+    def _is_wrong_address(self, way: Way[ShardedPeer], error: OrbitError) -> bool:
+        """Return whether the client's only node has never been reached. One that was there probably restarts."""
+        is_refused = isinstance(error, ConnectError) and not isinstance(error, BreakerOpen)
+        return is_refused and way is self._nodes.only and not self._nodes._reached
 
 
 def _within_scope(deadline: float) -> float:
