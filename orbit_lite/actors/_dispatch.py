@@ -92,7 +92,7 @@ _IF_DURABLE = Attempt.IF_DURABLE
 class Dispatcher:
     """The calls of an `ActorSystem`, which describes the arguments and adds the life cycle.
 
-    A node with shards extends `_call` and `_note_forward`.
+    A node with shards extends `_call`, `_send` and `_note_forward`.
     """
 
     def __init__(
@@ -147,7 +147,7 @@ class Dispatcher:
             deadlocks=self.deadlocks,
             tasks=tasks,
         )
-        self._locator = Locator(node_id, registry, self._ownership, self._population, self._in_flight)
+        self._locator = Locator(self._population)
         self._ids = call_ids()
         self._node_gone = asyncio.Event()
         self._home: HomeLoop | None = None

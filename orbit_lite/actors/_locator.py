@@ -10,12 +10,10 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
-from orbit_lite.actors._ownership import Ownership
 from orbit_lite.actors.calls import ActorCall, Stage
 from orbit_lite.actors.cell import Cell
-from orbit_lite.actors.in_flight import InFlight
 from orbit_lite.actors.population import Population
-from orbit_lite.actors.registry import ActorRegistry, ActorType
+from orbit_lite.actors.registry import ActorType
 from orbit_lite.actors.routing import Forward, check_names, route
 from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId
@@ -33,19 +31,10 @@ _CHECK = 0.05
 class Locator:
     """Finds where one node's calls run."""
 
-    def __init__(
-        self,
-        node_id: NodeId,
-        registry: ActorRegistry,
-        ownership: Ownership,
-        population: Population,
-        in_flight: InFlight,
-    ) -> None:
-        self._node_id = node_id
-        self._registry = registry
-        self._ownership = ownership
+    def __init__(self, population: Population) -> None:
         self._population = population
-        self._in_flight = in_flight
+        self._around = population.around
+        self._ownership = population.around.ownership
 
     async def find(self, call: ActorCall, forwards: int, *, is_own: bool, is_retry: bool) -> Cell | Forward:
         """Return the cell in which the call runs, opened if necessary, or the node to forward it to.
@@ -54,7 +43,7 @@ class Locator:
         another node, since this one may be cut off from the others.
         """
         check_names(call.reference, call.method)
-        if (actor_type := self._registry.get(call.reference.addressable_type)) is not None:
+        if (actor_type := self._around.registry.get(call.reference.addressable_type)) is not None:
             call.reference = actor_type.canonical(call.reference, call.method)
         home = None if forwards or is_retry else self.other_home(call.reference)
         if home is not None and call.reference not in self._population.cells:
@@ -63,7 +52,7 @@ class Locator:
         if not is_own:
             now = asyncio.get_running_loop().time()
             call.deadline = now + (deadline - now) * _SEEKING
-            self._in_flight.take_back(call)
+            self._around.in_flight.take_back(call)
         call.enter(Stage.SEEKING)
         try:
             with nullcontext() if call.transaction is None else self._cut_at_failover(call):
@@ -102,7 +91,7 @@ class Locator:
     def other_home(self, reference: AddressableReference) -> NodeId | None:
         """Return the other node that is the actor's home, if we know it without waiting."""
         home = self._ownership.known_home(reference)
-        return None if home == self._node_id else home
+        return None if home == self._around.node_id else home
 
     async def _find_place(self, call: ActorCall, actor_type: ActorType | None, forwards: int) -> Cell | Forward:
         is_admitted = False
@@ -141,7 +130,7 @@ class Locator:
             except OrbitError as error:
                 error.executed = Executed.NO  # the home lookup may have run, but not the call
                 raise
-            forward = route(reference, home, self_id=self._node_id, is_hosted=is_hosted, attempts=forwards)
+            forward = route(reference, home, self_id=self._around.node_id, is_hosted=is_hosted, attempts=forwards)
             if forward is not None:
                 if cell is not None and not cell.epoch:
                     await self._end_here(cell, call)  # nothing else ends the cell before the actor lives elsewhere

@@ -69,7 +69,7 @@ class Population:
         self._node_id = node_id
         self._ownership = ownership
         self.places: Places[Cell] = Places(config.max_addressables)
-        self._around = Surroundings(
+        self.around = Surroundings(
             node_id,
             caller,
             registry,
@@ -97,9 +97,9 @@ class Population:
             return None
         if (epoch := self._ownership.epoch_of(reference)) is None:
             raise self._ownership.refusal(reference)
-        if actor_type.state is not None and self._around.records is None:
+        if actor_type.state is not None and self.around.records is None:
             raise ConfigurationError(f"{actor_type.name} has a `state`, but node {self._node_id} has no place for it")
-        cell = self.cells[reference] = Cell(actor_type, reference, self._around, epoch=epoch)
+        cell = self.cells[reference] = Cell(actor_type, reference, self.around, epoch=epoch)
         self.by_type[reference.addressable_type] += 1
         self.is_busy.set()
         return cell

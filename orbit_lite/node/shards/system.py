@@ -17,7 +17,6 @@ from orbit_lite.actors import ActorSystem
 from orbit_lite.actors._dispatch import is_new_work
 from orbit_lite.actors.calls import ActorCall, current_call
 from orbit_lite.actors.views import ActorsDrained
-from orbit_lite.durable._scope import scope_of
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import AddressableReference, Json, NodeId
 from orbit_lite.model.shards import node_of, split_shard
@@ -42,20 +41,11 @@ class ShardActors(ActorSystem):
         """The actors that are active in this shard."""
         return self._cells.keys()
 
-    def invoke(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
-    ) -> Coroutine[Any, Any, Json]:
-        """See `ActorSystem`. A draining shard serves whatever its siblings send, so they refuse new work themselves."""
-        if self._is_draining and scope_of(self) is None and is_new_work():
-            return self._invoke_elsewhere(reference, method, args, timeout)
-        return super().invoke(reference, method, args, timeout=timeout)
-
-    async def _invoke_elsewhere(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], timeout: float | None
-    ) -> Json:
-        if (home := self._ownership.known_home(reference)) is not None and node_of(home) == node_of(self.node_id):
+    def _send(self, call: ActorCall, node_id: NodeId, *options: Any) -> Coroutine[Any, Any, Json]:
+        # A draining shard serves whatever its siblings send, so they refuse new work themselves.
+        if self._is_draining and is_new_work() and node_of(node_id) == node_of(self.node_id):
             raise self._draining()
-        return await super().invoke(reference, method, args, timeout=timeout)
+        return super()._send(call, node_id, *options)
 
     def _note_forward(self, reference: AddressableReference, method: str, node_id: NodeId) -> None:
         self._crossed += node_of(node_id) == node_of(self.node_id)
