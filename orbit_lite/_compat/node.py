@@ -98,7 +98,7 @@ def method_reports(self: OrbitNode) -> tuple[MethodReport, ...]:
 
 def peer_joined(self: OrbitNode, info: NodeInfo) -> None:
     """Announce this node to another one from now on. With Raft or etcd, all members know each other already."""
-    if isinstance(cluster := self._cluster.membership, AnnouncedMembership):
+    if isinstance(cluster := self._wiring.membership, AnnouncedMembership):
         cluster._announcer.add(info.url)
 
 

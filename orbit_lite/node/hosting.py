@@ -6,17 +6,19 @@ A node has one `Hosting` for each of its shards.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any
 
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.actors._probation import Probation
 from orbit_lite.actors._tracing import traced
+from orbit_lite.actors.transactions.ports import OtherCoordinators
 from orbit_lite.admin._diagnosis import judge_attempt
 from orbit_lite.errors import ClusterError, quote
-from orbit_lite.model import NodeId, Records
+from orbit_lite.model import Homes, NodeId, Records
 from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.shards import node_of, split_shard
+from orbit_lite.node._local import Peers
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, DrainResult, Server, ServerCall
@@ -36,7 +38,7 @@ from orbit_lite.services.actors.shards import Relaying, ShardsService
 from orbit_lite.services.callers import CLUSTER_METADATA
 from orbit_lite.telemetry import GRPC, Sample
 
-__all__ = ["Hosting", "make_pool", "make_protection"]
+__all__ = ["GrpcHosting", "Hosting", "make_pool", "make_protection"]
 
 #: Methods that nodes of other clusters may call.
 _FOR_ALL = "/orbit.transactions.TransactionService/"
@@ -65,7 +67,11 @@ def make_pool(config: NodeConfig, protection: Protection) -> ConnectionPool:
 
 
 class Hosting:
-    """The actors of one shard. shard: its id. count: the number of shards of its node. system: runs the actors."""
+    """The actors of one shard, on any network.
+
+    shard: its id. peers, coordinators, ask_verdict: the ways to other nodes. count: the number of shards of its node.
+    system: runs the actors.
+    """
 
     def __init__(
         self,
@@ -73,35 +79,64 @@ class Hosting:
         config: NodeConfig,
         *,
         registry: ActorRegistry,
-        directory: Located,
+        directory: Homes,
         records: Records,
         pool: ConnectionPool,
-        protection: Protection,
+        peers: Peers,
+        coordinators: OtherCoordinators,
+        ask_verdict: Callable[[NodeId, str, str], Awaitable[bool | None]],
         count: int = 1,
         system: type[ActorSystem] = ActorSystem,
-        is_cut_off: Callable[[], bool] = lambda: False,
     ) -> None:
-        #: The ports of the node's shards from 1 on, once they are bound.
-        self.ports: list[int] = []
-        routes = self.routes = Routes(shard, count, directory, pool)
-        self.peers = PeerStreams(shard, routes, pool, config.actor_system, name_home=routes.home_for_callers)
-        routes.on_shard_gone = self.peers.forget_shard
-        self.actors = traced(system, config.trace_ratio)(
+        self.peers = peers
+        actors = self.actors = traced(system, config.trace_ratio)(
             shard,
             registry=registry,
-            invoker=self.peers,
-            directory=routes,
+            invoker=peers,
+            directory=directory,
             records=records,
-            coordinators=TransactionPeers(self.peers, pool),
+            coordinators=coordinators,
             config=config.actor_system.per_shard(count),
             backoff=pool.policy.failover,
             idempotent=config.retry.idempotent_methods,
         )
-        self.peers._on_gone = self.actors._retry_now
+        peers._on_gone = actors._retry_now
         file = None if config.data_dir is None else config.data_dir / f"attempts-{split_shard(shard)[1]}"
-        self.probation = self.actors._probation = Probation(node_of(shard), records, self._ask_verdict, file)
+        self.probation = actors._probation = Probation(node_of(shard), records, ask_verdict, file)
+        #: The parts that run actors, in the order in which they start.
+        self.parts = [
+            Part("probation", start=self.probation.load),
+            Part(
+                "actors", start=actors.start, drain=actors.drain, share=0.9, close=actors.close, samples=actors.samples
+            ),
+        ]
+
+
+class GrpcHosting(Hosting):
+    """The actors of one shard, with its connections to other nodes and its services. options: see `Hosting`."""
+
+    peers: PeerStreams
+
+    def __init__(
+        self,
+        shard: NodeId,
+        config: NodeConfig,
+        *,
+        directory: Located,
+        pool: ConnectionPool,
+        protection: Protection,
+        count: int = 1,
+        is_cut_off: Callable[[], bool] = lambda: False,
+        **options: Any,
+    ) -> None:
+        #: The ports of the node's shards from 1 on, once they are bound.
+        self.ports: list[int] = []
+        routes = self.routes = Routes(shard, count, directory, pool)
+        peers = PeerStreams(shard, routes, pool, config.actor_system, name_home=routes.home_for_callers)
+        routes.on_shard_gone = peers.forget_shard
+        options.update(peers=peers, coordinators=TransactionPeers(peers, pool), ask_verdict=self._ask_verdict)
+        super().__init__(shard, config, directory=routes, pool=pool, count=count, **options)
         self._config = config
-        self._is_cut_off = is_cut_off
         self._pool = pool
         self._protection = protection
         self._guard = protection.guard
@@ -110,37 +145,25 @@ class Hosting:
         self._calls = ActorsService(shard, self.actors, self.peers, allow)
         self._coordination = TransactionsService(transactions, allow, routes.locate)
         self._connections = OrbitConnectionService(shard, self.actors, relay=self.peers, allow=allow)
-        self._transactions: list[Any] = [
+        relayed: list[Any] = [
             self._coordination,
             TransactionPeerService(self.actors, transactions, self.actors.deadlocks),
         ]
         if count > 1 and shard == node_of(shard):
-            self._transactions = [Relaying(service, shard, routes, pool) for service in self._transactions]
-
-    @property
-    def parts(self) -> Sequence[Part]:
-        """The parts that run actors, in the order in which they start."""
-        actors = self.actors
-        return (
-            Part("probation", start=self.probation.load),
-            Part("peers", start=self.routes.start, close=self._close_peers),
-            Part(
-                "actors", start=actors.start, drain=actors.drain, share=0.9, close=actors.close, samples=actors.samples
-            ),
+            relayed = [Relaying(service, shard, routes, pool) for service in relayed]
+        shards = ShardsService(shard, self.ports, routes.is_gone, is_cut_off)
+        self.parts = [
+            Part("peers", start=routes.start, close=self._close_peers),
+            *self.parts,
             Part(
                 "calls",
-                services=[
-                    self._calls,
-                    self._connections,
-                    *self._transactions,
-                    ShardsService(actors.node_id, self.ports, self.routes.is_gone, self._is_cut_off),
-                ],
+                services=[self._calls, self._connections, *relayed, shards],
                 drain=self.drain_calls,
                 share=0.7,
                 close=self._close_calls,
                 samples=self._count_calls,
             ),
-        )
+        ]
 
     @property
     def in_flight(self) -> int:

@@ -1,7 +1,7 @@
 """OrbitNode: combines all parts into one running member of a cluster.
 
 `OrbitNode._list_parts` lists the parts in the order in which they start; they drain and close in the opposite order.
-This module only connects the parts; all decisions are in the parts themselves.
+Those that the nodes of tests have, too, come from `Wiring`. All decisions are in the parts themselves.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import socket
 import string
 import time
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import chain
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
@@ -36,13 +37,14 @@ from orbit_lite.admin._visibility import Visibility
 from orbit_lite.config import Duration, limit_of, seconds_of, suggestion
 from orbit_lite.durable._scope import scope_of
 from orbit_lite.errors import ConfigurationError, OrbitError, TimeoutError
-from orbit_lite.model import AddressableReference, Directory, Json, NodeCapabilities, NodeId, NodeInfo
-from orbit_lite.model.shards import shard_tags
+from orbit_lite.model import AddressableReference, Directory, Json, NodeId
+from orbit_lite.node._local import LocalNode
 from orbit_lite.node._once import OneStart
+from orbit_lite.node._wiring import Wiring
 from orbit_lite.node.certificates import Certificates, with_cluster_file
 from orbit_lite.node.cluster.certification import Certification
-from orbit_lite.node.cluster.cluster import Cluster
-from orbit_lite.node.hosting import Hosting, make_pool, make_protection
+from orbit_lite.node.cluster.consensus import NodeConsensus
+from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
 from orbit_lite.node.parts import DrainReport, Part, Parts
 from orbit_lite.node.process import shard_count
 from orbit_lite.node.settings.loading import Reload, reloadable
@@ -50,7 +52,7 @@ from orbit_lite.node.settings.modules import load_actors
 from orbit_lite.node.settings.naming import identified, with_raft
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.signals import Signals
-from orbit_lite.node.state import STATUS, NodeState
+from orbit_lite.node.state import NodeState
 from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed
 from orbit_lite.raft._first_release import is_shared_with_first_release
 from orbit_lite.rpc import DrainResult, Endpoint, Server
@@ -62,6 +64,7 @@ from orbit_lite.services import (
     HealthState,
     OrbitHealthService,
     OrbitTransactionService,
+    PeerStreams,
     reflection_services,
 )
 from orbit_lite.telemetry import Sample
@@ -84,13 +87,28 @@ _KEY_ALPHABET = string.ascii_letters + string.digits
 _KEY_LENGTH = 16  # as Orbit-RS generates them
 
 
-class OrbitNode(ActorAccess):
+class OrbitNode(LocalNode, ActorAccess):
     """A member of a cluster: hosts actors, serves peers and clients, takes part in transactions.
 
     config: all settings; keyword arguments override individual fields, as in `OrbitNode(port=0)`. `await start()` (or
     `async with`), and use `actor(type, key)` to reach any actor of the cluster. `serve_forever` is for a program that
     is nothing but a node.
     """
+
+    #: Knows the members, the types that they host, and where actors live.
+    directory: Directory
+    health: HealthState
+    peers: PeerStreams
+    sender: GrpcTransactionMessageSender
+    transactions: OrbitTransactionService
+    server: Server | None = None
+    _probes: Server | None = None
+    _wiring: Wiring[GrpcHosting]
+    _certification: Certification | None = None
+    _draining: asyncio.Task[DrainReport] | None = None
+    _stopping: asyncio.Task[None] | None = None
+    _refusal: OrbitError | None = None
+    _is_open = False
 
     def __init__(
         self,
@@ -106,83 +124,63 @@ class OrbitNode(ActorAccess):
         machines: by name, the state machines that the cluster replicates besides its directory, with `raft=True`.
         authenticate: returns the identity of a client that presents a token, or None; it must not block.
         """
-        known = {field.name for field in dataclasses.fields(NodeConfig)}
-        for name in overrides.keys() - known:
-            raise ConfigurationError(f"OrbitNode has no setting {name!r}{suggestion(name, known)}")
-        config = with_raft(with_cluster_file(dataclasses.replace(config or NodeConfig(), **overrides)))
-        if machines and not config.raft:
-            raise ConfigurationError("machines need consensus: say new_cluster=True, join=[...] or raft=True")
-        config = self.config = identified(config) if config.raft else config
-        self.node_id = config.node_id or NodeId("".join(secrets.choice(_KEY_ALPHABET) for _ in range(_KEY_LENGTH)))
-        self.state = NodeState.NEW
+        config = _complete(config or NodeConfig(), overrides, has_machines=bool(machines))
+        node_id = config.node_id or NodeId("".join(secrets.choice(_KEY_ALPHABET) for _ in range(_KEY_LENGTH)))
         self._one_start = OneStart(config)
-        # Milliseconds and a random part: two starts differ even if the clock was set back in between.
-        self.incarnation = (time.time_ns() // 1_000_000 << 10) + secrets.randbits(10)
         self.started_at = time.monotonic()
-        self.certificates = Certificates(config, self.node_id)
+        self.certificates = Certificates(config, node_id)
         #: The number of event loops that run the node's actors, and the object that runs all but this one.
         self.shards = shard_count(config.shards)
-        supervisor = self.supervisor = self._make_supervisor(authenticate) if self.shards > 1 else None
-        self.registry = ActorRegistry(None if supervisor is None else supervisor.register)
+        self.supervisor = self._make_supervisor(config, authenticate) if self.shards > 1 else None
+        registry = ActorRegistry(None if self.supervisor is None else self.supervisor.register)
         for cls in actors:
-            self.registry.register(cls)
-        self.health = HealthState()
+            registry.register(cls)
         self.protection = make_protection(config, self.certificates, authenticate)
-        self.pool = make_pool(config, self.protection)
-        self.transactions = OrbitTransactionService(
-            self.node_id, key_kinds=self.registry.key_kind, admit=self.protection.admit
-        )
-        self._cluster = Cluster(self, machines or {})
-        if self._cluster.raft is not None and is_shared_with_first_release(self._cluster.raft.store):
-            self.incarnation >>= 10  # as that release counts: else the cluster would refuse it after a rollback
-        #: Knows the members, the types that they host, and where actors live.
-        self.directory: Directory = self._cluster.directory
-        self._certification: Certification | None = None
-        if self.certificates.has_authority:
-            self._certification = Certification(self, self._cluster.consensus, changed=self._take_certificates)
-        self._hosting = Hosting(
-            self.node_id,
-            config,
-            registry=self.registry,
-            directory=self._cluster.homes,
-            records=self._cluster.records,
-            pool=self.pool,
-            protection=self.protection,
-            count=self.shards,
-            system=ActorSystem if supervisor is None else supervisor.system,
-            is_cut_off=self._cluster.is_cut_off,
-        )
-        if supervisor is not None:
-            supervisor.extend(self._hosting, self._cluster.homes, self._cluster.records)
-        self.peers, self.actors = self._hosting.peers, self._hosting.actors
-        self.sender = GrpcTransactionMessageSender(self.node_id, self.directory, config.transport, pool=self.pool)
-        self.server: Server | None = None
-        self._probes: Server | None = None
-        self._url = ""
-        self._port = 0
-        self._draining: asyncio.Task[DrainReport] | None = None
-        self._stopping: asyncio.Task[None] | None = None
+        # Milliseconds and a random part: two starts differ even if the clock was set back in between.
+        incarnation = (time.time_ns() // 1_000_000 << 10) + secrets.randbits(10)
+        super().__init__(node_id, config, registry, make_pool(config, self.protection), incarnation)
         self._stop_requested = asyncio.Event()
-        self._is_open = False
-        self._examiner = Examiner(self, self._cluster.membership.examine)
-        stalls = self._examiner.stalls
-        self._containment = Containment(
-            self,
-            self._hosting.routes,
-            self._hosting.probation,
-            stalls,
-            voters=self._cluster.membership.stuck_contacts,
-            make_pool=lambda: make_pool(config, self.protection),
-        )
-        self._visibility = Visibility(self, self._cluster.kept, self._examiner.recorder, stalls)
-        self._health = NodeHealth(self.health, self._facts)
-        self._refusal: OrbitError | None = None
+        self._wire(machines or {})
         self._parts = self._list_parts()
 
-    def _make_supervisor(self, authenticate: Authenticate | None) -> Supervisor:
+    def _make_supervisor(self, config: NodeConfig, authenticate: Authenticate | None) -> Supervisor:
         from orbit_lite.node.shards.supervisor import Supervisor  # noqa: PLC0415  (most nodes need none)
 
-        return Supervisor(self.shards, self.config, self.certificates, authenticate)
+        return Supervisor(self.shards, config, self.certificates, authenticate)
+
+    def _wire(self, machines: StateMachines) -> None:
+        """Connect the node's actors to its log and to gRPC."""
+        config, supervisor, protection = self.config, self.supervisor, self.protection
+        host = partial(
+            GrpcHosting,
+            protection=protection,
+            count=self.shards,
+            system=ActorSystem if supervisor is None else supervisor.system,
+            is_cut_off=lambda: self._wiring.is_cut_off(),  # noqa: PLW0108  (it does not exist yet)
+        )
+        raft = NodeConsensus(self, self.certificates.record, machines) if config.raft else None
+        try:
+            wiring = self._wiring = Wiring(self, host, raft)
+        except BaseException:
+            if raft is not None:
+                raft.store.close()
+            raise
+        self._hosting, self.directory = wiring.hosting, wiring.membership.directory
+        self._shard_ports = self._hosting.ports
+        self.sender = GrpcTransactionMessageSender(self.node_id, self.directory, config.transport, pool=self.pool)
+        self.transactions = OrbitTransactionService(
+            self.node_id, key_kinds=self.registry.key_kind, admit=protection.admit
+        )
+        if raft is not None:
+            self.transactions.set_default_handler(wiring.two_phase, remembers=True)
+            if is_shared_with_first_release(raft.store):
+                self.incarnation >>= 10  # as that release counts: else the cluster would refuse it after a rollback
+        if self.certificates.has_authority:
+            self._certification = Certification(
+                self, self.certificates, self.consensus, changed=self._take_certificates
+            )
+        if supervisor is not None:
+            supervisor.extend(self._hosting, wiring.homes, wiring.records)
 
     def _take_certificates(self) -> None:
         self.protection.refresh()
@@ -190,17 +188,29 @@ class OrbitNode(ActorAccess):
             self.supervisor.tell_renewal()
 
     def _list_parts(self) -> Parts:
-        """List all parts in the order in which they start. A new part is one line here."""
-        admin = NodeAdminService(Administration(self, self._cluster.kept), allow_remote=self.config.allow_remote_drain)
-        protection, containment = self.protection, self._containment
-        diagnosis = DiagnosisService(str(self.node_id), self._examiner, note=containment.note, judge=containment.judge)
+        """Make the parts for operators, and list all parts in the order in which they start."""
+        wiring, protection = self._wiring, self.protection
+        examiner = self._examiner = Examiner(self, wiring.membership.examine)
+        containment = self._containment = Containment(
+            self,
+            self._hosting.routes,
+            self._hosting.probation,
+            examiner.stalls,
+            voters=wiring.membership.stuck_contacts,
+            make_pool=lambda: make_pool(self.config, protection),
+        )
+        self._visibility = Visibility(self, wiring.kept, examiner.recorder, examiner.stalls)
+        self.health = HealthState()
+        self._health = NodeHealth(self.health, self._facts)
+        admin = NodeAdminService(Administration(self, wiring.kept), allow_remote=self.config.allow_remote_drain)
+        diagnosis = DiagnosisService(str(self.node_id), examiner, note=containment.note, judge=containment.judge)
         return Parts(
             Part(
                 "diagnosis",
                 services=[diagnosis],
-                start=self._examiner.recorder.listen,
-                close=self._examiner.close,
-                samples=self._examiner.stalls.samples,
+                start=examiner.recorder.listen,
+                close=examiner.close,
+                samples=examiner.stalls.samples,
             ),
             Part("protection", start=protection.start, close=protection.close, samples=protection.samples),
             Part(
@@ -213,11 +223,10 @@ class OrbitNode(ActorAccess):
             Part("transactions", services=[self.transactions], close=self.sender.close),
             *(() if self.supervisor is None else (self.supervisor.part,)),
             Part("server", services=[admin], start=self._serve, drain=self._drain_server, close=self._close_server),
-            *self._cluster.foundation,
+            *wiring.foundation,
             *(() if self._certification is None else (self._certification.part,)),
             containment.part,
-            *self._hosting.parts,
-            *self._cluster.presence,
+            *wiring.work,
             Rebalancer(self.actors, self.directory, self.config).part,
             self._visibility.past,
             Part(
@@ -240,7 +249,7 @@ class OrbitNode(ActorAccess):
         """
         self.registry.register(cls, **given)
         if self.state is NodeState.ACTIVE:
-            self._cluster.membership.tell()
+            self._wiring.membership.tell()
         return cls
 
     def _way(self) -> ActorCaller:
@@ -262,21 +271,14 @@ class OrbitNode(ActorAccess):
         return self._visibility.url
 
     @property
-    def info(self) -> NodeInfo:
-        """The node's current description of itself."""
-        tags = {**shard_tags(self._hosting.ports), **({"zone": self.config.zone} if self.config.zone else {})}
-        capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
-        return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
-
-    @property
     def consensus(self) -> RaftConsensus:
         """The replicated log. Raises ConfigurationError for a node without `raft=True`."""
-        return self._cluster.consensus
+        return self._wiring.consensus
 
     @property
     def two_phase(self) -> TwoPhaseCommit:
         """Transactions with databases, Orbit-RS and other clusters. Raises ConfigurationError without consensus."""
-        return self._cluster.two_phase
+        return self._wiring.two_phase
 
     def enlist(self, target: AddressableReference, operation: str, data: Json = None) -> None:
         """Include a database or an actor of another cluster in the current transaction.
@@ -297,13 +299,9 @@ class OrbitNode(ActorAccess):
         """Invocations and unary calls in progress."""
         return self._hosting.in_flight
 
-    def announcement(self) -> Announcement:
-        """Return what the node tells its peers about itself."""
-        return Announcement(self.info, self.config.cluster_id, self.incarnation)
-
     async def take_in(self, announcement: Announcement, *, host: str = "") -> None:
         """Admit a node that announces itself. Raises OrbitError when it cannot be a member."""
-        await self._cluster.membership.take_in(announcement, host=host)
+        await self._wiring.membership.take_in(announcement, host=host)
 
     async def invite(self, role: str = "voter", *, seconds: Duration = 86_400.0, once: bool = False) -> str:
         """Return a string that lets another machine join: `OrbitNode(join=[text])`, or `--join` of `serve`.
@@ -337,7 +335,7 @@ class OrbitNode(ActorAccess):
 
     def _facts(self) -> Facts:
         is_stopping = self.state in (NodeState.DRAINING, NodeState.STOPPED)
-        facts = self._cluster.facts(is_starting=not self._is_open, is_stopping=is_stopping)
+        facts = self._wiring.facts(is_starting=not self._is_open, is_stopping=is_stopping)
         shards = () if self.supervisor is None else self.supervisor.problems
         return dataclasses.replace(facts, is_late=self._visibility.recent.is_late, shards=shards)
 
@@ -423,7 +421,7 @@ class OrbitNode(ActorAccess):
             return DrainReport()
         if self._draining is None:
             limit = self.config.drain_timeout if timeout is None else timeout
-            if self._cluster.is_stranded:
+            if self._wiring.is_stranded:
                 limit = min(limit, _STRANDED_DRAIN)
             work = self._drain(limit, close_calls=not asked_by_call)
             self._draining = asyncio.get_running_loop().create_task(work, name="drain", context=contextvars.Context())
@@ -529,7 +527,7 @@ class OrbitNode(ActorAccess):
         change_level(new.log_level)
         if self.supervisor is not None:
             self.supervisor.tell_log_levels()
-        self._cluster.membership.set_seeds(new.seed_nodes)
+        self._wiring.membership.set_seeds(new.seed_nodes)
         self.config = dataclasses.replace(self.config, log_level=new.log_level, seed_nodes=new.seed_nodes)
         _log.info(
             "configuration reloaded: applied %s; needs a restart: %s",
@@ -540,6 +538,17 @@ class OrbitNode(ActorAccess):
 
     def __repr__(self) -> str:
         return f"<OrbitNode {self.node_id} {self.state.value} at {self._url or 'no address'}, {self.actors!r}>"
+
+
+def _complete(config: NodeConfig, overrides: dict[str, Any], *, has_machines: bool) -> NodeConfig:
+    """Return the settings with the overrides, and with what follows from them and from the node's files."""
+    known = {field.name for field in dataclasses.fields(NodeConfig)}
+    for name in overrides.keys() - known:
+        raise ConfigurationError(f"OrbitNode has no setting {name!r}{suggestion(name, known)}")
+    config = with_raft(with_cluster_file(dataclasses.replace(config, **overrides)))
+    if has_machines and not config.raft:
+        raise ConfigurationError("machines need consensus: say new_cluster=True, join=[...] or raft=True")
+    return identified(config) if config.raft else config
 
 
 def _service_names(services: Iterable[Any]) -> list[str]:

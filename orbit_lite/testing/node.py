@@ -11,30 +11,28 @@ async def test_an_unpaid_bill_is_chased_after_30_days() -> None:
 from __future__ import annotations
 
 import asyncio
-import math
+import itertools
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-import orbit_lite.node  # noqa: F401  # it teaches actors protobuf's messages, as a real node has them
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
-from orbit_lite.directory import AnnouncedDirectory
-from orbit_lite.durable._deliveries import Deliveries
-from orbit_lite.durable._journal import Journal
-from orbit_lite.durable._lone import LoneLog
 from orbit_lite.durable._machine import RecordsMachine
-from orbit_lite.errors import ConfigurationError, NodeNotFound
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import (
     AddressableReference,
-    InvocationRequest,
     Json,
-    JsonText,
-    NodeCapabilities,
     NodeId,
-    NodeInfo,
     Outcome,
 )
+from orbit_lite.node import NodeConfig, NodeState
+from orbit_lite.node._local import LocalNode
+from orbit_lite.node._wiring import Wiring
+from orbit_lite.node.certificates import Certificates
+from orbit_lite.node.cluster.storage import Memory
+from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
 from orbit_lite.testing.clock import run
 
 __all__ = ["MemoryNode"]
@@ -43,18 +41,7 @@ _ActorClass = TypeVar("_ActorClass", bound=type)
 _Result = TypeVar("_Result")
 
 _ID = NodeId("memory")
-
-
-class _NoOthers:
-    """The invoker of a node that has no peers."""
-
-    async def invoke(
-        self, node_id: NodeId, request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None
-    ) -> JsonText:
-        raise NodeNotFound(str(node_id))
-
-    def stream(self, node_id: NodeId, request: InvocationRequest, *, timeout: float) -> AsyncGenerator[JsonText, None]:
-        raise NodeNotFound(str(node_id))
+_CONFIG = NodeConfig()
 
 
 class _Caller:
@@ -88,7 +75,7 @@ class _Caller:
 
 
 class MemoryNode(ActorAccess):
-    """Hosts actors as an `OrbitNode` does, with state, transactions and recorded calls. Use it as `async with`.
+    """Hosts actors with the parts of an `OrbitNode`, but without its ports. Use it as `async with`.
 
     actors: classes to host, as `register` takes them. The node's clock starts at the current time and follows the event
     loop's.
@@ -96,11 +83,10 @@ class MemoryNode(ActorAccess):
 
     def __init__(self, *, actors: Iterable[type] = ()) -> None:
         self._registry = ActorRegistry()
-        self._directory = AnnouncedDirectory(_ID)
         self._machine = RecordsMachine()
-        self._lives = 0
+        self._incarnations = itertools.count(1)
         self._began = 0.0
-        self._system: ActorSystem | None = None
+        self._wiring: Wiring[GrpcHosting] | None = None
         self._caller = _Caller(self)
         for cls in actors:
             self.register(cls)
@@ -108,8 +94,8 @@ class MemoryNode(ActorAccess):
     def register(self, cls: _ActorClass, /, **given: Any) -> _ActorClass:
         """Host an actor class. given: constructor arguments, as in `register(Account, mailer=mailer)`."""
         self._registry.register(cls, **given)
-        info = NodeInfo(_ID, "", 0, NodeCapabilities(self._registry.types))
-        self._directory.table.set_self(info)
+        if self._wiring is not None:
+            self._wiring.membership.tell()
         return cls
 
     def _way(self) -> ActorCaller:
@@ -117,12 +103,12 @@ class MemoryNode(ActorAccess):
 
     @property
     def system(self) -> ActorSystem:
-        """The actors of the node's current life. Raises ConfigurationError if the node is not running."""
-        if self._system is None:
+        """The actors since the node's last start. Raises ConfigurationError if the node is not running."""
+        if self._wiring is None:
             raise ConfigurationError(
                 "the node does not run: put @virtual_time on the test, or use `async with MemoryNode(…) as node`"
             )
-        return self._system
+        return self._wiring.hosting.actors
 
     def _now(self) -> int:
         return int((self._began + self._loop.time()) * 1000)
@@ -142,24 +128,18 @@ class MemoryNode(ActorAccess):
         await self._start()
 
     async def _start(self) -> None:
-        self._lives += 1
-        self.records = Journal(
-            LoneLog(self._machine), self._machine, name=f"{_ID}/{self._lives}", clock=self._now, now=self._now
-        )
-        self._system = ActorSystem(
-            _ID, registry=self._registry, invoker=_NoOthers(), directory=self._directory, records=self.records
-        )
-        await self._system.start()
-        # Nobody sets this clock, so the node can sleep until the next call is due.
-        self._deliveries = Deliveries(self.records, self._machine, leads=lambda: True, longest_pause=math.inf)
-        self._deliveries.start(self._system)
+        protection = make_protection(_CONFIG, Certificates(_CONFIG, _ID), None)
+        node = LocalNode(_ID, _CONFIG, self._registry, make_pool(_CONFIG, protection), next(self._incarnations))
+        node.state = NodeState.ACTIVE
+        wiring = Wiring(node, partial(GrpcHosting, protection=protection), memory=Memory(self._machine, self._now))
+        self.records = wiring.records
+        await wiring.parts.start()
+        self._wiring = wiring
 
     async def _stop(self) -> None:
-        if self._system is not None:
-            await self._deliveries.close()
-            await self._system.close()
-            await self.records.close()
-            self._system = None
+        if self._wiring is not None:
+            await self._wiring.parts.close()
+            self._wiring = None
 
     async def __aenter__(self) -> Self:
         self._loop = asyncio.get_running_loop()

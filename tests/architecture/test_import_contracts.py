@@ -138,6 +138,7 @@ SHELLS = {
     "orbit_lite.rpc.server.workers",
     "orbit_lite.rpc.tls",
     "orbit_lite.rpc.tracing",
+    "orbit_lite.two_phase._cluster",
     "orbit_lite.two_phase._conductor",
     "orbit_lite.two_phase._driver",
     "orbit_lite.two_phase._holds",

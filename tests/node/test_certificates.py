@@ -120,7 +120,7 @@ async def test_a_node_that_was_not_invited_as_a_voter_gets_no_vote_and_no_author
         OrbitNode(join=[await first.invite("voter")], data_dir=tmp_path / "3", node_id="node-3", **settings) as third,
     ):
         await first.wait_for_members(3)
-        cluster = first._cluster.raft
+        cluster = first._wiring.raft
         assert isinstance(cluster, NodeConsensus)
         assert cluster._may_vote(third.node_id)
         assert not cluster._may_vote(second.node_id)

@@ -147,7 +147,7 @@ async def test_an_actor_that_was_only_read_leaves_nothing(tmp_path: Path) -> Non
         await node.actor(Account, "rich").credit(1)
         for key in range(5):
             await node.actor(Account, str(key)).credit(0)
-        records: Any = vars(node)["_cluster"].raft.records
+        records: Any = node._wiring.raft.records
         assert len(records.state.recent.records) == 6
         await node.actors.leave(5.0)
         await node.actor(Account, "rich").credit(1)

@@ -121,8 +121,8 @@ async def place(kind: Any, tmp_path: Path) -> AsyncIterator[Place]:
         file.close()
     elif kind == "raft":
         async with OrbitNode(port=0, data_dir=tmp_path) as node:
-            assert node._cluster.raft is not None
-            yield on(node.consensus, node._cluster.raft.records)
+            assert node._wiring.raft is not None
+            yield on(node.consensus, node._wiring.raft.records)
     else:
         (one, store), (other, _) = await kind(), await kind()
         yield Place(one, other, store, store)

@@ -23,8 +23,8 @@ from orbit_lite.directory import ReplicatedDirectory
 from orbit_lite.durable._machine import ACTORS
 from orbit_lite.errors import ClusterError, Executed, OrbitError, StateUnknown
 from orbit_lite.model import AddressableReference, Directory, Life, NodeId, Outcome, RecordedCall
+from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster.consensus import NodeConsensus
-from orbit_lite.node.cluster.ports import LocalNode
 from orbit_lite.node.parts import Part
 from orbit_lite.raft import StoreFailed
 from orbit_lite.services._fallback import HealthyMembers

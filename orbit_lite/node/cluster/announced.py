@@ -18,7 +18,7 @@ from orbit_lite.admin._readiness import Facts
 from orbit_lite.admin._reports import Announcement
 from orbit_lite.directory import AnnouncedDirectory, Placement
 from orbit_lite.model import NodeId, NodeInfo
-from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node._local import LocalNode
 from orbit_lite.node.parts import Part
 
 __all__ = ["AnnouncedMembership"]

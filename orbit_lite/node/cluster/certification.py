@@ -3,31 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from orbit_lite._part import Part
 from orbit_lite.model import NodeId
-from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node._local import LocalNode
+from orbit_lite.node.certificates import Certificates
 from orbit_lite.raft import RaftConsensus
 from orbit_lite.security import JoinToken
 from orbit_lite.security.enrolment import EnrolmentService
-from orbit_lite.security.registrar import INVITED, MACHINE, Registrar
+from orbit_lite.security.registrar import INVITED, Registrar
 from orbit_lite.security.upkeep import Upkeep
 
-__all__ = ["CERTIFICATES", "Certification"]
-
-#: The name of the state machine.
-CERTIFICATES: Final = MACHINE
+__all__ = ["Certification"]
 
 
 class Certification:
     """Registrar, service and upkeep of one node, as one part of it."""
 
-    def __init__(self, node: LocalNode, consensus: RaftConsensus, *, changed: Callable[[], object]) -> None:
-        """changed: called in a thread after each change of the node's cluster file.
-
-        Raises IoError, ConfigurationError for a damaged CA file."""
-        certificates, self._consensus = node.certificates, consensus
+    def __init__(
+        self, node: LocalNode, certificates: Certificates, consensus: RaftConsensus, *, changed: Callable[[], object]
+    ) -> None:
+        """changed: called in a thread after each change of the node's cluster file."""
+        self._consensus = consensus
         self._node = node
         self.registrar = Registrar(
             consensus,

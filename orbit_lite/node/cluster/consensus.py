@@ -15,16 +15,17 @@ from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, LiteKind, NodeId
-from orbit_lite.node.cluster.certification import CERTIFICATES
-from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node._local import LocalNode
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.naming import KeptName, check_name, keep_name, kept_name
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.node.settings.values import derived_seed_id
 from orbit_lite.raft import FoundedApart, JoinRefused, RaftConsensus, StateMachines, StoreFailed
 from orbit_lite.raft._voters import Voters
+from orbit_lite.security import SecurityRecord
 from orbit_lite.security.entries import Revoke, encode
 from orbit_lite.security.registrar import INVITED
+from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.services import GrpcRaftTransport, raft_services
 from orbit_lite.services.raft._joining import Joining
 from orbit_lite.services.raft.admin import RaftAdminService
@@ -34,7 +35,7 @@ from orbit_lite.storage._online_backup import backup
 from orbit_lite.two_phase._ledger import DECISIONS
 from orbit_lite.two_phase._machine import DecisionMachine
 
-__all__ = ["NodeConsensus"]
+__all__ = ["NodeConsensus", "ReplicatedState"]
 
 _log = logging.getLogger("orbit_lite.node")
 
@@ -42,19 +43,38 @@ _log = logging.getLogger("orbit_lite.node")
 _HAND_OVER = 1.0
 
 
-class NodeConsensus:
-    """Runs Raft on one node. `part` starts and stops it.
+class ReplicatedState:
+    """The state machines that every log has, whether or not this node uses them: other members may write to them.
 
-    Each log has all machines, whether or not this node uses them: it must be able to apply what other members write.
+    The caller sets `consensus`, which applies the log to `machines`. transport: None if the log is simulated.
     """
 
-    def __init__(self, node: LocalNode, machines: StateMachines) -> None:
+    consensus: RaftConsensus
+    transport: GrpcRaftTransport | None = None
+    part = Part("consensus")
+
+    def __init__(self, records: RecordsMachine) -> None:
+        self.directory, self.records, self.decisions = DirectoryMachine(), records, DecisionMachine()
+        self.machines: StateMachines = {LiteKind.DIRECTORY: self.directory, ACTORS: records, DECISIONS: self.decisions}
+
+    def is_member(self, node_id: NodeId) -> bool:
+        """Return whether a node belongs to this cluster, or once did."""
+        return node_id in self.directory.nodes or node_id in self.consensus.get_cluster_nodes()
+
+
+class NodeConsensus(ReplicatedState):
+    """Runs Raft on one node. `part` starts and stops it."""
+
+    transport: GrpcRaftTransport
+
+    def __init__(self, node: LocalNode, certificates: SecurityRecord, machines: StateMachines) -> None:
         """Open the node's store. Its configuration comes from `identified`. Raises StoreLocked, StoreCorrupt."""
         node_id, config = node.node_id, node.config
         if config.data_dir is None:
             raise InternalError("a node that takes part in consensus needs a place for its log")
         self._node = node
         self._config = config
+        self._certificates = certificates
         self._folder = config.data_dir
         self._is_last = False  # no other node took over as leader
         self.store = SqliteLogStore.open(raft_directory(self._folder))
@@ -63,34 +83,27 @@ class NodeConsensus:
                 keep_name(self._folder, KeptName(node_id))  # the next start finds it, even if this one fails
             else:
                 check_name(self._folder, node_id)
+            super().__init__(RecordsMachine(self._folder / "actors", owner=self.store.store_id))
             self._build(node_id, config, machines)
         except BaseException:
             self.store.close()
             raise
 
     def _build(self, node_id: NodeId, config: NodeConfig, machines: StateMachines) -> None:
-        self.directory = DirectoryMachine()
-        self.decisions = DecisionMachine()
-        self.records = RecordsMachine(self._folder / "actors", owner=self.store.store_id)
         #: Where the log and the records are. Each may be on a disk of its own.
         self.folders = self.store.directory, self._folder / "actors"
-        own: StateMachines = {
-            LiteKind.DIRECTORY: self.directory,
-            ACTORS: self.records,
-            DECISIONS: self.decisions,
-            CERTIFICATES: self._node.certificates.record,
-        }
+        own = {**self.machines, CERTIFICATES: self._certificates}
         if taken := own.keys() & machines.keys():
             self.records.close()
             raise ConfigurationError(f"machines: the node itself uses the name '{min(taken)}'. Choose another one")
-        self._machines = {**machines, **own}
+        self.machines = {**machines, **own}
         founders = _founders(node_id, config)
         self.consensus = RaftConsensus(
             node_id,
             founders,
             config.consensus,
             store=self.store,
-            machines=self._machines,
+            machines=self.machines,
             cluster_id=config.cluster_id,
             join=bool(config.join),
         )
@@ -123,7 +136,7 @@ class NodeConsensus:
         admin = RaftAdminService(
             self.consensus,
             allow_remote=self._config.allow_remote_drain,
-            backup=partial(backup, self.consensus, self._machines),
+            backup=partial(backup, self.consensus, self.machines),
             add=self._joins.add,
             removed=self._lock_out,
             addresses=self.transport.addresses,
@@ -132,13 +145,13 @@ class NodeConsensus:
 
     def _may_vote(self, node_id: NodeId) -> bool:
         """Return whether a node was invited as a voter, if the cluster has certificates."""
-        record = self._node.certificates.record
+        record = self._certificates
         voter = Identity.of_node(self._config.cluster_id, node_id, *INVITED["voter"])
         return not record.newest or record.has_valid(voter.uri)
 
     async def _lock_out(self, node_id: NodeId) -> None:
         """Revoke the certificates of a node that was removed, if the cluster has any."""
-        if not self._node.certificates.record.newest:
+        if not self._certificates.newest:
             return
         name = Identity.of_node(self._config.cluster_id, node_id).name
         try:
@@ -167,7 +180,7 @@ class NodeConsensus:
         Raises StoreCorrupt; ClusterMismatch for another node's store; ConfigurationError for a node that has no cluster
         and is not configured to found or join one.
         """
-        await asyncio.to_thread(restore_machines, self.store.directory, self._machines)
+        await asyncio.to_thread(restore_machines, self.store.directory, self.machines)
         await self.consensus.start(self.transport)
         self._voters.start()
         kept = kept_name(self._folder)

@@ -5,25 +5,21 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from dataclasses import replace
-from itertools import chain
 
-from orbit_lite.admin._readiness import Facts
-from orbit_lite.admin._records import RecordsAdministration
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
-from orbit_lite.durable._deliveries import Deliveries
 from orbit_lite.durable._postgres.address import Address
 from orbit_lite.durable._postgres.database import Database
 from orbit_lite.durable._postgres.moving import move_records, open_store
 from orbit_lite.durable._postgres.store import PostgresStore
 from orbit_lite.durable._postgres.upkeep import Upkeep
+from orbit_lite.durable._store import Store
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
 from orbit_lite.model._limits import LARGEST_ENTRY
-from orbit_lite.node.cluster.consensus import NodeConsensus
-from orbit_lite.node.cluster.ports import LocalNode, Membership
+from orbit_lite.node._local import LocalNode
+from orbit_lite.node.cluster.consensus import ReplicatedState
+from orbit_lite.node.cluster.ports import Membership
 from orbit_lite.node.cluster.schema_lease import SchemaLease
-from orbit_lite.node.cluster.storage import delivering
 from orbit_lite.node.parts import Part
 from orbit_lite.two_phase._holds import HoldingJournal
 
@@ -39,7 +35,7 @@ _POLL = 1.0
 class PostgresStorage:
     """See `Storage`. Every node writes its own entries, and delivers a share of the recorded calls."""
 
-    def __init__(self, node: LocalNode, raft: NodeConsensus | None, membership: Membership, url: str) -> None:
+    def __init__(self, node: LocalNode, raft: ReplicatedState | None, membership: Membership, url: str) -> None:
         try:
             address = Address.parse(url, os.environ)
         except ValueError as error:
@@ -63,27 +59,23 @@ class PostgresStorage:
             is_in_doubt=(lambda _: True) if raft is None else raft.decisions.is_in_doubt,
             catch_up=None if raft is None else raft.consensus.read,
         )
-        self.kept = RecordsAdministration(records, store)
-        self.foundation = (
-            Part(
-                "records",
-                start=self._start,
-                drain=records.drain,
-                close=self._close,
-                samples=lambda: chain(self.kept.samples(), store.samples()),
-            ),
-        )
-        deliveries = Deliveries(records, store, leads=lambda: not store.problem, longest_pause=_POLL)
-        self.presence = (delivering(deliveries, node),)
+        self.store: Store = store
+        self.poll_interval = _POLL
+        self.part = Part("records", start=self._start, drain=records.drain, close=self._close, samples=store.samples)
 
     @property
     def identity(self) -> str:
         """Distinguishes these records from those of other clusters; empty until the node may use the database."""
         return self._database.identity if self._lease is None or self._lease.is_joined else ""
 
-    def facts(self, facts: Facts) -> Facts:
+    @property
+    def problem(self) -> str:
         """See `Storage`."""
-        return replace(facts, records=self._store.problem)
+        return self._store.problem
+
+    def leads(self) -> bool:
+        """See `Storage`."""
+        return not self.problem
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
         """See `Log`. Refuse if two nodes may run an actor: one of them would answer from stale state."""

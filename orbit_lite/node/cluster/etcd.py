@@ -20,8 +20,8 @@ from orbit_lite.directory.replicated._service import StuckService
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
 from orbit_lite.etcd import Etcd
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
-from orbit_lite.node.cluster.consensus import NodeConsensus
-from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node._local import LocalNode
+from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.node.cluster.replicated import DIRECTORY_TAG, directories_of
 from orbit_lite.node.cluster.storage import NO_STORAGE
 from orbit_lite.node.parts import Part
@@ -44,7 +44,7 @@ class EtcdMembership:
     agrees_on_homes = True
 
     def __init__(
-        self, node: LocalNode, raft: NodeConsensus | None, url: str, identity: Callable[[], str | None]
+        self, node: LocalNode, raft: ReplicatedState | None, url: str, identity: Callable[[], str | None]
     ) -> None:
         config = node.config
         lease = failover_of(config)
@@ -186,7 +186,7 @@ class _RaftClaim:
     then names etcd there. From then on a node that starts without `directory` refuses to run.
     """
 
-    def __init__(self, node: LocalNode, raft: NodeConsensus, url: str) -> None:
+    def __init__(self, node: LocalNode, raft: ReplicatedState, url: str) -> None:
         self.directory = ReplicatedDirectory(raft.consensus, raft.directory, lease_duration=node.config.lease_duration)
         self._waits = "it has not reached its Raft group yet"
         self._node = node

@@ -1,48 +1,24 @@
-"""The interfaces between a node, its kind of directory, and its record storage. `Cluster` chooses them."""
+"""What a node needs from its kind of directory, and from the place of its records. `Wiring` chooses them."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from orbit_lite.actors import ActorSystem
 from orbit_lite.admin._diagnosis import Contact
 from orbit_lite.admin._readiness import Facts
-from orbit_lite.admin._records import RecordsAdministration
 from orbit_lite.admin._reports import Announcement
-from orbit_lite.errors import OrbitError
-from orbit_lite.model import Directory, NodeId, NodeInfo, Records
-from orbit_lite.node.certificates import Certificates
+from orbit_lite.durable._journal import Journal
+from orbit_lite.durable._store import Store
+from orbit_lite.model import Directory, NodeId
 from orbit_lite.node.parts import Part
-from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services import OrbitTransactionService, PeerStreams
 
-__all__ = ["LocalNode", "Membership", "Storage"]
+__all__ = ["Membership", "Storage"]
 
 
-class LocalNode(Protocol):
-    """The node, as its cluster sees it. `actors` and `peers` exist once the node starts."""
+class Membership(Protocol):
+    """A kind of directory, with the parts that keep it up to date."""
 
-    node_id: NodeId
-    incarnation: int
-    config: NodeConfig
-    transactions: OrbitTransactionService
-    pool: ConnectionPool
-    actors: ActorSystem
-    peers: PeerStreams
-    certificates: Certificates
-
-    @property
-    def info(self) -> NodeInfo: ...
-
-    def announcement(self) -> Announcement: ...
-
-    def refuse_to_run(self, reason: OrbitError) -> None:
-        """Stop the node, because this process cannot take part in its cluster."""
-
-
-class _Component(Protocol):
     @property
     def foundation(self) -> Sequence[Part]:
         """Parts that start before the node's actors, and stop after them."""
@@ -50,13 +26,6 @@ class _Component(Protocol):
     @property
     def presence(self) -> Sequence[Part]:
         """Parts that start when the node serves, and drain before any work ends."""
-
-    def facts(self, facts: Facts) -> Facts:
-        """Return the facts, with what this component knows about the node's readiness."""
-
-
-class Membership(_Component, Protocol):
-    """A kind of directory, with the parts that keep it up to date."""
 
     @property
     def directory(self) -> Directory: ...
@@ -68,6 +37,9 @@ class Membership(_Component, Protocol):
     @property
     def has_lost_lease(self) -> bool:
         """Whether the node had a lease, and tries to get it back."""
+
+    def facts(self, facts: Facts) -> Facts:
+        """Return the facts, with what the directory knows about the node's readiness."""
 
     def tell(self) -> None:
         """Notify the other nodes that this node's actor types have changed."""
@@ -85,16 +57,24 @@ class Membership(_Component, Protocol):
         """Replace the nodes that the configuration names."""
 
 
-class Storage(_Component, Protocol):
-    """Storage for the records of durable actors, with the parts that write them and deliver recorded calls."""
+class Storage(Protocol):
+    """A place for the records of durable actors. part: opens and closes it."""
+
+    store: Store
+    part: Part
+    #: Most seconds between two looks for due calls.
+    poll_interval: float
 
     @property
-    def records(self) -> Records: ...
+    def records(self) -> Journal: ...
 
     @property
     def identity(self) -> str | None:
         """Distinguishes these records from other clusters'. Empty: not known yet. None: they are not durable."""
 
     @property
-    def kept(self) -> RecordsAdministration:
-        """The records, as operators see them."""
+    def problem(self) -> str:
+        """Why the node cannot use the records; empty: it can."""
+
+    def leads(self) -> bool:
+        """Return whether this node does the records' background work now, such as scheduled calls."""

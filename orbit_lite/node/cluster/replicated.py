@@ -13,8 +13,8 @@ from orbit_lite.directory.replicated._home_watch import HomeWatch
 from orbit_lite.directory.replicated._service import LeasesService, Witnesses
 from orbit_lite.errors import ClusterError, ConfigurationError
 from orbit_lite.model import NodeId, NodeStatus
-from orbit_lite.node.cluster.consensus import NodeConsensus
-from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node._local import LocalNode
+from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import failover_of
 from orbit_lite.services.callers import check_name, check_node
@@ -41,25 +41,26 @@ class ReplicatedMembership:
 
     agrees_on_homes = True
 
-    def __init__(self, node: LocalNode, raft: NodeConsensus) -> None:
+    def __init__(self, node: LocalNode, raft: ReplicatedState) -> None:
         config, failover = node.config, failover_of(node.config)
         lease = max(config.lease_duration, failover)
         self._node = node
         self._machine = raft.directory
         self._consensus = raft.consensus
-        self._addresses = raft.transport.addresses
+        self._addresses = dict[NodeId, str] if raft.transport is None else raft.transport.addresses
         self._homes: HomeWatch | None = None
-        self._witnesses = Witnesses(node.pool, raft.consensus, raft.transport.addresses, timeout=failover)
+        self._witnesses = Witnesses(node.pool, raft.consensus, self._addresses, timeout=failover)
+        has_heartbeats = raft.transport is not None  # else leases are entries of the log
         self.directory = ReplicatedDirectory(
             raft.consensus,
             raft.directory,
             lease_duration=lease,
-            tick_interval=min(_LONGEST_TICK, lease / _TICKS),
+            tick_interval=min(_LONGEST_TICK, lease / _TICKS) if has_heartbeats else _LONGEST_TICK,
             placement=Placement(config.placement),
             seeds={**config.partners, **config.seed_nodes},
             expected_nodes=config.expected_nodes,
             grace=failover * GRACE,
-            witnesses=self._witnesses.ask,
+            witnesses=self._witnesses.ask if has_heartbeats else None,
             failover_timeout=failover,
         )
         services = [LeasesService(self.directory, raft.consensus, check_node, check_name)]

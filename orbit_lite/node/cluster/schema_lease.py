@@ -15,7 +15,7 @@ from orbit_lite.durable._postgres.database import Database
 from orbit_lite.durable._postgres.schema import NOW_MS
 from orbit_lite.errors import ConfigurationError, OrbitError, StateUnavailable, quote
 from orbit_lite.model import Directory, NodeInfo
-from orbit_lite.node.cluster.ports import LocalNode
+from orbit_lite.node._local import LocalNode
 
 __all__ = ["SchemaLease"]
 

@@ -26,7 +26,7 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId, TransactionView
 from orbit_lite.model.shards import node_of
 from orbit_lite.node.cluster.replicated import GRACE
-from orbit_lite.node.hosting import Hosting, make_pool, make_protection
+from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
 from orbit_lite.node.parts import Part, Parts
 from orbit_lite.node.settings.node_config import NodeConfig, failover_of
 from orbit_lite.node.shards.link import Link
@@ -100,7 +100,7 @@ class Shard:
         pool = make_pool(config, protection)
         self._directory = RemoteDirectory(node_id, link)
         self._records = RemoteRecords(link, reports_commits=plan.reports_commits)
-        hosting = self._hosting = Hosting(
+        hosting = self._hosting = GrpcHosting(
             plan.shard,
             config,
             registry=ActorRegistry(),

@@ -19,7 +19,7 @@ from orbit_lite.errors import ConfigurationError, ConnectionLost, IoError
 from orbit_lite.model import Directory, NodeId, NodeInfo, Records
 from orbit_lite.model.shards import shard_id
 from orbit_lite.node.certificates import Certificates
-from orbit_lite.node.hosting import Hosting
+from orbit_lite.node.hosting import GrpcHosting
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import NodeConfig, failover_of
 from orbit_lite.node.shards._folder import socket_folder
@@ -82,7 +82,7 @@ class Supervisor:
         self._owned = contextlib.ExitStack()
         self._tasks: list[asyncio.Task[None]] = []
 
-    def extend(self, hosting: Hosting, directory: Directory, records: Records) -> None:
+    def extend(self, hosting: GrpcHosting, directory: Directory, records: Records) -> None:
         """Let the actor system of shard 0 speak for all shards, which use this directory and these records."""
         self._directory, self._records, self._ports = directory, records, hosting.ports
         cast(NodeActors, hosting.actors).others = self

@@ -153,6 +153,7 @@ def repeatable(world: _Seeded) -> Iterator[None]:
         patch.object(uuid, "uuid4", lambda: uuid.UUID(int=random.getrandbits(128), version=4)),
         patch.object(time, "time", unix_time),
         patch.object(time, "time_ns", lambda: int(unix_time() * 1e9)),
+        patch.object(time, "monotonic_ns", lambda: int(world.now * 1e9)),
     ):
         try:
             yield

@@ -41,7 +41,7 @@ async def nodes(tmp_path: Path) -> AsyncIterator[tuple[OrbitNode, OrbitNode]]:
 
 
 def asked(node: OrbitNode) -> Administration:
-    return Administration(node, node._cluster.kept)
+    return Administration(node, node._wiring.kept)
 
 
 async def test_any_node_tells_what_holds_an_actor_and_frees_it(nodes: tuple[OrbitNode, OrbitNode]) -> None:

@@ -267,7 +267,7 @@ async def test_no_actor_lives_twice_while_a_node_drains(start: Start) -> None:
 
 async def test_the_list_of_members_is_made_anew_only_when_they_have_changed(start: Start) -> None:
     first = await start("n1")
-    administration = Administration(first, first._cluster.kept)
+    administration = Administration(first, first._wiring.kept)
     before = await administration.nodes()
     assert await administration.nodes() is before
     await start("n2", first)

@@ -234,8 +234,8 @@ async def test_consensus_has_the_settings_of_the_configuration(tmp_path: Path) -
 async def test_rafts_connections_have_the_settings_of_the_transport(tmp_path: Path) -> None:
     transport = TransportConfig(connect_timeout=1.5, keep_alive_interval=11.0, request_timeout=0.5)
     async with OrbitNode(port=0, data_dir=tmp_path, transport=transport) as node:
-        assert node._cluster.raft is not None
-        config = node._cluster.raft.transport._config
+        assert node._wiring.raft is not None
+        config = node._wiring.raft.transport._config
     assert (config.connect_timeout, config.keep_alive_interval) == (1.5, 11.0)
     assert config.request_timeout == 10.0  # a limit for users' calls must not end the transfer of a snapshot
 

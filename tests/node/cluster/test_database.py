@@ -114,12 +114,12 @@ async def test_an_operator_frees_the_actors_of_a_transaction_that_hangs(
 
         hanging = asyncio.create_task(node.transact(hang, id="stuck", timeout=300))
         await is_holding.wait()
-        await Administration(node, node._cluster.kept).resolve("stuck", is_commit=False, operator="me", reason="hangs")
+        await Administration(node, node._wiring.kept).resolve("stuck", is_commit=False, operator="me", reason="hangs")
         assert await node.actor(Purse, "alice").add(0) == 0
         hanging.cancel()
         await asyncio.wait([hanging])
     async with node_with(database_url) as node:
-        operator = Administration(node, node._cluster.kept)
+        operator = Administration(node, node._wiring.kept)
         [view] = (await operator.transactions("", None, in_doubt=False, resolved=True, here=False)).transactions
         assert view.resolution is not None
         assert (view.id, view.resolution.operator, view.resolution.reason) == ("stuck", "me", "hangs")
@@ -148,7 +148,7 @@ async def test_the_records_of_a_log_move_to_the_database_for_good(
     async with node_with(database_url, data_dir=tmp_path) as node:
         alice = node.actor(Purse, "alice")
         assert await node.transact(transfer, node, 5, id="once") == 5
-        await Administration(node, node._cluster.kept).change_call(ALICE, "gift", cancel=False)
+        await Administration(node, node._wiring.kept).change_call(ALICE, "gift", cancel=False)
         while await alice.promised():
             pass
         assert await alice.add(0) == 95

@@ -166,7 +166,7 @@ async def test_no_call_fails_or_runs_twice_when_a_node_leaves_consensus(
                 await first.consensus.remove_node(sick.node_id)
             else:
                 if fault in ("records", "snapshot"):
-                    records = sick._cluster.raft.records
+                    records = sick._wiring.raft.records
                     records._thread.submit(forbid_growth, records._tables._writer).result()
                 else:
                     await fill_log(sick)

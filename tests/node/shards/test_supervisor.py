@@ -39,11 +39,11 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, InvocationRequest, NodeId
 from orbit_lite.model.shards import read_ports, shard_of, shard_tags
-from orbit_lite.node.cluster.certification import CERTIFICATES
 from orbit_lite.rpc import Channel, current_call, current_deadline
 from orbit_lite.security import JoinToken
 from orbit_lite.security.enrolment import join
 from orbit_lite.security.entries import Revoke, encode
+from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.services import AdminClient
 from orbit_lite.services.actors.peer import ActorPeer
@@ -215,7 +215,7 @@ async def cluster(folder: Path, **settings: Any) -> AsyncIterator[tuple[OrbitNod
 @pytest.fixture
 def _firewall(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody answers at the ports that nodes name for their shards."""
-    for module in ("node.node", "services.actors.shards"):
+    for module in ("node._local", "services.actors.shards"):
         monkeypatch.setattr(f"orbit_lite.{module}.shard_tags", lambda ports: shard_tags([1] * len(ports)))
 
 

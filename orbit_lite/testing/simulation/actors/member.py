@@ -1,25 +1,17 @@
-"""One node of a simulated cluster: the parts that a real node has between its network and its log.
-
-`Cluster` and `OrbitNode` connect the same parts in the same way.
-"""
+"""One node of a simulated cluster: the `Wiring` of a real node, between a simulated network and a simulated log."""
 
 from __future__ import annotations
 
 import contextvars
-import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
-from orbit_lite.actors import ActorRegistry, ActorSystem
+from orbit_lite.actors import ActorRegistry
 from orbit_lite.actors.transactions.coordinator import State
-from orbit_lite.directory import Placement, ReplicatedDirectory
-from orbit_lite.directory.replicated._home_watch import HomeWatch
-from orbit_lite.directory.replicated.machine import DirectoryMachine
-from orbit_lite.durable._deliveries import Deliveries
-from orbit_lite.durable._machine import ACTORS, RecordsMachine
+from orbit_lite.durable._machine import RecordsMachine
 from orbit_lite.errors import OrbitError, from_description
 from orbit_lite.model import (
     AddressableReference,
@@ -27,27 +19,24 @@ from orbit_lite.model import (
     Change,
     InvocationRequest,
     JsonText,
-    LiteKind,
-    NodeCapabilities,
     NodeId,
-    NodeInfo,
-    NodeStatus,
     Outcome,
     Sink,
     Trail,
     TransactionContext,
     TransactionMessage,
-    TransactionOperation,
 )
+from orbit_lite.node import NodeConfig, NodeState
+from orbit_lite.node._local import LocalNode
+from orbit_lite.node._wiring import Wiring
+from orbit_lite.node.cluster.consensus import ReplicatedState
+from orbit_lite.node.hosting import Hosting
+from orbit_lite.raft import RaftConsensus
+from orbit_lite.rpc import ConnectionPool
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.testing.simulation.actors.log import Log, Replica
 from orbit_lite.testing.simulation.actors.network import Carried, Host, Network
 from orbit_lite.testing.simulation.process import Process
-from orbit_lite.two_phase._conductor import CommitOwn
-from orbit_lite.two_phase._driver import TwoPhaseCommit
-from orbit_lite.two_phase._holds import ActorResource, HoldingJournal
-from orbit_lite.two_phase._ledger import DECISIONS
-from orbit_lite.two_phase._machine import DecisionMachine
 from orbit_lite.two_phase._ports import Resource
 
 __all__ = ["Member", "call_actor", "stream_actor"]
@@ -55,7 +44,7 @@ __all__ = ["Member", "call_actor", "stream_actor"]
 _Result = TypeVar("_Result")
 
 #: Seconds. Short, so that actors move often.
-LEASE, TICK, GRACE = 2.0, 1.0, 0.2
+LEASE = 2.0
 #: Seconds that a node may take to answer a question, and to take a message, as in `services`.
 _PATIENCE, _REQUEST_TIMEOUT = 2.0, 30.0
 
@@ -97,6 +86,7 @@ class Calls:
     def __init__(self, member: Member, network: Network[Member]) -> None:
         self._member = member
         self._network = network
+        self._on_gone: Callable[[], None] = lambda: None
 
     async def _ask(self, node_id: NodeId, work: Callable[[Member], Awaitable[_Result]], timeout: float) -> _Result:
         return await self._network.call(self._member, node_id, work, timeout=timeout)
@@ -195,14 +185,24 @@ class Calls:
         if refusal := await self._ask(home, take, _REQUEST_TIMEOUT):
             raise from_description(refusal, peer=str(home))
 
+    async def ask_verdict(self, node_id: NodeId, life: str, mark: str) -> bool | None:
+        """See `Probation`."""
+
+        async def judge(member: Member) -> bool | None:
+            return member.wiring.hosting.probation.verdict(life, mark)
+
+        return await self._ask(node_id, judge, _PATIENCE)
+
     def forget(self, node_id: NodeId) -> None:
-        """Do nothing: calls to a dead node fail by themselves."""
+        """See Peers. Calls to a dead node fail by themselves."""
+        self._on_gone()
 
 
-class Member:
-    """A running node; a restart makes a new one. replayed: entries that its store holds already.
+class Member(LocalNode):
+    """A running node; a restart makes a new one. It has `system` once it has started.
 
-    resources: take part in two-phase commit, by name.
+    replayed: entries that its store holds already. resources: take part in two-phase commit, by name. partners: the
+    nodes of other clusters.
     """
 
     def __init__(
@@ -216,92 +216,50 @@ class Member:
         registry: ActorRegistry,
         resources: Mapping[str, Resource],
         placement: Mapping[str, NodeId],
+        partners: Iterable[NodeId] = (),
     ) -> None:
-        self.node_id = node_id
+        addresses = {partner: _url_of(partner) for partner in partners}
+        config = NodeConfig(lease_duration=LEASE, announce_interval=LEASE / 2, placement=placement, partners=addresses)
+        super().__init__(node_id, config, registry, ConnectionPool(), incarnation)  # the pool never dials
+        self.state, self._url, self._port = NodeState.ACTIVE, _url_of(node_id), 1
         self.process = Process(network.world)
         self.serving: dict[Carried[Any, Any], None] = {}
-        machine, directory, decisions = RecordsMachine(), DirectoryMachine(), DecisionMachine()
-        self.machines: dict[str, Any] = {LiteKind.DIRECTORY: directory, ACTORS: machine, DECISIONS: decisions}
+        raft = ReplicatedState(RecordsMachine())
+        self.machines: Mapping[str, Any] = raft.machines
         self.replica = Replica(log, node_id, self.process, self.machines)
         self.replica.catch_up(replayed, log.term)
+        raft.consensus = cast(RaftConsensus, self.replica)
         self.calls = Calls(self, network)
-        self._registry = registry
-        self._incarnation = incarnation
-        self._resources = resources
-        self._placement = placement
-        self.process.post(self._begin)
+        self.process.post(self._spawn, partial(self._start, raft, resources), "start")
 
-    def _begin(self) -> None:
-        self.process.loop.create_task(self._start(), name="start", context=contextvars.Context())
+    def _spawn(self, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
+        self.process.loop.create_task(work(), name=name, context=contextvars.Context())
 
     def move_actors(self) -> None:
         """Give up all actors, as rebalancing gives up some."""
 
         async def move() -> None:
-            for name in self._registry.types if hasattr(self, "system") else ():
+            for name in self.registry.types if hasattr(self, "system") else ():
                 await self.system.move(await self.system.references(name))
 
-        self.process.loop.create_task(move(), name="move actors", context=contextvars.Context())
+        self._spawn(move, "move actors")
 
-    async def _start(self) -> None:
-        node_id, replica, machines = self.node_id, self.replica, self.machines
-        machine, decisions, directory = machines[ACTORS], machines[DECISIONS], machines[LiteKind.DIRECTORY]
-        records = HoldingJournal(
-            replica,
-            machine,
-            name=f"{node_id}/{self._incarnation}",
-            clock=lambda: directory.now_ms,
-            now=lambda: int(time.time() * 1000),
-            read=replica.read,
-            is_in_doubt=decisions.is_in_doubt,
-        )
-        self.directory = ReplicatedDirectory(
-            replica,
-            directory,
-            lease_duration=LEASE,
-            tick_interval=TICK,
-            placement=Placement(self._placement),
-            grace=GRACE,
-        )
-        system = ActorSystem(
-            node_id,
-            registry=self._registry,
-            invoker=self.calls,
-            directory=self.directory,
-            records=records,
-            coordinators=self.calls,
-        )
-
-        def take_part(actor: AddressableReference) -> Resource | None:
-            hosts = self.directory.hosts_of(actor.addressable_type)
-            return ActorResource(actor, system, records) if hosts else None
-
-        self.two_phase = TwoPhaseCommit(
-            node_id, replica, decisions, self.calls, is_alive=self._is_alive, actors=take_part, records=records
-        )
-        for name, resource in self._resources.items():
+    async def _start(self, raft: ReplicatedState, resources: Mapping[str, Resource]) -> None:
+        calls = self.calls
+        host = partial(Hosting, peers=calls, coordinators=calls, ask_verdict=calls.ask_verdict)
+        self.wiring = Wiring(self, host, raft, sender=calls)
+        self.directory, self.two_phase = self.wiring.homes, self.wiring.two_phase
+        for name, resource in resources.items():
             self.two_phase.add(name, resource)
-
-        async def commit_outside(operations: Sequence[TransactionOperation], own: CommitOwn) -> None:
-            await self.two_phase.commit(operations, own=own)
-
-        system.transactions.commit_outside = commit_outside
-        self.two_phase.start()
-        capabilities = NodeCapabilities(self._registry.types)
-        info = NodeInfo(node_id, str(node_id), 1, capabilities, NodeStatus.ACTIVE)
-        await self.directory.start(info, incarnation=self._incarnation)
-        self.homes = HomeWatch(self.directory, system, self.calls.forget)
-        self.homes.start()
-        await system.start()
-        self.deliveries = Deliveries(records, machine, leads=replica.is_leader)
-        self.deliveries.start(system)
-        self.system = system
-
-    def _is_alive(self, node_id: NodeId) -> bool:
-        return any(view.node.id == node_id and view.is_active for view in self.directory.members())
+        await self.wiring.parts.start()
+        self.system = self.actors
 
     def kill(self) -> None:
         """End the process. Callers that wait for its answers learn that it is gone."""
         self.process.kill()
         for call in self.serving:
             call.lose()
+
+
+def _url_of(node_id: NodeId) -> str:
+    return f"http://{node_id.key}.invalid:1"

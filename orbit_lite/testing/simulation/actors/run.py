@@ -76,6 +76,7 @@ class BankSimulation(ClusterSimulation):
             registry=_registry() if is_ours else ActorRegistry(),
             resources={VAULT.addressable_type: self._vault} if is_ours else {TILL.addressable_type: self._till},
             placement={} if is_ours else {BOOK: self._random.choice(self._nodes)},
+            partners=[other for other, theirs in self._logs.items() if theirs is not log],
         )
 
     def _draw_actions(self) -> Iterable[Action]:

@@ -1,0 +1,64 @@
+"""LocalNode: what the parts of a node know about it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from orbit_lite.actors import ActorRegistry, ActorSystem
+from orbit_lite.actors.ports import OtherNodes
+from orbit_lite.admin._reports import Announcement
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo
+from orbit_lite.model.shards import shard_tags
+from orbit_lite.node.settings.node_config import NodeConfig
+from orbit_lite.node.state import STATUS, NodeState
+from orbit_lite.rpc import ConnectionPool
+
+__all__ = ["LocalNode", "Peers"]
+
+
+class Peers(OtherNodes, Protocol):
+    """The way to other nodes: gRPC, or the simulator's network."""
+
+    #: Called by `forget`.
+    _on_gone: Callable[[], None]
+
+    def forget(self, node_id: NodeId) -> None:
+        """Forget a node that is gone."""
+
+
+class LocalNode:
+    """One start of a node, real or simulated. `Wiring` sets `actors` and `peers`."""
+
+    actors: ActorSystem
+    peers: Peers
+
+    def __init__(
+        self, node_id: NodeId, config: NodeConfig, registry: ActorRegistry, pool: ConnectionPool, incarnation: int
+    ) -> None:
+        self.node_id = node_id
+        self.config = config
+        self.registry = registry
+        self.pool = pool
+        #: Larger than at all earlier starts.
+        self.incarnation = incarnation
+        self.state = NodeState.NEW
+        self._url = ""
+        self._port = 0
+        self._shard_ports: Sequence[int] = ()
+
+    @property
+    def info(self) -> NodeInfo:
+        """The node's current description of itself."""
+        tags = {**shard_tags(self._shard_ports), **({"zone": self.config.zone} if self.config.zone else {})}
+        capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
+        return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
+
+    def announcement(self) -> Announcement:
+        """Return what the node tells its peers about itself."""
+        return Announcement(self.info, self.config.cluster_id, self.incarnation)
+
+    def refuse_to_run(self, reason: OrbitError) -> None:
+        """Stop a node that cannot take part in its cluster."""
+        raise reason

@@ -1,0 +1,168 @@
+"""Wiring: connects everything between a node's network and its log, for real nodes and for those of tests alike.
+
+It chooses the directory (a `Membership`) and the place of the records (a `Storage`) independently. Calls, actors and
+transactions see only their ports. A part that actors need belongs here; one that needs a socket, in `OrbitNode`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from importlib.util import find_spec
+from typing import Generic, TypeVar
+
+from orbit_lite.actors import ActorSystem
+from orbit_lite.admin._readiness import Facts
+from orbit_lite.admin._records import RecordsAdministration
+from orbit_lite.durable._deliveries import Deliveries
+from orbit_lite.durable._machine import ACTORS
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.model import Directory, TransactionSender
+from orbit_lite.node._local import LocalNode
+from orbit_lite.node.cluster._fallback import Fallback
+from orbit_lite.node.cluster.announced import AnnouncedMembership
+from orbit_lite.node.cluster.consensus import NodeConsensus, ReplicatedState
+from orbit_lite.node.cluster.ports import Membership, Storage
+from orbit_lite.node.cluster.replicated import ReplicatedMembership
+from orbit_lite.node.cluster.storage import Memory, MemoryStorage, RaftStorage
+from orbit_lite.node.hosting import Hosting
+from orbit_lite.node.parts import Part, Parts
+from orbit_lite.raft import RaftConsensus
+from orbit_lite.services import GrpcTransactionMessageSender
+from orbit_lite.services._fallback import FallbackService
+from orbit_lite.two_phase._cluster import connect_two_phase
+from orbit_lite.two_phase._driver import TwoPhaseCommit
+from orbit_lite.two_phase._holds import HoldingJournal
+
+__all__ = ["Wiring"]
+
+_Hosting = TypeVar("_Hosting", bound=Hosting)
+
+
+class Wiring(Generic[_Hosting]):
+    """The directory, the records, the actors and the two-phase commit of one node. Raises ConfigurationError.
+
+    host: a class of `Hosting`, with its network. raft: None for a node without consensus. sender: carries the messages
+    of two-phase commit; None: gRPC. memory: see `MemoryStorage`.
+    """
+
+    def __init__(
+        self,
+        node: LocalNode,
+        host: Callable[..., _Hosting],
+        raft: ReplicatedState | None = None,
+        *,
+        sender: TransactionSender | None = None,
+        memory: Memory | None = None,
+    ) -> None:
+        self.raft = raft
+        membership = self.membership = _membership(node, raft, lambda: self.storage.identity)
+        directory = membership.directory
+        leave = Parts(*(part for part in membership.foundation if part.name == "directory")).close
+        fallback = self._fallback = Fallback(node, raft, directory, leave) if isinstance(raft, NodeConsensus) else None
+        #: The directory for the node's actors and calls.
+        self.homes: Directory = fallback or directory
+        storage = self.storage = _storage(node, raft, membership, fallback, memory)
+        records = self.records = storage.records
+        self.kept = RecordsAdministration(records, storage.store)
+        self.hosting = host(
+            node.node_id, node.config, registry=node.registry, directory=self.homes, records=records, pool=node.pool
+        )
+        node.actors, node.peers = self.hosting.actors, self.hosting.peers
+        #: The parts that start before the node's actors, and stop after them.
+        self.foundation = [*([] if raft is None else [raft.part]), *membership.foundation, storage.part]
+        if raft is not None and fallback is not None:
+            self.foundation.append(fallback.part(FallbackService(raft.consensus, directory, records, ACTORS)))
+        self._two_phase: TwoPhaseCommit | None = None
+        if raft is not None and isinstance(records, HoldingJournal):
+            sender = sender or GrpcTransactionMessageSender(
+                node.node_id, directory, node.config.transport, pool=node.pool
+            )
+            driver = self._two_phase = connect_two_phase(
+                node.actors, records, directory, raft.consensus, raft.decisions, sender=sender, is_member=raft.is_member
+            )
+            self.foundation.append(
+                Part("two-phase commit", start=driver.start, close=driver.close, samples=driver.samples)
+            )
+        #: The parts that run actors, and after them those that give them work: these drain first.
+        self.work = [*self.hosting.parts, self._deliver(node.actors), *membership.presence]
+
+    def _deliver(self, actors: ActorSystem) -> Part:
+        storage = self.storage
+        deliveries = Deliveries(self.records, storage.store, leads=storage.leads, longest_pause=storage.poll_interval)
+        return Part(
+            "recorded calls",
+            start=lambda: deliveries.start(actors),
+            drain=lambda _: deliveries.close(),
+            close=deliveries.close,
+            samples=self.kept.samples,
+        )
+
+    @property
+    def parts(self) -> Parts:
+        """All parts, for a node that has no others."""
+        return Parts(*self.foundation, *self.work)
+
+    @property
+    def consensus(self) -> RaftConsensus:
+        """The replicated log. Raises ConfigurationError when there is none."""
+        if self.raft is None:
+            raise ConfigurationError("this node takes no part in consensus: it needs raft=True")
+        return self.raft.consensus
+
+    @property
+    def two_phase(self) -> TwoPhaseCommit:
+        """Transactions with participants outside the log. Raises ConfigurationError when there is none."""
+        if self._two_phase is None:
+            raise ConfigurationError("a two-phase commit needs a log: start the node with data_dir")
+        return self._two_phase
+
+    @property
+    def is_stranded(self) -> bool:
+        """Whether the node has failed, was removed, or has had no majority for so long that it runs no actors."""
+        if not isinstance(self.raft, NodeConsensus):
+            return False
+        facts = self.raft.standing()
+        return (
+            bool(facts.failure)
+            or not facts.is_member
+            or (not facts.has_leader and self.membership.directory.permit() is None)
+        )
+
+    def is_cut_off(self) -> bool:
+        """Return whether the node has lost its lease, and cannot serve through other members either."""
+        return self.membership.has_lost_lease and not (self._fallback is not None and self._fallback.is_on)
+
+    def facts(self, *, is_starting: bool, is_stopping: bool) -> Facts:
+        """Return what the node knows about itself, together with its state in the cluster."""
+        consensus = self.raft.standing() if isinstance(self.raft, NodeConsensus) else None
+        if consensus is not None and consensus.is_member and self._fallback is not None and self._fallback.is_on:
+            consensus = replace(consensus, failure=consensus.failure or "it was removed, and added again while it ran")
+        facts = Facts(
+            is_starting=is_starting, is_stopping=is_stopping, consensus=consensus, records=self.storage.problem
+        )
+        return self.membership.facts(facts)
+
+
+def _membership(node: LocalNode, raft: ReplicatedState | None, identity: Callable[[], str | None]) -> Membership:
+    if node.config.directory is not None:
+        from orbit_lite.node.cluster.etcd import EtcdMembership  # noqa: PLC0415  (only for nodes that use it)
+
+        return EtcdMembership(node, raft, node.config.directory, identity)
+    return AnnouncedMembership(node) if raft is None else ReplicatedMembership(node, raft)
+
+
+def _storage(
+    node: LocalNode,
+    raft: ReplicatedState | None,
+    membership: Membership,
+    fallback: Fallback | None,
+    memory: Memory | None,
+) -> Storage:
+    if node.config.state is None:
+        return MemoryStorage(node, membership.directory, memory) if raft is None else RaftStorage(node, raft, fallback)
+    if find_spec("pg8000") is None:
+        raise ConfigurationError("`state` needs a driver for PostgreSQL: pip install 'orbit-lite[postgres]'")
+    from orbit_lite.node.cluster.database import PostgresStorage  # noqa: PLC0415  (it needs the extra)
+
+    return PostgresStorage(node, raft, membership, node.config.state)
