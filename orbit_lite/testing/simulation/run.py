@@ -8,7 +8,6 @@ from itertools import islice
 from random import Random
 from typing import Any
 
-from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import Configuration, Member, RaftConfig, Role, StateMachine, bootstrap_state
 from orbit_lite.testing.simulation.adversary import Adversary, worst_config
@@ -66,6 +65,33 @@ class Report:
     @property
     def ok(self) -> bool:
         return not self.rule
+
+
+def reported(
+    world: World, nodes: int, plan: Plan, play: Callable[[], None], *, done: list[Action], calls: Callable[[], int]
+) -> Report:
+    """Call `play`, which raises Violation for a broken rule, and report the run. done: gets its actions."""
+    rule = problem = ""
+    try:
+        play()
+    except Violation as violation:
+        rule, problem = violation.rule, violation.message
+    except Exception as error:  # noqa: BLE001  (code that fails is a finding, and the report needs its seed)
+        rule, problem = "no crash", f"{type(error).__name__}: {error} ({_place(error)})"
+    return Report(
+        seed=world.seed,
+        nodes=nodes,
+        steps=world.steps,
+        time=world.now,
+        digest=world.digest,
+        plan=plan,
+        rule=rule,
+        problem=problem,
+        actions=tuple(done),
+        coverage=dict(sorted((+world.coverage).items())),
+        calls=calls(),
+        trace=tuple(world.trace or ()),
+    )
 
 
 class Simulation:
@@ -161,32 +187,16 @@ class Simulation:
 
     def run(self) -> Report:
         """Run to the end, or to the first broken rule."""
-        rule = problem = ""
-        try:
-            self._begin()
-            self._advance(lambda: self.world.steps >= self.plan.steps)
-            self._recover()
-            self._check_history()
-        except Violation as violation:
-            rule, problem = violation.rule, violation.message
-        except OrbitError as error:
-            rule, problem = "no crash", f"{type(error).__name__}: {error}"
-        except Exception as error:  # noqa: BLE001  (a core that fails is a finding, and the report needs its seed)
-            rule, problem = "no crash", f"{type(error).__name__}: {error} ({_place(error)})"
-        return Report(
-            seed=self.world.seed,
-            nodes=self.founders,
-            steps=self.world.steps,
-            time=self.world.now,
-            digest=self.world.digest,
-            plan=self.plan,
-            rule=rule,
-            problem=problem,
-            actions=tuple(self._done),
-            coverage=dict(sorted(self.world.coverage.items())),
-            calls=sum(len(client.calls) for client in self._everybody()),
-            trace=tuple(self.world.trace or ()),
-        )
+        return reported(self.world, self.founders, self.plan, self._play, done=self._done, calls=self._count_calls)
+
+    def _play(self) -> None:
+        self._begin()
+        self.world.run_until(lambda: self.world.steps >= self.plan.steps)
+        self._recover()
+        self._check_history()
+
+    def _count_calls(self) -> int:
+        return sum(len(client.calls) for client in self._everybody())
 
     def _begin(self) -> None:
         draws = self._random.random(), self._random.random(), self._random.random()
@@ -214,14 +224,6 @@ class Simulation:
             self.faults.act(action)
             self._next_action()
 
-    def _advance(self, is_over: Callable[[], bool]) -> bool:
-        """Run events until the condition holds. Return False if no events are left."""
-        advance = self.world.advance
-        while not is_over():
-            if not advance():
-                return False
-        return True
-
     # ---------------------------------------------------------------- the end
 
     def _recover(self) -> None:
@@ -233,11 +235,11 @@ class Simulation:
             self.world.note("fault", "all faults end")
         patience = self.config.recovery * self.raft.election_timeout_max
         deadline, done = world.now + patience, len(invariants.acknowledgements)
-        self._advance(lambda: len(invariants.acknowledgements) > done or world.now > deadline)
+        world.run_until(lambda: len(invariants.acknowledgements) > done or world.now > deadline)
         if len(invariants.acknowledgements) == done:
             raise Violation("liveness", f"no write in {patience:g} s without faults: {self._state()}", time=world.now)
         deadline = world.now + patience
-        self._advance(lambda: self._has_converged(invariants.acknowledged_index) or world.now > deadline)
+        world.run_until(lambda: self._has_converged(invariants.acknowledged_index) or world.now > deadline)
         if world.now > deadline:
             raise Violation("convergence", f"not in {patience:g} s without faults: {self._state()}", time=world.now)
         invariants.check_acknowledged()

@@ -31,9 +31,10 @@ class World:
 
     now: virtual seconds. steps: number of events with an effect. digest: a hash of all steps; equal in equal runs.
     trace: lines for people, or None if nobody reads them. coverage: how often each fault took effect.
+    broken: the violations that `run_until` raises; the code under test would catch them where they are seen.
     """
 
-    __slots__ = ("_number", "_queue", "coverage", "digest", "now", "seed", "steps", "trace")
+    __slots__ = ("_number", "_queue", "broken", "coverage", "digest", "now", "seed", "steps", "trace")
 
     def __init__(self, seed: int, *, traced: bool = False) -> None:
         self.seed = seed
@@ -42,6 +43,7 @@ class World:
         self.digest = 0
         self.trace: list[str] | None = [] if traced else None
         self.coverage: Counter[str] = Counter()
+        self.broken: list[Violation] = []
         self._queue: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._number = 0
 
@@ -70,6 +72,24 @@ class World:
         self.now, _, call, arguments = heappop(self._queue)
         call(*arguments)
         return True
+
+    def run_until(self, is_over: Callable[[], bool]) -> bool:
+        """Run events until the condition holds. Return False if none are left. Raises Violation."""
+        while not self.broken and not is_over():
+            if not self.advance():
+                return False
+        if self.broken:
+            raise self.broken[0]
+        return True
+
+    def sleep(self, seconds: float) -> None:
+        """Let time pass. Raises Violation."""
+        self.at(end := self.now + seconds, lambda: None)
+        self.run_until(lambda: self.now >= end)
+
+    def fail(self, rule: str, problem: str) -> None:
+        """Note a broken rule, which ends the run after this event."""
+        self.broken.append(Violation(rule, problem, time=self.now))
 
     def step(self, what: int, *facts: float) -> None:
         """Count an event with an effect, and mix it into the digest. facts: only numbers, because their hash is

@@ -24,7 +24,7 @@ from orbit_lite.testing.simulation._leases.network import Network
 from orbit_lite.testing.simulation._leases.node import FAILOVER, Activation, Node
 from orbit_lite.testing.simulation._leases.promises import Promises
 from orbit_lite.testing.simulation.process import quiet, repeatable
-from orbit_lite.testing.simulation.world import Violation, World
+from orbit_lite.testing.simulation.world import World
 
 __all__ = ["Cluster"]
 
@@ -58,12 +58,15 @@ class Cluster:
         self._saved = Counter[AddressableReference]()
         self._epochs = Counter[AddressableReference]()
         self._applied = 0
-        self._promises = Promises(world, self.nodes, self.fail)
-        self._broken: list[Violation] = []
+        self._promises = Promises(world, self.nodes)
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        with quiet(self._broken, self.world), repeatable(self.world), patch.object(machine, "decode_command", _decoded):
+        with (
+            quiet(self.world.broken, self.world),
+            repeatable(self.world),
+            patch.object(machine, "decode_command", _decoded),
+        ):
             try:
                 yield
             finally:
@@ -103,15 +106,6 @@ class Cluster:
         leaders = [node for node in self.nodes.values() if node.loop.is_alive and node.log.is_leader()]
         return max(leaders, key=lambda node: node.log.core.term, default=None)
 
-    def sleep(self, seconds: float) -> None:
-        """Let time pass. Raises Violation."""
-        world = self.world
-        world.at(end := world.now + seconds, lambda: None)
-        while world.now < end:
-            world.advance()
-            if self._broken:
-                raise self._broken[0]
-
     def await_answers(self, seconds: float) -> None:
         """Let time pass until each actor has run a method. Raises Violation."""
         self.unanswered, end = set(_ACTORS), self.world.now + seconds
@@ -119,11 +113,8 @@ class Cluster:
             node.loop.post(self._call_all, node)
         while self.unanswered:
             if self.world.now > end:
-                self.fail("liveness", f"{min(self.unanswered)} does not answer for {seconds:g} s")
-            self.sleep(0.1)
-
-    def fail(self, rule: str, problem: str) -> None:
-        self._broken.append(Violation(rule, problem, time=self.world.now))
+                self.world.fail("liveness", f"{min(self.unanswered)} does not answer for {seconds:g} s")
+            self.world.sleep(0.1)
 
     def _tell(self, node: Node, event: str) -> None:
         self.world.coverage[event] += 1
@@ -171,7 +162,9 @@ class Cluster:
         if activation.value is None:
             self._activate(node, actor, activation.epoch)
         elif activation.value != self._saved[actor]:
-            self.fail("fresh reads", f"{actor} reads {activation.value} on {node.name}, after {self._saved[actor]}")
+            self.world.fail(
+                "fresh reads", f"{actor} reads {activation.value} on {node.name}, after {self._saved[actor]}"
+            )
         self._saved[actor] = activation.value = self._saved[actor] + 1
 
     def _activate(self, node: Node, actor: AddressableReference, epoch: int) -> None:
@@ -180,9 +173,9 @@ class Cluster:
             self.world.note(node.name, f"activates {actor}, epoch {epoch}")
         for other in self.nodes.values():
             if other is not node and other.runs(actor):
-                self.fail("single activation", f"{actor} runs on {other.name} and on {node.name}")
+                self.world.fail("single activation", f"{actor} runs on {other.name} and on {node.name}")
         if (stuck := self.reported.get(actor, node)) is not node:
-            self.fail("stuck actors stay", f"{actor} starts on {node.name}, while it blocks {stuck.name}")
+            self.world.fail("stuck actors stay", f"{actor} starts on {node.name}, while it blocks {stuck.name}")
         if epoch <= self._epochs[actor]:
-            self.fail("growing epochs", f"{actor} has {epoch} on {node.name}, after {self._epochs[actor]}")
+            self.world.fail("growing epochs", f"{actor} has {epoch} on {node.name}, after {self._epochs[actor]}")
         self._epochs[actor] = epoch

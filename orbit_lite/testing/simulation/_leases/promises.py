@@ -5,7 +5,7 @@ The rules of the leases back each other up. One that is broken seldom lets an ac
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from orbit_lite.directory.replicated._leases import Answer, Renew, Testify, is_expiry, is_suspected, length_of
 from orbit_lite.directory.replicated.commands import Register
@@ -20,12 +20,11 @@ _ROUNDING = 1e-6
 
 
 class Promises:
-    """nodes: the latest process of each. fail: gets a broken rule and the details."""
+    """nodes: the latest process of each."""
 
-    def __init__(self, world: World, nodes: Mapping[str, Node], fail: Callable[[str, str], None]) -> None:
+    def __init__(self, world: World, nodes: Mapping[str, Node]) -> None:
         self._world = world
         self._nodes = nodes
-        self._fail = fail
         self._entries: dict[str, Register | None] = {}  # the latest committed one of each node
         self._supported: dict[tuple[str, str, int], float] = {}  # by witness, node and incarnation
         self._voters: frozenset[NodeId] = frozenset()  # the latest committed ones
@@ -44,7 +43,9 @@ class Promises:
             others = [voter.key for voter in self._voters if voter.key != node.name]
             silent = [name for name in others if self._supported.get((name, node.name, incarnation), 0.0) < since]
             if 2 * len(silent) > len(self._voters) and not self._are_voters_changing():
-                self._fail("support", f"{node.name} counts on support that {', '.join(sorted(silent))} did not give")
+                self._world.fail(
+                    "support", f"{node.name} counts on support that {', '.join(sorted(silent))} did not give"
+                )
 
     def _are_voters_changing(self) -> bool:
         return any(node.log.core.log.configuration_index > self._voters_index for node in self._nodes.values())
@@ -58,28 +59,30 @@ class Promises:
         if isinstance(request, Testify):
             self._testified[life] = request.revision
             if life in self._supported and answer.silence > (silence := now - self._supported[life]) + _ROUNDING:
-                self._fail(
+                self._world.fail(
                     "testimony", f"{witness.name} supported {name} {silence:.2f} s ago, not {answer.silence:.2f}"
                 )
             return
         self._supported[life] = now
         if entry and (entry.incarnation, entry.revision) == (request.incarnation, self._testified.get(life)):
-            self._fail("testimony", f"{witness.name} supports {name} after it has testified")
+            self._world.fail("testimony", f"{witness.name} supports {name} after it has testified")
 
     def committed(self, node: Node, entry: Register | None) -> None:
         """Check an entry about the node, when the first replica applies it. None: the directory forgets the node."""
         before, self._entries[node.name] = self._entries.get(node.name), entry
         if entry is not None and before is not None and is_expiry(entry) and not is_suspected(before):
-            self._fail("verdict", f"{node.name} expires, although it has registered again")
+            self._world.fail("verdict", f"{node.name} expires, although it has registered again")
         if not node.loop.is_alive:
             return
         left = (node.works_until - node.loop.time()) / node.loop.rate
         if left > _ROUNDING and (entry is None or is_expiry(entry)):
-            self._fail("verdict", f"{node.name} expires, although it counts on {left:.2f} s more")
+            self._world.fail("verdict", f"{node.name} expires, although it counts on {left:.2f} s more")
         is_new_life = entry is not None and before is not None and entry.incarnation > before.incarnation
         if node.is_ending and (is_new_life or (entry is not None and entry.info.status is NodeStatus.STOPPED)):
-            self._fail("vacancy", f"{node.name} frees its actors, which may run for {left:.2f} s more")
+            self._world.fail("vacancy", f"{node.name} frees its actors, which may run for {left:.2f} s more")
         left = (node.lease_ends + GRACE - node.loop.time()) / node.loop.rate
         for each in (before, entry):
             if each is not None and left > length_of(each) + _ROUNDING:
-                self._fail("length", f"{node.name} counts on {left:.2f} s, and has registered {length_of(each):g} s")
+                self._world.fail(
+                    "length", f"{node.name} counts on {left:.2f} s, and has registered {length_of(each):g} s"
+                )

@@ -16,9 +16,9 @@ from orbit_lite.testing.simulation._leases.cluster import Cluster
 from orbit_lite.testing.simulation._leases.network import LEASES, RAFT, Link
 from orbit_lite.testing.simulation._leases.node import FAILOVER, GRACE, Node
 from orbit_lite.testing.simulation.faults import Action, draw_weighted
-from orbit_lite.testing.simulation.run import Plan, Report
+from orbit_lite.testing.simulation.run import Plan, Report, reported
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
-from orbit_lite.testing.simulation.world import Violation, World
+from orbit_lite.testing.simulation.world import World
 
 __all__ = ["LEASE_EFFECTS", "LEASE_RULES", "run_leases"]
 
@@ -94,15 +94,9 @@ def run_leases(
     world, plan = World(seed, traced=traced), plan or Plan(config.steps, 1)
     nodes = nodes or (3 if seed % 8 else 5)
     cluster = Cluster(world, nodes, learners=world.stream("learners").choice((0, 0, 0, 0, 1, 2)) if nodes < 5 else 0)
-    schedule, rule, problem = _Schedule(cluster, plan), "", ""
+    schedule = _Schedule(cluster, plan)
     with cluster.running():
-        try:
-            schedule.play()
-        except Violation as violation:
-            rule, problem = violation.rule, violation.message
-        actions, coverage, trace = tuple(schedule.done), dict(+world.coverage), tuple(world.trace or ())
-        steps, digest = world.steps, world.digest
-    return Report(seed, nodes, steps, world.now, digest, plan, rule, problem, actions, coverage, cluster.calls, trace)
+        return reported(world, nodes, plan, schedule.play, done=schedule.done, calls=lambda: cluster.calls)
 
 
 class _Schedule:
@@ -127,11 +121,11 @@ class _Schedule:
         drawn = draw_weighted(world.stream("faults"), _FAULTS, (0.3, 0.6, 1.2), _BEGIN, _END)
         for action in drawn if plan.actions is None else plan.actions:
             world.at(action.time, self._prepare, action)
-        cluster.sleep(_BEGIN)
+        world.sleep(_BEGIN)
         if not plan.calm and luck.random() < 0.2:
             self._network.late, self._is_intact = 0.1, False
         while world.now < self._end and world.steps < plan.steps:
-            cluster.sleep(0.5)
+            world.sleep(0.5)
         self._is_healing = True
         self._network.heal()
         for node in list(cluster.nodes.values()):
@@ -148,7 +142,7 @@ class _Schedule:
 
     def _watch(self, node: Node, event: str) -> None:
         if event == "lease lost" and self._is_intact:
-            self._cluster.fail("no false failover", f"{node.name} has lost its lease")
+            self._world.fail("no false failover", f"{node.name} has lost its lease")
         if (node.name, event) in self._traps and not self._is_healing:
             self._world.after(*self._traps.pop((node.name, event)))
         if self._ambushes:

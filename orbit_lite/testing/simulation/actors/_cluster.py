@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.model import LiteKind, NodeId
@@ -13,7 +13,7 @@ from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.actors.network import Host, Network
 from orbit_lite.testing.simulation.faults import Action, duration
 from orbit_lite.testing.simulation.process import quiet, repeatable
-from orbit_lite.testing.simulation.run import Plan, Report
+from orbit_lite.testing.simulation.run import Plan, Report, reported
 from orbit_lite.testing.simulation.world import Violation, World
 from orbit_lite.two_phase._ledger import DECISIONS
 
@@ -54,7 +54,6 @@ class ClusterSimulation(ABC):
         self._random = world.stream("cluster")
         self._hosts: dict[NodeId, Member] = {}
         self._all: list[Member] = []
-        self._broken: list[Violation] = []
         self._done: list[Action] = []
         self._is_healing = False
         self._network: Network[Member] = Network(world, self._hosts)
@@ -87,42 +86,20 @@ class ClusterSimulation(ABC):
 
     def run(self) -> Report:
         """Run to the end, or to the first broken rule."""
-        with quiet(self._broken, self.world, self._expected), repeatable(self.world):
+        with quiet(self.world.broken, self.world, self._expected), repeatable(self.world):
             try:
-                self._begin()
-                self._advance(lambda: self.world.now >= TROUBLE or self.world.steps >= self.plan.steps)
-                self._recover()
-                self._check_end()
-                return self._report()
-            except Violation as violation:
-                return self._report(violation.rule, violation.message)
+                return reported(
+                    self.world, len(self._nodes), self.plan, self._play, done=self._done, calls=self._count_calls
+                )
             finally:
                 for process in (*(member.process for member in self._all), self._callers.process):
                     process.clean_up()
 
-    def _report(self, rule: str = "", problem: str = "") -> Report:
-        world = self.world
-        return Report(
-            seed=world.seed,
-            nodes=len(self._nodes),
-            steps=world.steps,
-            time=world.now,
-            digest=world.digest,
-            plan=self.plan,
-            rule=rule,
-            problem=problem,
-            actions=tuple(self._done),
-            coverage=dict(sorted(world.coverage.items())),
-            calls=self._count_calls(),
-            trace=tuple(world.trace or ()),
-        )
-
-    def _advance(self, is_over: Callable[[], bool]) -> None:
-        advance = self.world.advance
-        while not is_over():
-            advance()
-            if self._broken:
-                raise self._broken[0]
+    def _play(self) -> None:
+        self._begin()
+        self.world.run_until(lambda: self.world.now >= TROUBLE or self.world.steps >= self.plan.steps)
+        self._recover()
+        self._check_end()
 
     # ------------------------------------------------------------ nodes
 
@@ -243,9 +220,7 @@ class ClusterSimulation(ABC):
         while waits := self._waits_for():
             if self.world.now > deadline:
                 raise Violation("liveness", f"after {_PATIENCE:g} s without faults: {waits}", time=self.world.now)
-            look = self.world.now + _LOOK
-            self.world.at(look, lambda: None)
-            self._advance(lambda look=look: self.world.now >= look)  # type: ignore[misc]
+            self.world.sleep(_LOOK)
 
     def _waits_for(self) -> str:
         """Return what has not ended yet."""

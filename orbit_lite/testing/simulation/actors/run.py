@@ -58,7 +58,7 @@ class BankSimulation(ClusterSimulation):
         try:
             self._witness.answered(operation)
         except Violation as violation:
-            self._broken.append(violation)
+            self.world.broken.append(violation)
 
     def _begin(self) -> None:
         super()._begin()

@@ -38,11 +38,10 @@ class Cluster:
         self._starts = 0
         self._latest: dict[AddressableReference, tuple[Node, int]] = {}
         self._unanswered: set[AddressableReference] = set()
-        self._broken: list[Violation] = []
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        with quiet(self._broken, self.world), repeatable(self.world):
+        with quiet(self.world.broken, self.world), repeatable(self.world):
             try:
                 yield
             finally:
@@ -63,21 +62,13 @@ class Cluster:
     def alive(self) -> list[Node]:
         return [node for node in self.nodes.values() if node.is_alive]
 
-    def sleep(self, seconds: float) -> None:
-        """Let time pass. Raises Violation."""
-        self.world.at(end := self.world.now + seconds, lambda: None)
-        while self.world.now < end:
-            self.world.advance()
-            if self._broken:
-                raise self._broken[0]
-
     def wait(self, missing: Callable[[], str], leases: float) -> None:
         """Let time pass until nothing is missing. Raises Violation if that takes too long."""
         end = self.world.now + leases * LEASE
         while problem := missing():
             if self.world.now > end:
                 raise Violation("liveness", f"after {leases:g} leases: {problem}", time=self.world.now)
-            self.sleep(_LOOK)
+            self.world.sleep(_LOOK)
 
     def disagreement(self) -> str:
         """Return what is missing until all nodes know the same members and owners, and all owners serve."""
@@ -137,9 +128,9 @@ class Cluster:
             world.note(node.info.id.key, f"activates {actor}, epoch {epoch}")
         if other is not None and other.runs(actor, before, world.now):
             problem = f"{actor} runs on {other.info.id} and on {node.info.id}"
-            self._broken.append(Violation("single activation", problem, time=world.now))
+            world.fail("single activation", problem)
         elif epoch <= before:
-            self._broken.append(Violation("growing epochs", f"{actor} has {epoch} after {before}", time=world.now))
+            world.fail("growing epochs", f"{actor} has {epoch} after {before}")
 
     def deactivate(self, actor: AddressableReference) -> Node | None:
         """End an actor as if it were idle. Return its node."""

@@ -83,7 +83,7 @@ class _Fleet:
 
     def start(self, names: list[NodeId], seconds: float = 2.5) -> None:
         for name in names:
-            self.cluster.sleep(seconds / len(names))
+            self.cluster.world.sleep(seconds / len(names))
             self.cluster.start(name, self._process)
 
     def kill(self, names: list[NodeId]) -> None:
@@ -97,12 +97,12 @@ class _Fleet:
             cluster.wait(cluster.disagreement, 3)
             for node in map(cluster.nodes.__getitem__, names := self.names[wave::_WAVES]):
                 node.spawn(partial(node.shut_down, 0.5))
-            cluster.sleep(1.0)
+            cluster.world.sleep(1.0)
             self.start(names, 0.5)
 
     def outage(self) -> None:
         self.cluster.network.etcd.stop()
-        self.cluster.sleep(_OUTAGE)
+        self.cluster.world.sleep(_OUTAGE)
         self.cluster.network.etcd.start()
 
     def keep_calling(self) -> None:

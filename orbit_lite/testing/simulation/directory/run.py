@@ -11,9 +11,9 @@ from orbit_lite.testing.simulation.directory.network import ETCD
 from orbit_lite.testing.simulation.directory.node import Node
 from orbit_lite.testing.simulation.faults import Action, draw_weighted
 from orbit_lite.testing.simulation.process import Process
-from orbit_lite.testing.simulation.run import Plan, Report
+from orbit_lite.testing.simulation.run import Plan, Report, reported
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
-from orbit_lite.testing.simulation.world import Violation, World
+from orbit_lite.testing.simulation.world import World
 
 __all__ = ["DIRECTORY_FAULTS", "DIRECTORY_RULES", "run_directory"]
 
@@ -58,16 +58,9 @@ def run_directory(
     config = config or SimulationConfig()
     world, plan = World(seed, traced=traced), plan or Plan(config.steps, config.clients)
     cluster, nodes = Cluster(world, _ACTORS), nodes or (5 if seed % 2 else 3)
-    schedule, rule, problem = _Schedule(cluster, plan, nodes), "", ""
+    schedule = _Schedule(cluster, plan, nodes)
     with cluster.running():
-        try:
-            schedule.play()
-        except Violation as violation:
-            rule, problem = violation.rule, violation.message
-    actions, coverage, trace = tuple(schedule.done), dict(world.coverage), tuple(world.trace or ())
-    return Report(
-        seed, nodes, world.steps, world.now, world.digest, plan, rule, problem, actions, coverage, cluster.calls, trace
-    )
+        return reported(world, nodes, plan, schedule.play, done=schedule.done, calls=lambda: cluster.calls)
 
 
 class _Schedule:
@@ -86,7 +79,7 @@ class _Schedule:
         cluster, world, plan = self._cluster, self._world, self._plan
         for number in range(1, self._size + 1):
             self._start(NodeId(f"n{number}"))
-        cluster.sleep(LEASE)
+        world.sleep(LEASE)
         if not plan.calm:
             self._network.loss = cluster.random.choice((0.0, 0.0, 0.01))
             self._network.late = cluster.random.choice((0.0, 0.05, 0.15))
@@ -95,13 +88,13 @@ class _Schedule:
             world.at(action.time, self._act, action)
         while world.now < _TROUBLE and world.steps < plan.steps:
             self._use()
-            cluster.sleep(0.8 / plan.clients)
+            world.sleep(0.8 / plan.clients)
         self._is_healing, self._network.loss, self._network.late = True, 0.0, 0.0
-        cluster.sleep(max(0.0, self._healed_at - world.now) + LEASE)
+        world.sleep(max(0.0, self._healed_at - world.now) + LEASE)
         for node in list(self._processes):
             if node is not cluster.nodes[node.info.id]:
                 node.kill()
-        cluster.sleep(LEASE)
+        world.sleep(LEASE)
         for node in cluster.alive:
             if node.directory.session.failure is not None:  # the other process of its id registered later
                 self._restart(node)

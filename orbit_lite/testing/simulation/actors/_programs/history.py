@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
@@ -13,7 +13,7 @@ from orbit_lite.errors import InvocationFailed, TransactionAborted, TransactionI
 from orbit_lite.model import Outcome
 from orbit_lite.testing.simulation.actors._programs.oracle import Change, Unit, broken_rules
 from orbit_lite.testing.simulation.actors._programs.steps import KEYS, Step
-from orbit_lite.testing.simulation.world import Violation, World
+from orbit_lite.testing.simulation.world import World
 
 __all__ = ["Call", "History", "Place", "Run", "Transact", "Turn"]
 
@@ -113,23 +113,19 @@ class Place:
 
 
 class History:
-    """report: is told of each broken rule. is_calm: nothing fails but the programs. saved: the changes in the log."""
+    """is_calm: nothing fails but the programs. saved: the changes in the log."""
 
-    def __init__(self, world: World, report: Callable[[Violation], None]) -> None:
+    def __init__(self, world: World) -> None:
         self.is_calm = True
         self.saved: set[int] = set()
         self.calls: dict[int, Call] = {}
         self._world = world
-        self._report = report
+        self.fail = world.fail
         self._numbers = itertools.count(1)
         self._units: dict[int, Unit] = {}
         self._changes: list[Change] = []
         self._runs: list[Run] = []
         self._running: dict[str, list[Turn]] = {key: [] for key in KEYS}
-
-    def fail(self, rule: str, problem: str) -> None:
-        """Report a broken rule."""
-        self._report(Violation(rule, problem, time=self._world.now))
 
     def _note(self, who: object, what: str) -> None:
         self._world.step(NOTED, len(what))

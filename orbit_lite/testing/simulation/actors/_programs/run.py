@@ -81,7 +81,7 @@ class _ProgramSimulation(ClusterSimulation):
 
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:
         super().__init__(seed, nodes, plan, traced=traced)
-        self._history = History(self.world, self._broken.append)
+        self._history = History(self.world)
         self._history.is_calm = plan.calm and all(action.kind in _HARMLESS for action in plan.actions or ())
         self._stage = Stage(self._history)
         self._registry = ActorRegistry()
@@ -170,8 +170,8 @@ class _ProgramSimulation(ClusterSimulation):
 
     def _check_results(self) -> None:
         self._history.check()
-        if self._broken:
-            raise self._broken[0]
+        if self.world.broken:
+            raise self.world.broken[0]
 
     def _count_calls(self) -> int:
         return len(self._history.calls)
