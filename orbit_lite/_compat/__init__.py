@@ -37,7 +37,8 @@ def warn(old: str, advice: str) -> None:
         if module.startswith("orbit_lite.cli."):
             print(f"warning: {text}", file=sys.stderr)  # noqa: T201
             return
-        frame, level = frame.f_back, level + 1
+        level += "importlib._bootstrap" not in frame.f_code.co_filename  # `warnings` skips those frames
+        frame = frame.f_back
     warnings.warn(text, DeprecationWarning, stacklevel=level)
 
 

@@ -155,6 +155,7 @@ class Dispatcher:
         self._gate: asyncio.Event | None = None
         self._fairness = Fairness()
         self._probation: Probation | None = None  # a node's `Hosting` sets it
+        self._is_cut_off: Callable[[], bool] = lambda: False  # and this, too
         self._threads = Threads(self.config.blocking_threads)  # `blocking` finds them through the owner of its call
         self._at_once = AtOnce(self, self.stats)
 
@@ -238,6 +239,9 @@ class Dispatcher:
             if self._is_draining and request.transaction is None and source is not self.node_id:
                 raise self._draining()
             cell = self._cells.get(reference)
+            if cell is None and pass_on is not None and request.call_id and self._is_cut_off():
+                # A caller that names its calls also retries them, and another node may serve it at once.
+                raise self._ownership.refusal(reference)
             call = self._call(cell, reference, method, request.arguments, timeout)
             call.transaction, call.id, call.attempt = request.transaction, request.call_id, request.attempt
             # For a scheduled call, which any actor may get twice, IF_DURABLE only says that an attempt was lost.
@@ -274,7 +278,7 @@ class Dispatcher:
             return None
         if current_call.get() is not None or (home := self._locator.other_home(reference)) is None:
             return None
-        if (call := self._in_flight.add_forwarded(call_id, home)) is None:
+        if self._is_cut_off() or (call := self._in_flight.add_forwarded(call_id, home)) is None:
             return None
         self._note_forward(reference, method, home)
         limit = self._time_limit(reference) if timeout is None else timeout

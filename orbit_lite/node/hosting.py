@@ -137,6 +137,7 @@ class GrpcHosting(Hosting):
         options.update(peers=peers, coordinators=TransactionPeers(peers, pool), ask_verdict=self._ask_verdict)
         super().__init__(shard, config, directory=routes, pool=pool, count=count, **options)
         self._config = config
+        self.actors._is_cut_off = is_cut_off
         self._pool = pool
         self._protection = protection
         self._guard = protection.guard

@@ -100,6 +100,7 @@ def test_each_call_that_no_signature_can_show_names_its_test():
 def test_a_module_that_has_moved_gives_the_same_objects_under_its_old_path(old: str) -> None:
     new = importlib.import_module(f"orbit_lite.{RELOCATED[old]}")
     sys.modules.pop(f"orbit_lite.{old}", None)
-    with pytest.warns(DeprecationWarning, match="is deprecated: its code is in"):
+    with pytest.warns(DeprecationWarning, match="is deprecated: its code is in") as warned:
         module = importlib.import_module(f"orbit_lite.{old}")
+    assert warned[-1].filename == __file__
     assert module is new or all(getattr(module, name) is value for name, value in vars(new).items() if name[0] != "_")

@@ -11,13 +11,15 @@ import pytest
 
 from orbit_lite.actors import actor
 from orbit_lite.admin._health import LIVENESS
+from orbit_lite.converters.actors import write_call
 from orbit_lite.directory import ReplicatedDirectory
-from orbit_lite.errors import ConfigurationError, OrbitError
-from orbit_lite.model import NodeId
+from orbit_lite.errors import ConfigurationError, Executed, LeaseExpired, OrbitError
+from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.node import NodeConfig, OrbitNode
 from orbit_lite.raft import MachineMissing, NotLeader, RaftConfig
 from orbit_lite.rpc import Channel, TransportConfig
 from orbit_lite.services import AdminClient, RaftAdminClient, RaftReport, ServingStatus
+from orbit_proto.orbit import lite
 
 
 class Ledger:
@@ -273,3 +275,25 @@ async def test_a_node_that_is_still_joining_gives_older_members_no_new_command(t
                 with pytest.raises(MachineMissing):
                     await newcomer.consensus.propose("ledger", b"new", version=2)
             assert older.consensus.failure is None
+
+
+@pytest.mark.slow
+async def test_a_node_that_has_lost_its_lease_says_so_and_gives_calls_back(cluster: Cluster) -> None:
+    alone, *others = cluster.nodes.values()
+    async with Channel("127.0.0.1", cluster.ports[alone.node_id]) as channel:
+
+        async def is_cut_off() -> bool:
+            return (await lite.ShardsStub(channel).describe(lite.DescribeShardRequest())).is_cut_off
+
+        while alone.directory.permit() is None:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        await asyncio.gather(*(node.stop() for node in others))
+        while not await is_cut_off():  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+        call = write_call(AddressableReference.of("Account", "a"), "get", "[]", "call-1")
+        with pytest.raises(LeaseExpired) as refused:
+            await lite.ActorsStub(channel).invoke(call, timeout=3600)
+        assert refused.value.executed is Executed.NO
+        await asyncio.gather(*(cluster.start(node.node_id) for node in others))
+        while await is_cut_off():  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
