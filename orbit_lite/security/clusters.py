@@ -9,6 +9,7 @@ import socket
 import ssl
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -26,8 +27,10 @@ _log = logging.getLogger("orbit_lite.security")
 
 
 _HERE: Final = "localhost"
-#: Timeout in seconds for the handshake with a local server.
+#: Seconds for a local server's first byte.
 _PATIENCE: Final = 2.0
+#: The first byte of an alert and of a handshake (RFC 8446, section 5.1).
+_TLS_RECORDS: Final = b"\x15", b"\x16"
 
 
 def credentials_of(path: Path) -> tuple[ClusterFile | None, ClusterCredentials]:
@@ -78,7 +81,7 @@ def find(url: str) -> Path | None:
     """
     wanted = _place(url)
     found = [(path, file) for path, file in known() if wanted in map(_place, file.endpoints)]
-    if not found or (wanted[0] == _HERE and not _has_tls(url)):
+    if not found or (wanted[0] == _HERE and _answers_in_plain_text(url)):
         return None
     now = time.time()
 
@@ -98,18 +101,18 @@ def nearby(url: str) -> tuple[Path | None, tuple[str, ...]]:
     return path, tuple(dict.fromkeys(endpoint for endpoints in same for endpoint in endpoints))
 
 
-def _has_tls(url: str) -> bool:
-    """Return True if the server at a local address uses TLS, or if no server is there."""
-    endpoint, context = Endpoint.parse(url), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # nothing is sent
+def _answers_in_plain_text(url: str) -> bool:
+    """Return whether the server at a local address shows that it has no TLS. One that is slow or hangs up does not."""
+    endpoint, hello = Endpoint.parse(url), ssl.MemoryBIO()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    with suppress(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), hello).do_handshake()
     try:
-        connection = socket.create_connection((endpoint.host or "", endpoint.port or 0), _PATIENCE)
+        with socket.create_connection((endpoint.host or "", endpoint.port or 0), _PATIENCE) as connection:
+            connection.sendall(hello.read())
+            return connection.recv(1) not in (b"", *_TLS_RECORDS)
     except OSError:
-        return True
-    try:
-        with connection, context.wrap_socket(connection):
-            return True
-    except OSError:  # includes ssl.SSLError
         return False
 
 

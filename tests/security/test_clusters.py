@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from dataclasses import replace
 from pathlib import Path
 
@@ -75,10 +76,33 @@ def test_the_file_of_a_removed_node_is_forgotten(tmp_path: Path) -> None:
     assert not list((tmp_path / "state" / "orbit-lite" / "clusters").iterdir())
 
 
-async def test_a_node_without_certificates_may_have_the_address_by_now(tmp_path: Path) -> None:
+async def test_a_node_without_certificates_may_have_the_address_by_now(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("orbit_lite.security.clusters._PATIENCE", 60.0)
     async with OrbitNode(port=0) as node:
         remember(cluster(tmp_path / "one.pem", node.url.replace("http", "https")))
         assert await asyncio.to_thread(find, node.url) is None
+
+
+@pytest.mark.parametrize(
+    ("answer", "keeps_file"),
+    [(None, True), (b"", True), (b"\x15\x03\x03\x00\x02\x02\x28", True), (b"HTTP/1.1 400 Bad Request\r\n", False)],
+    ids=["slow", "hangs up", "alert of TLS", "plain text"],
+)
+async def test_only_an_answer_in_plain_text_shows_that_a_node_has_no_tls(tmp_path, monkeypatch, answer, keeps_file):
+    monkeypatch.setattr("orbit_lite.security.clusters._PATIENCE", 0.01 if answer is None else 60.0)
+
+    def serve():
+        connection, _ = listener.accept()
+        with connection:
+            connection.recv(65_536)
+            connection.sendall(answer)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"https://127.0.0.1:{listener.getsockname()[1]}"
+        remember(path := cluster(tmp_path / "one.pem", url))
+        work = [asyncio.to_thread(find, url), *([] if answer is None else [asyncio.to_thread(serve)])]
+        found, *_ = await asyncio.gather(*work)
+    assert found == (path if keeps_file else None)
 
 
 def test_without_a_home_nothing_is_known(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
