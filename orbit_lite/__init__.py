@@ -46,6 +46,8 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.converters import VoteRequestConverter as VoteRequestConverter
     from orbit_lite.converters import VoteResponseConverter as VoteResponseConverter
     from orbit_lite.directory.resolver import members_of as members_of
+    from orbit_lite.durable._collections import DurableDict as DurableDict
+    from orbit_lite.durable._collections import DurableList as DurableList
     from orbit_lite.errors import AddressableNotFound as AddressableNotFound
     from orbit_lite.errors import AuthenticationError as AuthenticationError
     from orbit_lite.errors import BreakerOpen as BreakerOpen
@@ -136,6 +138,7 @@ _HOMES = {
         "VoteResponseConverter",
     ),
     "orbit_lite.directory.resolver": ("members_of",),
+    "orbit_lite.durable._collections": ("DurableDict", "DurableList"),
     "orbit_lite.errors": (
         "AddressableNotFound",
         "AuthenticationError",

@@ -16,6 +16,7 @@ from typing import Any, TypedDict, TypeVar, Unpack, cast
 
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.config import Duration
+from orbit_lite.durable._declaring import check_collections, construct, declare_collections, empty_state
 from orbit_lite.durable._prepared import PREPARE, prepare_method
 from orbit_lite.durable._state import StateType, Upgrade, state_type
 from orbit_lite.errors import ConfigurationError, ParseError, Status, quote
@@ -70,6 +71,7 @@ class ActorType:
 
     def registered(self, given: Mapping[str, Any]) -> ActorType:
         """Return the type as a node hosts it. given: constructor arguments. Raises ConfigurationError."""
+        has_collections = check_collections(self.cls)
         try:
             inspect.signature(self.cls).bind(**given)
         except TypeError as error:
@@ -77,7 +79,10 @@ class ActorType:
             raise ConfigurationError(f"actor {self.name}: {error}; {hint}") from error
         methods = {name: method.typed(is_lenient=True) for name, method in self.methods.items()}
         make = partial(self.cls, **given) if given else self.cls
-        if (state := state_type(self.cls, self.upgrades, given)) is None:
+        state = state_type(self.cls, self.upgrades, given)
+        if has_collections:
+            state, make = state or empty_state(self.cls, self.upgrades), partial(construct, make)
+        if state is None:
             return replace(self, methods=methods, make=make)
         methods[PREPARE] = prepare_method(self.name, dict(methods))
         return replace(self, methods=methods, state=state, make=make)
@@ -167,9 +172,10 @@ def actor(
 
     def decorate(cls: _Class) -> _Class:
         found = _inspect(name, cls, key, read)
-        if reentrant and any("state" in inspect.get_annotations(base) for base in cls.__mro__):
+        collections = declare_collections(cls)
+        if reentrant and (collections or any("state" in inspect.get_annotations(base) for base in cls.__mro__)):
             raise ConfigurationError(
-                f"actor {name}: what has a `state` cannot be reentrant: nobody could undo one method"
+                f"actor {name}: what has a `state` or a collection cannot be reentrant: nobody could undo one method"
             )
         found = replace(found, errors=tuple(errors), upgrades=tuple(upgrades), is_reentrant=reentrant, movable=movable)
         setattr(cls, _MARK, found)

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from orbit_lite.durable._buffer import NO_CHANGES, WriteBuffer
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, AddressableReference, Change, LaterCall, Life
 from orbit_lite.model._limits import schedule_problem
@@ -29,7 +30,7 @@ _NOTHING: Mapping[str, str] = {}
 class DurableLife:
     """claimed: what the claim returned. state: the same state as the actor's class writes it today."""
 
-    __slots__ = ("_kept", "_later", "_repeated", "_totals", "actor", "epoch", "saved", "state", "version")
+    __slots__ = ("_kept", "_later", "_repeated", "_totals", "actor", "buffer", "epoch", "saved", "state", "version")
 
     def __init__(self, actor: AddressableReference, claimed: Life, state: bytes, *, now: float) -> None:
         self.actor = actor
@@ -40,6 +41,8 @@ class DurableLife:
         self.state: bytes | None = state
         #: The state of the last accepted change.
         self.saved: bytes | None = state
+        #: The changes to its rows, which take the same steps.
+        self.buffer = WriteBuffer(claimed.spaces)
         #: What the calls since the last accepted change have recorded, and the names of calls that they have cancelled.
         self._later: list[LaterCall | str] = []
         self._totals = [(0, 0)]  # for each length of that list: its calls, and the bytes of their arguments
@@ -49,7 +52,7 @@ class DurableLife:
     @property
     def has_changed(self) -> bool:
         """Whether the calls since the last accepted change did anything that must be saved."""
-        return self.state != self.saved or bool(self._later)
+        return self.state != self.saved or bool(self._later) or self.buffer.has_pending
 
     def record(self, call: LaterCall | str) -> None:
         """Record a call, or cancel the recorded call of this name, if the running method succeeds.
@@ -70,8 +73,8 @@ class DurableLife:
         return f"{self.epoch}-{self.version}-{len(self._later)}"
 
     def has_recorded(self) -> bool:
-        """Return whether the running method has recorded or cancelled a call."""
-        return len(self._later) > self._kept
+        """Return whether the running method has changed a row, or recorded or cancelled a call."""
+        return len(self._later) > self._kept or self.buffer.has_written
 
     def count_recorded(self) -> int:
         """Return how many calls were recorded or cancelled since the last accepted change."""
@@ -85,15 +88,17 @@ class DurableLife:
         """Note the state after a call that succeeded. None: the call deleted the record."""
         self.state = state
         self._kept = len(self._later)
+        self.buffer.keep()
 
     def take_back(self) -> None:
         """Undo `keep` for a method that still runs. What it has recorded stays."""
-        self.state, self._kept = self.saved, 0
+        self.state, self._kept, self.buffer.kept = self.saved, 0, NO_CHANGES
 
     def roll_back(self) -> None:
         """Undo all calls since the last accepted change."""
         self.state = self.saved
         self._later, self._kept = [], 0
+        self.buffer.roll_back()
 
     def change(self, answers: Mapping[str, str] = _NOTHING, repeated: Mapping[str, str] = _NOTHING) -> Change:
         """Return what the calls since the last accepted change did. If they only read, the version stays the same.
@@ -103,6 +108,8 @@ class DurableLife:
         is_new = self.has_changed or answers or repeated
         version = self.version + 1 if is_new else self.version
         change = Change(self.actor, self.epoch, self.version, version, self.state, answers=answers, repeated=repeated)
+        if self.buffer.kept and self.state is not None:
+            change = replace(change, spaces=self.buffer.kept)
         if not self._later:
             return change
         last = {item if isinstance(item, str) else item.name: item for item in self._later}
@@ -114,6 +121,10 @@ class DurableLife:
         self.version = change.version
         self.saved = self.state = change.state
         self._later, self._kept = self._later[self._kept :], 0
+        if change.state is None:
+            self.buffer.forget()
+        elif self.buffer.kept:
+            self.buffer.accept(change.version)
         if change.repeated:
             self._repeated.update({call: (now, answer) for call, answer in change.repeated.items()})
             oldest = now - ANSWERS_KEPT

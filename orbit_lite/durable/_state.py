@@ -35,9 +35,7 @@ from orbit_lite.values._plain import Misfit, name_of, shown
 from orbit_lite.values._record import UPGRADES, Upgrade, pack, unpack, upgraded
 from orbit_lite.values._unknown import inherit
 
-__all__ = ["BadState", "StateCodec", "StateType", "Upgrade", "show_state", "state_type"]
-
-_NAME = "the state"
+__all__ = ["BadState", "StateCodec", "StateType", "Upgrade", "sets_state", "show_state", "state_type"]
 
 
 class BadState(SerializationError):
@@ -50,6 +48,9 @@ class StateType:
 
     new: returns the state of an actor without a record. default: the bytes of that state; None: they may differ from
     run to run. is_init_constant: the actor's `__init__` does the same in every run.
+
+    The values of a collection are saved in the same way, with their own `name` and `upgrades_in` for messages, and
+    their own way to apply an upgrade, `upgraded`.
     """
 
     cls: type
@@ -58,6 +59,9 @@ class StateType:
     upgrades: tuple[Upgrade, ...] = ()
     default: bytes | None = None
     is_init_constant: bool = False
+    name: str = "the state"
+    upgrades_in: str = "`@actor(…, upgrades=[…])`"
+    upgraded: Callable[[dict[str, Any], Upgrade], dict[str, Any]] | None = None
 
     def dump(self, state: Any) -> bytes:
         """See `StateCodec.write`."""
@@ -78,6 +82,11 @@ class StateCodec:
         self._run = Run(STATE)
         self._previous: Any = None  # the JSON that was last written, while there are unknown fields
         self._has_unknown_notes = self._is_active = False
+
+    @property
+    def has_unknown(self) -> bool:
+        """Whether it keeps fields that the classes do not know."""
+        return bool(self._run.unknown)
 
     def begin(self, record: bytes | None, initial: object) -> tuple[Any, bytes | None]:
         """Return the actor's first state, and its bytes; None instead of them: it must be saved before anyone sees it.
@@ -118,12 +127,12 @@ class StateCodec:
         try:
             fields = self._fields(record)
         except Misfit as error:
-            raise BadState(refused(_NAME, error).message) from error
+            raise BadState(refused(self._type.name, error).message) from error
         try:
             return self._load(form, fields)
         except Exception as error:  # the constructors of users' classes may raise anything
-            hint = "to repair it, change its fields by a function in `@actor(…, upgrades=[…])`"
-            raise BadState(f"{refused(_NAME, error).message}; {hint}") from error
+            hint = f"to repair it, change its fields by a function in {states.upgrades_in}"
+            raise BadState(f"{refused(self._type.name, error).message}; {hint}") from error
 
     def _load(self, form: Conversion, fields: dict[str, Any]) -> Any:
         run = self._run
@@ -141,7 +150,10 @@ class StateCodec:
             problem = f"{cls.__name__} has had {done} upgrades, and this node knows {len(upgrades)}: update the node"
             raise ClusterError(problem, retryable=True)
         for upgrade in upgrades[done:]:
-            fields = upgraded(fields, upgrade, [field.name for field in fields_of(cls)])
+            if self._type.upgraded is not None:
+                fields = self._type.upgraded(fields, upgrade)
+            else:
+                fields = upgraded(fields, upgrade, [field.name for field in fields_of(cls)])
             run.has_generated |= not is_constant(upgrade)
         return fields
 
@@ -155,12 +167,12 @@ class StateCodec:
             return HeldState(state.transaction, last or b"", self.write(state.state, last)).to_bytes()
         if not isinstance(form, Conversion):
             if not isinstance(state, states.cls):
-                raise BadState(f"{_NAME} must be {states.cls.__name__}, not {shown(state)}")
+                raise BadState(f"{self._type.name} must be {states.cls.__name__}, not {shown(state)}")
             return form.encode(state)
         try:
             written = self._dump(form, state)
         except Exception as error:  # a value of another class may raise anything
-            raise BadState(refused(_NAME, error).message) from error
+            raise BadState(refused(self._type.name, error).message) from error
         return self._checked(form, state, written, last) if form.has_hooks and written != last else written
 
     def _dump(self, form: Conversion, state: Any) -> bytes:
@@ -186,7 +198,7 @@ class StateCodec:
                 raise placed(Misfit("would be changed by its class when it is read"), place)
         except Exception as error:  # the constructors of users' classes may raise anything
             changed = quote(", ".join(place[1:] for place in _changes(last, written)), 200) if last else ""
-            raise BadState(refused(_NAME, error).message + (changed and f" (changed: {changed})")) from error
+            raise BadState(refused(self._type.name, error).message + (changed and f" (changed: {changed})")) from error
         if back == written:
             return written
         self._run.is_verbatim = True
@@ -230,7 +242,7 @@ def state_type(
         return _saved(actor, annotation, tuple(upgrades), given or {})
     except ConfigurationError as error:
         members = [member for base in actor.__mro__ for member in vars(base).values()]
-        is_own = _sets_state(members) or any("state" in vars(base) for base in actor.__mro__)
+        is_own = sets_state(members) or any("state" in vars(base) for base in actor.__mro__)
         may_be_durable = annotation is None or is_record(get_origin(annotation) or annotation)
         if upgrades or (may_be_durable and not is_own):
             raise
@@ -244,7 +256,7 @@ def _warn(actor: type, reason: str) -> None:
     )
 
 
-def _sets_state(functions: Iterable[Any]) -> bool:
+def sets_state(functions: Iterable[Any]) -> bool:
     """Return whether one of these functions assigns to an attribute `state`."""
     codes = [
         getattr(inspect.unwrap(function), "__code__", None) for function in functions if inspect.isfunction(function)
@@ -269,7 +281,7 @@ def _saved(actor: type, annotation: Any, upgrades: tuple[Upgrade, ...], given: M
     try:
         first = cls()
     except (TypeError, ValueError) as error:
-        if _sets_state(hooks_of(actor)):
+        if sets_state(hooks_of(actor)):
             return replace(states, new=lambda: actor(**given).state)
         problem = f"{cls.__name__}: every field of a state needs a default, or {actor.__name__}.__init__ must set it"
         raise ConfigurationError(f"{problem} ({quote(str(error), 200)})") from error

@@ -9,7 +9,7 @@ from orbit_lite.durable._frozen import refuse_change
 from orbit_lite.durable._scope import current_scope
 from orbit_lite.durable._turns import Turns, current_turn
 
-__all__ = ["StateAttribute"]
+__all__ = ["StateAttribute", "turns_of"]
 
 _ABSENT: Any = object()
 #: For speed: Python 3.11 binds the method of an imported name anew for each call.
@@ -41,22 +41,24 @@ class StateAttribute:
         if turn is None or turn.instance is not instance or turn.scope is not _get_scope() or turn.turns.is_shared:
             if instance is None:
                 return self._default(None, owner)
-            if (turns := _turns_of(instance)) is not None and not turns.admit():
+            if (turns := turns_of(instance)) is not None and not turns.admit():
                 return turns.frozen()
         return self.get(instance)
 
     def __set__(self, instance: Any, state: Any) -> None:
-        if (turns := _turns_of(instance)) is not None and not turns.admit():
+        if (turns := turns_of(instance)) is not None and not turns.admit():
             refuse_change()
         self.set(instance, state)
 
     def __delete__(self, instance: Any) -> None:
-        if (turns := _turns_of(instance)) is not None and not turns.admit(is_deleting=True):
+        if (turns := turns_of(instance)) is not None and not turns.admit(is_deleting=True):
             refuse_change()
         if not self._is_in_dict:
             self._inner.__delete__(instance)
         elif vars(instance).pop("state", _ABSENT) is _ABSENT:
             self._default(instance, None)
+        if turns is not None:
+            turns.state.delete_rows()
 
     def get(self, instance: Any) -> Any:
         """Return the instance's state. Raises AttributeError if it has none."""
@@ -77,7 +79,8 @@ class StateAttribute:
         return self._inner.__get__(instance, owner) if hasattr(type(self._inner), "__get__") else self._inner
 
 
-def _turns_of(instance: Any) -> Turns | None:
+def turns_of(instance: Any) -> Turns | None:
+    """Return the turns of an instance, or None if no node hosts it."""
     try:
         recorder = object.__getattribute__(instance, "context").recorder  # its `__getattr__` may ask for the state
     except AttributeError:

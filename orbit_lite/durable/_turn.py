@@ -91,6 +91,8 @@ class DurableTurn:
         turns.end(turn, has_failed=False)
         if has_waited:
             turns.save()  # what the method's tasks have done meanwhile
+        if self._state.rows is not None and turns.is_congested:
+            await turns.make_room()  # the next call waits
         return result
 
     async def _perform_once(self, call: Call, method: Method, work: Coroutine[Any, Any, object]) -> object:
@@ -219,9 +221,12 @@ class DurableTurn:
         turns.catch_up()
         if turn.flaw:
             raise InvocationFailed.because(turn.flaw)
+        if (rows := self._state.rows) is not None:
+            rows.check(turn if turn.is_read_only else None, has_returned=turn.has_returned)
         state = self._state.written()
         if activation.has_recorded() and held_state(state) is not None:
-            raise InvocationFailed.because("operations of a transaction from outside the cluster cannot record calls")
+            problem = "operations of a transaction from outside the cluster cannot record calls or change collections"
+            raise InvocationFailed.because(problem)
         if turn.is_read_only and (state != activation.state or activation.has_recorded()):
             problem = "a read-only method has changed the state"
             if turns.has_tasks and turn.method is not None and turn.method.may_wait:

@@ -28,6 +28,7 @@ from orbit_lite.durable._scope import current_scope, scope_of
 from orbit_lite.durable._working_state import Savepoint, WorkingState
 from orbit_lite.errors import CommitRefused, Executed, OrbitError, quote
 from orbit_lite.model import Change, ChangeSet, LaterCall, RecordedCall, Records
+from orbit_lite.model._limits import LARGEST_ROWS
 from orbit_lite.values._methods import Method
 
 __all__ = ["Turn", "Turns", "current_turn"]
@@ -70,6 +71,8 @@ class Turn:
         self.flaw = ""
         self.aborted: tuple[BaseException, ...] = ()
         turns.running.append(self)
+        if turns.state.rows is not None:
+            turns.state.rows.begin()
 
 
 class OwnTransaction(Protocol):
@@ -97,7 +100,7 @@ class Turns:
 
     is_alive: the activation lasts. last_commit: the last one, until it is durable. undecided: a commit that the store
     may yet refuse for a unique key. running: the turns in progress; several only if they read. enlistment: the
-    transaction that one of them runs. is_shared: a running turn must ask `admit`, too.
+    transaction that one of them runs. is_shared: a running turn must ask `admit`, too. thread: the event loop's.
     """
 
     __slots__ = (
@@ -106,7 +109,6 @@ class Turns:
         "_is_touched",
         "_owner",
         "_replaced",
-        "_thread",
         "_timer",
         "_waiting",
         "activation",
@@ -118,6 +120,7 @@ class Turns:
         "records",
         "running",
         "state",
+        "thread",
         "undecided",
     )
 
@@ -134,7 +137,7 @@ class Turns:
         self.enlistment: OwnTransaction | None = None
         self.is_shared = False
         self._is_touched = False  # by a task outside the running turns, since the last `save`
-        self._thread = get_ident()
+        self.thread = get_ident()
         self._ended: set[ref[Turn]] = set()  # a WeakSet would cost each call three Python calls
         self._timer: asyncio.TimerHandle | None = None
         self._waiting: asyncio.Future[None] | None = None
@@ -146,6 +149,8 @@ class Turns:
     def end(self, turn: Turn, *, has_failed: bool) -> None:
         """End a turn. If it has failed, so has the transaction that a task of it still runs."""
         self.running.remove(turn)
+        if self.state.rows is not None:
+            self.state.rows.end(turn if turn.is_read_only else None, has_failed=has_failed)
         turn.instance, turn.has_failed, turn.aborted = None, has_failed, ()
         if turn.scope is not None and turn.call.transaction is not None:  # now, since its reply may have to wait
             turn.scope.end_method(has_returned=not has_failed)
@@ -193,6 +198,8 @@ class Turns:
         else:
             self.last_commit = commit
             commit.add_done_callback(self._committed)
+            if change.spaces:
+                commit.add_done_callback(lambda _: self.activation.buffer.committed(change.version))
             self._accept(change)
 
     def _accept(self, change: Change) -> None:
@@ -204,9 +211,13 @@ class Turns:
     def _committed(self, commit: asyncio.Future[None]) -> None:
         if self.last_commit is commit:
             self.last_commit = None
-        if (error := commit.exception()) is not None and self.is_alive:
-            name = quote(str(self.host.reference))
-            _log.warning("%s is activated anew, because a change was not saved: %s", name, error)
+        if (error := commit.exception()) is not None:
+            self.lose(f"a change was not saved: {error}")
+
+    def lose(self, reason: str) -> None:
+        """End the activation because the store has failed it. Its running calls fail, and may be retried."""
+        if self.is_alive:
+            _log.warning("%s is activated anew, because %s", quote(str(self.host.reference)), reason)
             self.is_alive = False
             self.host.lose_activation()
 
@@ -226,6 +237,7 @@ class Turns:
             self.is_alive = False  # else the log would refuse all further transactions, too
         elif change is not None and change.version != change.read:
             self._accept(change)
+            activation.buffer.committed(change.version)
         elif enlistment is not None and enlistment.turn.instance is not None:
             activation.take_back()  # the method goes on, and the enlistment restores its state
         elif activation.has_changed:
@@ -246,6 +258,21 @@ class Turns:
         """Wait until all commits up to now are durable. Raises the error of one that gets lost."""
         if self.last_commit is not None:
             await asyncio.shield(self.last_commit)
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether so many changed rows wait for the store that the actor must `make_room`."""
+        return self.activation.buffer.bytes_in_flight > LARGEST_ROWS
+
+    async def make_room(self) -> None:
+        """Wait for the commits in flight, if they take too much memory."""
+        if self.is_congested and self.last_commit is not None:
+            await asyncio.wait([self.last_commit])
+
+    def may_commit_alone(self) -> bool:
+        """Return whether a read-only turn may commit now, and nothing would be committed with its change."""
+        is_free = self.enlistment is None and self.undecided is None and self.host.admits_tasks()
+        return is_free and get_ident() == self.thread and not self.activation.has_changed
 
     # ------------------------------------------------------------ who may change the state
 
@@ -280,7 +307,7 @@ class Turns:
         if self.running and self.state.is_changed():
             return False
         self._is_touched = self.is_shared = True
-        if get_ident() == self._thread:
+        if get_ident() == self.thread:
             host.loop.call_soon(self.catch_up, context=Context())
         else:  # it changes the state at any time from now on
             host.loop.call_soon_threadsafe(self._watch_thread, context=Context())
@@ -300,7 +327,7 @@ class Turns:
 
     def catch_up(self) -> None:
         """Commit what tasks outside the running turns have changed through `self.state` or `later`."""
-        if self._is_touched and get_ident() == self._thread:
+        if self._is_touched and get_ident() == self.thread:
             self.save()
 
     def compare(self) -> None:
@@ -350,6 +377,8 @@ class Turns:
             return
         if host.is_idle:
             self.save()
+            if self.state.rows is not None:
+                self.state.rows.look()
         if self._replaced is not None and self._replaced[1] != self.state.bytes_of(self._replaced[0]):
             self._replaced = None
             _log.error(
@@ -375,6 +404,8 @@ class Turns:
     def close(self) -> None:
         """Commit what tasks have changed through `self.state`, and stop watching."""
         self.catch_up()
+        if self.state.rows is not None:
+            self.state.rows.close()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -389,7 +420,7 @@ class Turns:
 
     async def scheduled(self) -> Sequence[RecordedCall]:
         """Return the actor's scheduled calls, to any thread."""
-        if get_ident() == self._thread:
+        if get_ident() == self.thread:
             return await self.records.recorded(self.host.reference)
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.scheduled(), self.host.loop))
 

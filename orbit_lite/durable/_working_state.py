@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import cache
 from typing import Any, NamedTuple, Protocol
 
 from orbit_lite.durable._activation import DurableLife
+from orbit_lite.durable._buffer import Changes
 from orbit_lite.durable._frozen import thaw
 from orbit_lite.durable._host import Host
 from orbit_lite.durable._prepared import held_state
 from orbit_lite.durable._state import StateCodec, StateType
+from orbit_lite.durable._working_rows import WorkingRows
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import Life
 from orbit_lite.model._limits import LARGEST_STATE
+from orbit_lite.model._rows import SpaceChange
 
 __all__ = ["Savepoint", "WorkingState"]
+
+_log = logging.getLogger("orbit_lite.actors")
 
 
 class Attribute(Protocol):
@@ -26,19 +34,24 @@ class Attribute(Protocol):
 
 
 class Savepoint(NamedTuple):
-    """What a running method has done so far: its state, and how many calls it has recorded."""
+    """What a running method has done so far: its state, how many calls it has recorded, and its changes to rows.
+
+    rows: None for those of the calls that have succeeded.
+    """
 
     state: bytes | None
     recorded: int
+    rows: Changes | None = None
 
 
 class WorkingState:
     """Gives the cell's new instance the state of the claimed record. Raises OrbitError if that does not load.
 
-    life: what has been committed. must_save: the next activation would begin with other defaults.
+    life: what has been committed. must_save: the next activation would begin with other defaults. rows: None until a
+    collection is used.
     """
 
-    __slots__ = ("_attribute", "_blank", "_cell", "_codec", "_type", "life", "must_save")
+    __slots__ = ("_attribute", "_blank", "_cell", "_codec", "_type", "life", "must_save", "rows")
 
     def __init__(self, cell: Host, attribute: Attribute, states: StateType, claimed: Life) -> None:
         self._cell = cell
@@ -46,6 +59,7 @@ class WorkingState:
         self._type = states
         self._codec = StateCodec(states)
         self._blank: bytes | None = None
+        self.rows: WorkingRows | None = None
         state, written = self._codec.begin(claimed.state, self.value)
         attribute.set(cell.instance, state)
         self.life = DurableLife(cell.reference, claimed, written or b"", now=cell.loop.time())
@@ -62,19 +76,41 @@ class WorkingState:
         except AttributeError:
             return default
 
+    def open_rows(self, declared: Sequence[str]) -> WorkingRows:
+        """Return `rows`. declared: the spaces of the class's collections."""
+        with (buffer := self.life.buffer).lock:
+            saved = buffer.names()
+            if (unknown := sorted({*saved} - {*declared})) and (empty := sorted({*declared} - {*saved})):
+                _warn_of_rename(self._cell.reference.addressable_type, ", ".join(unknown), ", ".join(empty))
+            self.rows = self.rows or WorkingRows(buffer, self._cell, lambda: self.value)
+        return self.rows
+
+    def delete_rows(self) -> None:
+        """Clear all collections, because the running method has deleted the state."""
+        with (buffer := self.life.buffer).lock:
+            for space in buffer.names():
+                (self.rows or buffer).write(space, SpaceChange(is_cleared=True))
+
     def written(self) -> bytes | None:
-        """Return the state in the form in which it is saved; None: the actor has deleted it. Raises OrbitError."""
+        """Return the state in the form in which it is saved; None: the actor has deleted it. Raises OrbitError.
+
+        Values of collections that were changed in place are written to the buffer.
+        """
+        if self.rows is not None:
+            self.rows.flush()
         if (state := self._get(self)) is self:
+            if self.rows is not None and (names := self.life.buffer.names()):
+                raise InvocationFailed.because(f"it has written to `{names[0]}` after `del self.state`")
             return None
         written = self._codec.write(state, self.life.state)
         if len(written) > LARGEST_STATE:
             problem = f"the state would have {len(written):,} bytes, and at most {LARGEST_STATE:,} are possible"
-            raise InvocationFailed.because(f"{problem}: give large things actors of their own")
+            raise InvocationFailed.because(f"{problem}: keep what grows in a DurableList or a DurableDict")
         return written
 
     def savepoint(self) -> Savepoint:
         """Return what the running method has done so far. Raises OrbitError if that cannot be saved."""
-        return Savepoint(self.written(), self.life.count_recorded())
+        return Savepoint(self.written(), self.life.count_recorded(), self.life.buffer.savepoint())
 
     def try_savepoint(self) -> Savepoint | None:
         """Like `savepoint`, but return None if the state cannot be saved as it is."""
@@ -86,6 +122,9 @@ class WorkingState:
     def return_to(self, savepoint: Savepoint) -> None:
         """Undo what the running method has done since a savepoint."""
         self.life.forget_recorded(savepoint.recorded)
+        self.life.buffer.return_to(self.life.buffer.kept if savepoint.rows is None else savepoint.rows)
+        if self.rows is not None:
+            self.rows.end(None, has_failed=True)
         self._attribute.set(self._cell.instance, self._codec.read(savepoint.state))
 
     def is_changed(self) -> bool:
@@ -119,3 +158,14 @@ class WorkingState:
         """Return the last committed state as an object that belongs to nobody."""
         saved = self.life.saved
         return self._type.new() if saved is None or held_state(saved) else self._type.load(saved)
+
+
+@cache  # once for each process
+def _warn_of_rename(actor_type: str, unknown: str, empty: str) -> None:
+    _log.warning(
+        "actors of the type %s have saved collections that their class lacks (%s), and others are empty (%s). If one "
+        "was renamed, give it its old name, as in `new: DurableList[str] = DurableList(saved_as='old')`",
+        actor_type,
+        unknown,
+        empty,
+    )

@@ -37,6 +37,8 @@ LONGEST_INDEX_KEY: Final = 1_024
 #: Rows that one commit writes or deletes, and their bytes for one actor, which must fit into a message.
 MOST_ROWS: Final = 100_000
 LARGEST_ROWS: Final = 8 << 20
+#: Bytes of an actor's changed rows that wait for the store. Calls wait long before that; only tasks can reach it.
+LARGEST_IN_FLIGHT: Final = 64 << 20
 #: Bytes of an entry, for stores without `max_entry_bytes`. A call's result is kept for retries if it fits into one.
 LARGEST_ENTRY: Final = 3 << 19
 #: Seconds for which a node that drains keeps its streams open.

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from json import encoder
 from typing import Any, NoReturn
 
-__all__ = ["STRICT", "parse_json", "parse_strictly", "write_json"]
+__all__ = ["STRICT", "kind_of", "parse_json", "parse_strictly", "write_json"]
 
 
 def parse_json(text: str | bytes, **options: Any) -> Any:
@@ -71,7 +71,13 @@ _scan: Callable[[str, int], tuple[Any, int]] = _DECODER.scan_once  # type: ignor
 
 
 def _refuse_value(value: object) -> NoReturn:
-    raise TypeError(f"{type(value).__name__} is not a JSON value")
+    raise TypeError(f"{kind_of(value)} is not a JSON value")
+
+
+def kind_of(value: Any) -> str:
+    """Return the name of a value's class for an error, with what to write instead if the value knows that."""
+    cls = type(value)
+    return f"{cls.__name__} ({value.orbit_advice})" if hasattr(cls, "orbit_advice") else cls.__name__
 
 
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))

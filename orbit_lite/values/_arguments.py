@@ -16,7 +16,7 @@ from typing import Any, TypeGuard
 from orbit_lite.errors import Executed, SerializationError, quote
 from orbit_lite.model import Json, JsonText
 from orbit_lite.model._limits import DEEPEST_VALUE, MOST_INTEGER_BITS
-from orbit_lite.model.json import parse_strictly, write_json
+from orbit_lite.model.json import kind_of, parse_strictly, write_json
 from orbit_lite.values._base import ARGUMENT, Run
 from orbit_lite.values._notes import attach, detach, note_of
 
@@ -182,7 +182,7 @@ def json_copy(value: object, name: str, depth: int = MAX_DEPTH) -> Json:
             _check_text(key, name)
             copy[str.__str__(key)] = json_copy(item, name, depth - 1)
         return copy
-    raise SerializationError(f"{name}: {type(value).__name__} is not a JSON value")
+    raise SerializationError(f"{name}: {kind_of(value)} is not a JSON value")
 
 
 def _check_text(text: str, name: str) -> None:

@@ -13,7 +13,7 @@ from itertools import cycle
 from typing import Any
 
 from orbit_lite.errors import quote
-from orbit_lite.model.json import parse_strictly, write_json
+from orbit_lite.model.json import kind_of, parse_strictly, write_json
 from orbit_lite.values._base import RESULT, STATE, Converter, Run, misfit, placed
 from orbit_lite.values._defaults import is_constant
 from orbit_lite.values._notes import attach, detach, note_of, noted
@@ -292,7 +292,7 @@ def _dump_any(value: Any, run: Run) -> Any:
     for cls, (_, exactly) in SCALARS.items():
         if isinstance(value, cls):
             return exactly(value)
-    raise Misfit(f"is refused: {type(value).__name__} is not a JSON value; annotate its type")
+    raise Misfit(f"is refused: {kind_of(value)} is not a JSON value; annotate its type")
 
 
 def _load_any(value: Any, run: Run) -> Any:

@@ -13,6 +13,7 @@ from typing import Annotated, Any, ForwardRef, Literal, NewType, Union, get_args
 
 from orbit_lite.errors import quote
 from orbit_lite.model import Json
+from orbit_lite.model.json import kind_of
 
 __all__ = ["ANYTHING", "Misfit", "Plain", "name_of", "plain_of", "shown"]
 
@@ -142,4 +143,4 @@ def shown(value: object) -> str:
         return "a list" if isinstance(value, list) else "an object"
     if isinstance(value, int) and value.bit_length() > 128:
         return "a large integer"  # Python refuses to write the largest ones
-    return quote(repr(value), 40) if isinstance(value, int | float | NoneType) else f"a {type(value).__name__}"
+    return quote(repr(value), 40) if isinstance(value, int | float | NoneType) else f"a {kind_of(value)}"

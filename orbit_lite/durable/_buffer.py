@@ -1,0 +1,332 @@
+"""The write buffer of an activation: the changes to its rows that the store may not have yet.
+
+A row is what the first of these says about it:
+
+    pending     the changes since the last accepted one. `savepoint` and `return_to` undo them.
+    in flight   the accepted changes, until they are `committed`
+    the store   a page that was read at some version of the record
+
+A change says what a row becomes, not how it differs. So it does no harm to lay it over a page that has it already, and
+a page is good as long as the buffer still has every change that the page lacks.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from itertools import islice
+from threading import RLock
+from typing import Final, TypeAlias
+
+from orbit_lite.model._limits import rows_problem
+from orbit_lite.model._rows import PAGE_ITEMS, RowPage, Space, SpaceChange
+
+__all__ = ["IN_STORE", "NO_CHANGES", "Changes", "Tally", "View", "WriteBuffer"]
+
+#: By space. They are never modified.
+Changes: TypeAlias = Mapping[str, SpaceChange]
+NO_CHANGES: Final[Changes] = {}
+
+#: Bytes that a row costs in memory besides its key and value.
+_PER_ROW = 100
+
+
+class _InStore(Enum):
+    IN_STORE = "only the store knows the row"
+
+
+IN_STORE: Final = _InStore.IN_STORE
+
+
+def _size_of(rows: Mapping[bytes, bytes | None]) -> int:
+    return sum(map(len, rows)) + sum(map(len, filter(None, rows.values())))
+
+
+class _Layer:
+    """Consecutive changes to one space, merged into one. size: the bytes of its keys and values."""
+
+    __slots__ = ("_order", "floor", "header", "is_cleared", "rows", "size")
+
+    def __init__(self) -> None:
+        self.rows: dict[bytes, bytes | None] = {}
+        self.is_cleared = False
+        self.floor = b""
+        self.header: bytes | None = None
+        self.size = 0
+        self._order: list[bytes] | None = None
+
+    def apply(self, change: SpaceChange) -> None:
+        if change.is_cleared:
+            self.rows, self.is_cleared, self.floor, self.header, self.size, self._order = {}, True, b"", b"", 0, None
+        rows = self.rows
+        if len(change.rows) > PAGE_ITEMS:
+            self._order = None  # sorting again is faster
+        for key, value in change.rows.items():
+            if key not in rows:
+                self.size += len(key)
+                if self._order is not None:
+                    insort(self._order, key)
+            self.size += len(value or b"") - len(rows.get(key) or b"")
+            rows[key] = value
+        if change.floor > self.floor:
+            self.floor, order = change.floor, self.order
+            below = bisect_left(order, self.floor)
+            self.size -= _size_of({key: rows.pop(key) for key in order[:below]})
+            del order[:below]
+        if change.header is not None:
+            self.header = change.header
+
+    @property
+    def order(self) -> list[bytes]:
+        if self._order is None:
+            self._order = sorted(self.rows)
+        return self._order
+
+
+class View:
+    """What the buffer says about one space, until the buffer changes. hides_store: no stored row is left."""
+
+    __slots__ = ("_layers", "floor", "hides_store")
+
+    def __init__(self, *layers: _Layer | None) -> None:
+        self._layers: list[_Layer] = []
+        self.floor, self.hides_store = b"", False
+        for layer in layers:
+            if layer is not None and not self.hides_store:
+                self._layers.append(layer)
+                self.floor, self.hides_store = max(self.floor, layer.floor), layer.is_cleared
+
+    def get(self, key: bytes) -> bytes | _InStore | None:
+        """Return a row's value, or None if there is no such row."""
+        if key < self.floor:
+            return None
+        for layer in self._layers:
+            if key in layer.rows:
+                return layer.rows[key]
+        return None if self.hides_store else IN_STORE
+
+    def first_key(self, start: bytes, end: bytes | None, *, is_reversed: bool) -> bytes | None:
+        """Return the first key with start <= key < end that was written or deleted, if any."""
+        found = []
+        for layer in self._layers:
+            order = layer.order
+            low, high = bisect_left(order, start), len(order) if end is None else bisect_left(order, end)
+            if low < high:
+                found.append(order[high - 1 if is_reversed else low])
+        return (max if is_reversed else min)(found, default=None)
+
+    def changed(self) -> dict[bytes, bool]:
+        """Return for each key that was written or deleted whether its row exists."""
+        return {key: value is not None for layer in reversed(self._layers) for key, value in layer.rows.items()}
+
+
+@dataclass(slots=True)
+class Tally:
+    """Counts the rows of a space without a floor, although a write does not say whether its row existed.
+
+    Attributes:
+        version: of the record that was counted. None: the buffer hides all of its rows.
+        total: the count, once `unknown` is empty.
+        counted: whether `total` includes a key.
+        unknown: whether a row exists now, for the keys that the store must still be asked about.
+    """
+
+    version: int | None
+    total: int = 0
+    counted: dict[bytes, bool] = field(default_factory=dict)
+    unknown: dict[bytes, bool] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, view: View, page: RowPage | None) -> Tally:
+        """Begin with the count in a page. It may be None if the view hides the store."""
+        if page is None or view.hides_store:
+            changed = view.changed()
+            return cls(None, sum(changed.values()), changed)
+        return cls(page.version, page.count or 0, unknown=view.changed())
+
+    def question(self) -> Sequence[bytes]:
+        """Return keys for which `learn` needs a page."""
+        return list(islice(self.unknown, PAGE_ITEMS))
+
+    def learn(self, page: RowPage) -> None:
+        """Take note of stored rows. The page must have the tally's version."""
+        for key, value in page.rows:
+            if key in self.unknown:
+                self.counted[key] = value is not None
+                self.note(key, exists=self.unknown.pop(key))
+
+    def note(self, key: bytes, *, exists: bool) -> None:
+        """Take note of a write."""
+        if self.version is None or key in self.counted:
+            self.total += exists - self.counted.get(key, False)
+            self.counted[key] = exists
+        else:
+            self.unknown[key] = exists
+
+
+class WriteBuffer:
+    """spaces: as the claim has found them.
+
+    Attributes:
+        lock: held by code that may run beside the thread of a blocking method.
+        kept: the pending changes of the calls that have succeeded.
+        tallies: by space, the count of its rows with the pending changes. Writes keep it up to date.
+        bytes_in_flight: about the memory that the changes in flight take.
+    """
+
+    __slots__ = (
+        "_dropped",
+        "_headers",
+        "_in_flight",
+        "_merged",
+        "_pending",
+        "_savepoint",
+        "bytes_in_flight",
+        "kept",
+        "lock",
+        "tallies",
+    )
+
+    def __init__(self, spaces: Mapping[str, Space]) -> None:
+        self.lock = RLock()
+        self.kept = NO_CHANGES
+        self.tallies: dict[str, Tally] = {}
+        self.bytes_in_flight = 0
+        self._headers = {name: space.header for name, space in spaces.items()}
+        self._pending: dict[str, _Layer] = {}
+        self._savepoint: Changes | None = NO_CHANGES  # `_pending` as changes; None after a write
+        self._in_flight: list[tuple[int, Changes, int]] = []  # version, changes, bytes
+        self._merged: dict[str, _Layer | None] = {}  # `_in_flight`, for the spaces that were read since it shrank
+        self._dropped: dict[str, int] = {}  # by space: the version of the last change that has left the buffer
+
+    # ------------------------------------------------------------ reading
+
+    def names(self) -> list[str]:
+        """Return the spaces that have a header."""
+        return [name for name in self._headers | self._pending if self.header(name)]
+
+    def header(self, space: str, *, with_pending: bool = True) -> bytes:
+        """Return a space's header. A space without one has no rows."""
+        layer = self._pending.get(space) if with_pending else None
+        return self._headers.get(space, b"") if layer is None or layer.header is None else layer.header
+
+    def view(self, space: str, *, with_pending: bool = True) -> View:
+        """Return the changes to a space that a page may lack."""
+        if not self.header(space, with_pending=with_pending):
+            return _EMPTY
+        if space not in self._merged:
+            self._merged[space] = None
+            for _, changes, _ in self._in_flight:
+                self._merge(space, changes)
+        return View(self._pending.get(space) if with_pending else None, self._merged[space])
+
+    def _merge(self, space: str, changes: Changes) -> None:
+        if space in changes:
+            layer = self._merged[space] = self._merged[space] or _Layer()
+            layer.apply(changes[space])
+
+    def covers(self, space: str, page: RowPage) -> bool:
+        """Return whether the buffer still has all changes that the page lacks."""
+        return page.version >= self._dropped.get(space, 0)
+
+    # ------------------------------------------------------------ pending changes
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether anything was written since the last accepted change."""
+        return bool(self._pending)
+
+    @property
+    def has_written(self) -> bool:
+        """Whether anything was written since `keep`."""
+        return self._savepoint is not self.kept
+
+    def problem_with(self, space: str, change: SpaceChange, *, share: int = 1) -> str:
+        """Return the limit that the pending changes would pass with this one. share: allow only this part of it."""
+        layers = [layer for name, layer in self._pending.items() if name != space or not change.is_cleared]
+        rows = {} if change.is_cleared or space not in self._pending else self._pending[space].rows
+        replaced = {key: rows[key] for key in change.rows if key in rows}
+        count = sum([len(layer.rows) for layer in layers]) + len(change.rows) - len(replaced)
+        size = sum([layer.size for layer in layers]) + _size_of(change.rows) - _size_of(replaced)
+        return rows_problem(count * share, size * share)
+
+    def write(self, space: str, change: SpaceChange) -> None:
+        """Add a change. It has no rows below the floor of its space."""
+        if (layer := self._pending.get(space)) is None:
+            layer = self._pending[space] = _Layer()
+        layer.apply(change)
+        self._savepoint = None
+        if change.is_cleared:
+            self.tallies.pop(space, None)
+        elif (tally := self.tallies.get(space)) is not None:
+            for key, value in change.rows.items():
+                tally.note(key, exists=value is not None)
+
+    def savepoint(self) -> Changes:
+        """Return the pending changes."""
+        if self._savepoint is None:
+            with self.lock:
+                self._savepoint = {
+                    space: SpaceChange(layer.rows.copy(), layer.is_cleared, layer.floor, layer.header)
+                    for space, layer in self._pending.items()
+                }
+        return self._savepoint
+
+    def return_to(self, savepoint: Changes) -> None:
+        """Make these the pending changes."""
+        if savepoint is not self._savepoint:
+            with self.lock:
+                self._pending, self.tallies = {}, {}
+                for space, change in savepoint.items():
+                    self.write(space, change)
+                self._savepoint = savepoint
+
+    def keep(self) -> None:
+        """Note that a call has succeeded."""
+        self.kept = self.savepoint()
+
+    def roll_back(self) -> None:
+        """Drop all pending changes, also the kept ones."""
+        self.return_to(NO_CHANGES)
+        self.kept = NO_CHANGES
+
+    # ------------------------------------------------------------ changes in flight
+
+    def accept(self, version: int) -> None:
+        """Note that the kept changes are on their way to the log, as this version of the record."""
+        with self.lock:
+            changes = self.kept
+            size = sum([_size_of(change.rows) + _PER_ROW * (1 + len(change.rows)) for change in changes.values()])
+            self._in_flight.append((version, changes, size))
+            self.bytes_in_flight += size
+            for space, change in changes.items():
+                if change.header is not None:
+                    self._headers[space] = change.header
+                if space in self._merged:
+                    self._merge(space, changes)
+            if not self.has_written:  # else the next change repeats the kept ones, which does no harm
+                self._pending, self._savepoint = {}, NO_CHANGES
+            self.kept = NO_CHANGES
+
+    def committed(self, version: int) -> None:
+        """Note that the store has this version, and forget the changes up to it."""
+        while self._in_flight and self._in_flight[0][0] <= version:
+            with self.lock:
+                dropped, changes, size = self._in_flight.pop(0)
+                self.bytes_in_flight -= size
+                for space in changes:
+                    self._dropped[space] = dropped
+                    self._merged.pop(space, None)
+                    self.tallies.pop(space, None)
+
+    def forget(self) -> None:
+        """Note that the record was deleted, with all its rows."""
+        with self.lock:
+            self.roll_back()
+            self._headers = {}
+
+
+_EMPTY = View()
+_EMPTY.hides_store = True
