@@ -65,7 +65,7 @@ async def test_a_state_that_is_too_large_is_refused_and_the_actor_goes_on() -> N
     async with OrbitNode(port=0, actors=[Note]) as node:
         note = node.actor("DurableNote", "x")
         await note.invoke("write", "short")
-        with pytest.raises(InvocationFailed, match="give large things actors of their own"):
+        with pytest.raises(InvocationFailed, match="keep what grows in a DurableList"):
             await note.invoke("write", "x" * 1_000_000)
         assert await note.invoke("read") == "short"
 
