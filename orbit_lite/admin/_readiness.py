@@ -11,7 +11,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["ConsensusFacts", "Facts", "Verdict", "judge"]
+__all__ = ["NEEDS_RESTART", "ConsensusFacts", "Facts", "Verdict", "judge"]
+
+NEEDS_RESTART = "the node is embedded in a program, and cannot restart itself"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +52,8 @@ class Facts:
     superseded: str = ""
     #: Why a directory outside the cluster does not serve the node; "" = it does, or there is none.
     directory: str = ""
+    #: Why an embedded node cannot go on, so that `serve` would exit; "" = it can.
+    restart: str = ""
     has_lease: bool = True
     records: str = ""
     consensus: ConsensusFacts | None = None
@@ -69,6 +73,8 @@ class Verdict:
 
 def judge(facts: Facts) -> Verdict:
     """Decide whether the node is ready and live."""
+    if facts.restart:
+        return Verdict((f"{NEEDS_RESTART}: {facts.restart}",), is_live=False)
     problems = []
     if facts.is_starting:
         problems.append("the node is starting: it does not know the other members yet")

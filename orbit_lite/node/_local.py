@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.actors.ports import OtherNodes
+from orbit_lite.admin._readiness import NEEDS_RESTART
 from orbit_lite.admin._reports import Announcement
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo
@@ -16,6 +19,8 @@ from orbit_lite.node.state import STATUS, NodeState
 from orbit_lite.rpc import ConnectionPool
 
 __all__ = ["LocalNode", "Peers"]
+
+_log = logging.getLogger("orbit_lite.node")
 
 
 class Peers(OtherNodes, Protocol):
@@ -47,6 +52,9 @@ class LocalNode:
         self._url = ""
         self._port = 0
         self._shard_ports: Sequence[int] = ()
+        self._is_embedded = True
+        self._refusal: OrbitError | None = None
+        self._stop_requested = asyncio.Event()
 
     @property
     def info(self) -> NodeInfo:
@@ -60,5 +68,11 @@ class LocalNode:
         return Announcement(self.info, self.config.cluster_id, self.incarnation)
 
     def refuse_to_run(self, reason: OrbitError) -> None:
-        """Stop a node that cannot take part in its cluster."""
-        raise reason
+        """Stop a node that cannot take part in its cluster: `serve_forever` raises the reason.
+
+        An embedded node must not end its program. It logs the reason, and fails its checks of health from now on.
+        """
+        if self._is_embedded and self._refusal is None:
+            _log.error("%s: %s: %s", self.node_id, NEEDS_RESTART, reason.message, extra={"code": reason.orb_code})
+        self._refusal = reason
+        self._stop_requested.set()

@@ -36,7 +36,7 @@ from orbit_lite.admin._service import NodeAdminService
 from orbit_lite.admin._visibility import Visibility
 from orbit_lite.config import Duration, limit_of, seconds_of, suggestion
 from orbit_lite.durable._scope import scope_of
-from orbit_lite.errors import ConfigurationError, OrbitError, TimeoutError
+from orbit_lite.errors import ConfigurationError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeId
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node._once import OneStart
@@ -107,7 +107,6 @@ class OrbitNode(LocalNode, ActorAccess):
     _certification: Certification | None = None
     _draining: asyncio.Task[DrainReport] | None = None
     _stopping: asyncio.Task[None] | None = None
-    _refusal: OrbitError | None = None
     _is_open = False
 
     def __init__(
@@ -139,7 +138,6 @@ class OrbitNode(LocalNode, ActorAccess):
         # Milliseconds and a random part: two starts differ even if the clock was set back in between.
         incarnation = (time.time_ns() // 1_000_000 << 10) + secrets.randbits(10)
         super().__init__(node_id, config, registry, make_pool(config, self.protection), incarnation)
-        self._stop_requested = asyncio.Event()
         self._wire(machines or {})
         self._parts = self._list_parts()
 
@@ -337,7 +335,8 @@ class OrbitNode(LocalNode, ActorAccess):
         is_stopping = self.state in (NodeState.DRAINING, NodeState.STOPPED)
         facts = self._wiring.facts(is_starting=not self._is_open, is_stopping=is_stopping)
         shards = () if self.supervisor is None else self.supervisor.problems
-        return dataclasses.replace(facts, is_late=self._visibility.recent.is_late, shards=shards)
+        restart = self._refusal.message if self._refusal is not None and self._is_embedded else ""
+        return dataclasses.replace(facts, is_late=self._visibility.recent.is_late, shards=shards, restart=restart)
 
     def samples(self) -> Iterator[Sample]:
         """Yield the metrics of all parts since the node started, and those of its process."""
@@ -457,11 +456,6 @@ class OrbitNode(LocalNode, ActorAccess):
         """Let `serve_forever` return soon, but leave time to answer the call that asks for it."""
         self._stop_requested.set()
 
-    def refuse_to_run(self, reason: OrbitError) -> None:
-        """Stop a node that cannot take part in its cluster: `serve_forever` raises the reason."""
-        self._refusal = reason
-        self.request_stop()
-
     async def _close(self) -> None:
         was_active = self.state in (NodeState.ACTIVE, NodeState.DRAINING)
         self.state = NodeState.STOPPED
@@ -501,6 +495,7 @@ class OrbitNode(LocalNode, ActorAccess):
 
         Raises StoreFailed when the disk has failed and takes writes again: start a new node then.
         """
+        self._is_embedded = False
         await self.__aenter__()
         try:
             apply = None if reload is None else lambda: self.apply(reload())

@@ -420,8 +420,8 @@ CODES: dict[str, Explanation] = {
         "StoreFailed",
         "A write did not reach the disk: it is full or broken. The node takes no part in consensus until it restarts.",
         "`df -h DIR`, and the system's log.",
-        "Make room: `orbit-lite serve` then exits, so that its supervisor restarts it. See "
-        "[A disk is full](guides/recover.md#a-disk-is-full).",
+        "Make room: `orbit-lite serve` then exits, so that its supervisor restarts it. Restart an embedded node "
+        "yourself. See [A disk is full](guides/recover.md#a-disk-is-full).",
     ),
     "ORB-3010": Explanation(
         "StoreLocked",

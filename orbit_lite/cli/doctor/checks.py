@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from orbit_lite.admin._diagnosis import Contact, Examination, Stall
+from orbit_lite.admin._readiness import NEEDS_RESTART
 from orbit_lite.cli.output import duration
 from orbit_lite.services import RaftReport
 
@@ -203,7 +204,10 @@ def _is_removed(patient: Patient) -> bool:
 
 def _members(cluster: _Cluster) -> _Found:
     for patient in cluster.patients:
-        if patient.raft is not None and patient.raft.failure:
+        problem = next(iter(() if patient.examination is None else patient.examination.problems), "")
+        if problem.startswith(NEEDS_RESTART):
+            yield Verdict.BAD, f"{patient.name} has given up: {problem}", "restart the program that embeds it"
+        elif patient.raft is not None and patient.raft.failure:
             yield (
                 Verdict.BAD,
                 f"{patient.name} has left consensus: {patient.raft.failure}",
@@ -212,9 +216,8 @@ def _members(cluster: _Cluster) -> _Found:
         elif _is_removed(patient):
             fix = f"stop it; to take it back, start it with --join and an empty --data-dir (now {_folder(patient)})"
             yield Verdict.BAD, f"{patient.name} was removed from the cluster, and still runs", fix
-        elif patient.examination is not None and patient.examination.problems:
+        elif problem:
             if cluster.raft is None or cluster.has_quorum:  # otherwise that is the reason
-                problem = patient.examination.problems[0]
                 fix = "bring the database back: the node reconnects by itself" if ": the database at" in problem else ""
                 yield Verdict.BAD, f"{patient.name} is not ready: {problem}", fix
         elif not cluster.answers(patient.name):

@@ -147,8 +147,10 @@ class Fallback:
         await asyncio.sleep(_FIRST_LOOK)
         while not await asyncio.to_thread(lambda: all(map(_has_room, self._raft.folders))):  # noqa: ASYNC110
             await asyncio.sleep(_LOOK)
-        _log.warning("the disk of node %s takes writes again: a restart brings the node back", self._node.node_id)
-        self._node.refuse_to_run(StoreFailed(f"the node ends so that it is started again, after: {failure.message}"))
+        problem = (
+            f"the disk takes writes again, and the node rejoins once it is started again, after: {failure.message}"
+        )
+        self._node.refuse_to_run(StoreFailed(problem))
 
     # ------------------------------------------------------------ Directory
 

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
+from orbit_lite.cli.main import main
 from orbit_lite.durable import _machine as machine
 from orbit_lite.errors import OrbitError
 from orbit_lite.node.cluster import _fallback
@@ -201,6 +202,28 @@ async def test_a_node_asks_for_its_restart_only_once_there_is_room(
             (tmp_path / "0" / name / "room").mkdir()
         with pytest.raises(StoreFailed, match="started again"):
             await serving
+
+
+async def test_an_embedded_node_tells_the_operator_when_only_its_restart_is_missing(
+    tmp_path, monkeypatch, caplog, capsys
+):
+    monkeypatch.setattr(_fallback, "_FIRST_LOOK", 0.0)
+    async with cluster(tmp_path, 1) as (node,):
+        await node.actor(Purse, "kept").add()
+        await fill_log(node)
+        with pytest.raises(OrbitError, match="full"):  # noqa: PT012  # the log may have some free pages
+            while True:
+                await node.actor(Purse, "a").add()
+        await until(lambda: "cannot restart itself" in caplog.text)
+        (line,) = (record for record in caplog.records if "cannot restart itself" in record.getMessage())
+        assert line.levelname == "ERROR"
+        assert "the disk takes writes again" in line.getMessage()
+        assert not node.readiness().is_live
+        assert "the disk takes writes again" in node.readiness().problems[0]
+        assert await asyncio.to_thread(main, ["doctor", "--endpoint", node.url]) != 0
+        assert "restart the program that embeds it" in " ".join(capsys.readouterr().out.split())
+    async with OrbitNode(node.config, actors=[Purse]) as again:
+        assert await again.actor(Purse, "kept").cents() == 1
 
 
 async def test_a_node_without_a_majority_does_not_wait_for_calls_that_cannot_end(tmp_path: Path) -> None:
