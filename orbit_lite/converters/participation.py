@@ -86,6 +86,7 @@ class TransactedCallConverter:
             lite.TransactedCall,
             transaction=TransactionContextConverter.to_proto(value.transaction),
             call=with_forwards(with_attempt(call, value.attempt) if value.attempt else call, forwards),
+            reads_rows=True,
         )
 
     @staticmethod

@@ -10,6 +10,7 @@ from typing import Final
 from orbit_lite.converters.records import actor_to_text, change_to_proto
 from orbit_lite.errors import OrbitError, SerializationError
 from orbit_lite.model import Change, ChangeSet
+from orbit_lite.model._answers import Failure, failure_in
 from orbit_lite.model._limits import change_problem
 from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_lite.model.records import delivery_of
@@ -212,11 +213,11 @@ def _shortened(answers: Mapping[str, str]) -> dict[str, str]:
 
 def _stand_in(call: str, answer: str) -> str:
     """Return what a retry of the call gets instead of an answer that is too large to keep; see `Change.answers`."""
-    if answer.startswith("!"):
-        return "!\n" + answer.partition("\n")[2][:_SHORT]
+    if (failure := failure_in(answer)) is not None:
+        return Failure(failure.message[:_SHORT]).to_answer()
     if delivery_of(call) is not None:
         return "null"  # nobody waits for it, and after a failure the scheduled call would run again
-    return (
-        f"!\nthe call has taken effect, but its reply was lost, and its result of {len(answer):,} characters was too "
+    return Failure(
+        f"the call has taken effect, but its reply was lost, and its result of {len(answer):,} characters was too "
         "large to keep for a retry (max_entry_bytes)"
-    )
+    ).to_answer()

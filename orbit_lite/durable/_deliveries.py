@@ -18,12 +18,12 @@ from typing import Final
 from orbit_lite.background import spawn
 from orbit_lite.converters.records import actor_from_text
 from orbit_lite.durable._journal import Journal
-from orbit_lite.durable._rules import delivery_id
 from orbit_lite.durable._schedule import next_time
 from orbit_lite.durable._store import Store
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
 from orbit_lite.model._retries import scheduled_pause
+from orbit_lite.model.records import delivery_id
 from orbit_proto.orbit import lite
 
 __all__ = ["Deliveries"]
@@ -143,7 +143,7 @@ class Deliveries:
                 actor_from_text(call.target),
                 call.method,
                 call.arguments,
-                call_id=delivery_id(call),
+                call_id=delivery_id(call.number, call.due_ms, call.attempts),
                 attempt=Attempt.IF_DURABLE if was_lost else Attempt.AGAIN,
             )
             await calls.handle(request, source=None)

@@ -8,7 +8,7 @@ more index, so a few look-ups tell whether any actor of a type lacks an index. R
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
 from heapq import merge
 from itertools import chain, filterfalse
@@ -68,20 +68,10 @@ class IndexEntries:
         for layer in (layers.recent, layers.before):
             _sort(layer)
             if (entries := layer.sorted_entries.get(index)) is not None:
-                sources.append(self._current(entries.scan(start, end, is_reversed), *newer))
+                sources.append(layers.unchanged(entries.scan(start, end, is_reversed), 1, *newer))
             newer.append(layer.index_keys)
-        written = self._current(layers.tables.scan_index(index, start, end, is_reversed), *newer)
+        written = layers.unchanged(layers.tables.scan_index(index, start, end, is_reversed), 1, *newer)
         return iter(merge(*sources, written, reverse=is_reversed))
-
-    def _current(self, entries: Iterable[Position], *newer: Mapping[str, object]) -> Iterator[Position]:
-        """Yield the entries of the actors that no newer layer has changed."""
-        for entry in entries:
-            for changed in newer:
-                if entry[1] in changed:
-                    self._layers.skipped += 1
-                    break
-            else:
-                yield entry
 
     def holders(self, index: str, key: bytes, after: str = "", is_reversed: bool = False) -> Iterator[str]:
         """Return the actors that have a key in an index, sorted. after: only those that follow this one."""

@@ -305,6 +305,8 @@ class Journal:
                 except BaseException:
                     self._lose(entry, StateUnknown("the node was stopped before the cluster answered"))
                     raise
+                if (backlog := self._store.backlog()) is not None:
+                    await backlog
         finally:
             self._sending = None
 

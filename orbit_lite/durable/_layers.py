@@ -6,9 +6,9 @@ The tables hold the state as of an earlier entry, so a look-up checks the newer 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from orbit_proto.orbit import lite
 
@@ -27,6 +27,7 @@ Position: TypeAlias = tuple[bytes, str]
 OVERHEAD: Final = 400
 
 _Key = TypeVar("_Key", bytes, Position)
+_Found = TypeVar("_Found", bound=tuple[Any, ...])
 
 
 class StoredSpace(NamedTuple):
@@ -179,3 +180,13 @@ class Layers:
             if actor in layer.records:
                 return layer.records[actor]
         return self.tables.record(actor)
+
+    def unchanged(self, found: Iterable[_Found], field: int, *newer: Container[Any]) -> Iterator[_Found]:
+        """Yield what a scan has found in one layer, except where newer layers have changed this field's value."""
+        for one in found:
+            for changed in newer:
+                if one[field] in changed:
+                    self.skipped += 1
+                    break
+            else:
+                yield one

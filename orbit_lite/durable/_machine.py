@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 import threading
 import time
-from collections.abc import Callable, Container, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import BinaryIO, Final, NoReturn, TypeVar
 
@@ -32,9 +33,13 @@ _Answer = TypeVar("_Answer")
 ACTORS: Final = "actors"
 MOVED: Final = "the cluster has moved its records to a database: restart this node with the same `state` as the others"
 
-#: Bytes of buffered changes that trigger a write, and that make entries wait for the write.
+#: Bytes of buffered changes that trigger a write, that make this node's journal wait for the write before, and that
+#: make the event loop wait for it.
 _WRITE_BYTES: Final = 4 << 20
+_BACKLOG_BYTES: Final = 8 << 20
 _MOST_BYTES: Final = 2 * LARGEST_TRANSACTION
+#: Seconds for which the journal waits.
+_BACKLOG_PATIENCE: Final = 1.0
 #: Outdated keys that scans may pass before that triggers a write, too.
 _MOST_SKIPPED: Final = 10_000
 #: Bytes of a piece of a snapshot.
@@ -116,6 +121,12 @@ class RecordsMachine:
             if commits or aborts:
                 for end in _ends(index, commits, aborts, lite.RecordsReply.FromString(reply)):
                     listener(end)
+
+    def backlog(self) -> Awaitable[object] | None:
+        """See Store. If the write fails, the next entry raises its error."""
+        if self.state.recent.weight < _BACKLOG_BYTES or self._writing.done():
+            return None
+        return asyncio.to_thread(wait, [self._writing], _BACKLOG_PATIENCE)
 
     def ask(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """Run a query function on the state. Raises as `apply` does."""

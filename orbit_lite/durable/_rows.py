@@ -77,22 +77,10 @@ class Rows:
         for layer in (layers.recent, layers.before):
             if rows := layer.rows.get(space.id):
                 keys = layer.sorted_rows[space.id].scan(*bounds)
-                sources.append(self._current(_with_values(keys, rows), *newer))
+                sources.append(layers.unchanged(_with_values(keys, rows), 0, *newer))
                 newer.append(rows)
         with closing(layers.tables.scan_rows(space.id, *bounds)) as written:
-            yield from merge(*sources, self._current(written, *newer), key=itemgetter(0), reverse=is_reversed)
-
-    def _current(
-        self, rows: Iterable[tuple[bytes, bytes | None]], *newer: Mapping[bytes, object]
-    ) -> Iterator[tuple[bytes, bytes | None]]:
-        """Yield the rows that no newer layer has changed."""
-        for row in rows:
-            for changed in newer:
-                if row[0] in changed:
-                    self._layers.skipped += 1
-                    break
-            else:
-                yield row
+            yield from merge(*sources, layers.unchanged(written, 0, *newer), key=itemgetter(0), reverse=is_reversed)
 
     def _changed(self, space_id: bytes) -> list[dict[bytes, bytes | None]]:
         """Return the changed rows of a space in each layer, the newest first."""
@@ -126,24 +114,26 @@ class Rows:
         self._layers.recent.dropped[space_id] = None
 
     def _change(self, space_id: bytes, space: StoredSpace, change: SpaceChange) -> StoredSpace:
-        recent, floor, rows = self._layers.recent, max(space.floor, change.floor), change.rows
-        size = None
+        size, floor, rows = None, max(space.floor, change.floor), change.rows
         if floor or space.size is None:
             rows = {key: value for key, value in rows.items() if key >= floor}
             if floor != space.floor and space is not NO_SPACE:
-                recent.dropped[space_id] = floor
+                self._layers.recent.dropped[space_id] = floor
         else:
             replaced = self._count(space_id, rows) if space.size else 0
             size = space.size - replaced + sum([value is not None for value in rows.values()])
-        if rows:
-            if space_id not in recent.rows:
-                recent.rows[space_id], recent.sorted_rows[space_id] = {}, SortedKeys()
-            recent.rows[space_id].update(rows)
-            note = recent.sorted_rows[space_id].note
-            for key, value in rows.items():
-                note(key, value is not None)
-                recent.weight += OVERHEAD + len(key) + len(value or b"")
+        self.write(space_id, rows)
         return StoredSpace(space_id, size, floor, space.header if change.header is None else change.header)
+
+    def write(self, space_id: bytes, rows: Mapping[bytes, bytes | None]) -> None:
+        """Write or delete rows, without counting them."""
+        recent = self._layers.recent
+        if rows and space_id not in recent.rows:
+            recent.rows[space_id], recent.sorted_rows[space_id] = {}, SortedKeys()
+        for key, value in rows.items():
+            recent.rows[space_id][key] = value
+            recent.sorted_rows[space_id].note(key, value is not None)
+            recent.weight += OVERHEAD + len(key) + len(value or b"")
 
     def _count(self, space_id: bytes, keys: Iterable[bytes]) -> int:
         """Return how many of these keys have a row."""

@@ -8,8 +8,8 @@
   entries carry. So every replica forgets them at the same entry. An attempt to commit a transaction that began before
   the oldest results is refused, because nobody knows any more whether it was aborted.
 - **A recorded call** disappears in the entry in which its receiver commits the answer.
-- **The parts** of a large commit are rows without a version, under names that no actor has. So snapshots and backups
-  have them. They go when a commit names them, when their author begins anew, or when it is forgotten.
+- **The parts** of a large commit are rows in a space of their author's. They go when a commit names them, when their
+  author begins anew, or when it is forgotten.
 """
 
 from __future__ import annotations
@@ -22,10 +22,11 @@ from typing import Final
 
 from orbit_lite.converters.records import check_fields, unpack_index_keys
 from orbit_lite.durable._index_entries import IndexEntries
-from orbit_lite.durable._layers import OVERHEAD, Answer, Layers, Recent, Record, Result, StoredCall, Tables
-from orbit_lite.durable._rows import Rows
+from orbit_lite.durable._layers import OVERHEAD, Answer, Layers, Recent, Record, Result, StoredCall, StoredSpace, Tables
+from orbit_lite.durable._rows import NO_SPACE, Rows
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, Life
+from orbit_lite.model._answers import failure_in
 from orbit_lite.model._rows import Space
 from orbit_lite.model.records import delivery_of
 from orbit_proto.orbit import lite
@@ -40,7 +41,6 @@ __all__ = [
     "Result",
     "StoredCall",
     "Tables",
-    "delivery_id",
 ]
 
 #: The newest version of entries. 2: nested transactions, and commits in parts. 3: rows and index keys.
@@ -50,7 +50,6 @@ ENTRY_VERSION: Final = 3
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
 _SPANS_KEPT: Final = 2
 
-_DELIVERED: Final = "@"
 #: Fields that most changes lack. Reading an absent list creates it.
 _RARE: Final = frozenset({"repeated", "cancelled", "later"})
 
@@ -78,19 +77,15 @@ class Head:
     moved_to: str = ""
 
 
-def delivery_id(call: lite.RecordedCall) -> str:
-    """Return the id under which the next attempt makes a recorded call."""
-    return f"@{call.number}/{call.due_ms}/{call.attempts}"
-
-
 def _check_version(entry: lite.RecordsEntry) -> None:
     if entry.version > ENTRY_VERSION:
         raise ParseError(f"its version is {entry.version}, and this node knows up to {ENTRY_VERSION}: upgrade it")
     check_fields(entry)
 
 
-def _part_name(author: str, position: int) -> str:
-    return f":part:{position}:{author}"
+def _parts_of(author: str) -> StoredSpace:
+    """Return the space for an author's parts. Its id is longer than that of any actor's space."""
+    return NO_SPACE._replace(id=f"the parts of a commit by {author}".encode())
 
 
 class RecordsState(Layers):
@@ -255,20 +250,19 @@ class RecordsState(Layers):
 
     def _keep_part(self, author: str, part: lite.RecordsPart) -> None:
         """Keep a part of a commit, unless the one before it is gone."""
+        space = _parts_of(author)
         if not part.position:
             self._take_parts(author)
-        elif self.record(_part_name(author, part.position - 1)) is None:
+        elif self.rows.get(space, (part.position - 1).to_bytes(4)) is None:
             return
-        self.recent.records[_part_name(author, part.position)] = self.head.index, 0, part.data
-        self.recent.weight += OVERHEAD + len(part.data)
+        self.rows.write(space.id, {part.position.to_bytes(4): part.data})
 
     def _take_parts(self, author: str) -> list[bytes]:
         """Delete an author's parts, and return them."""
-        parts: list[bytes] = []
-        while (record := self.record(name := _part_name(author, len(parts)))) is not None:
-            parts.append(record[2] or b"")
-            self.recent.records[name] = None
-        return parts
+        space = _parts_of(author)
+        parts = dict(self.rows.scan(space, b"", None, is_reversed=False))
+        self.rows.write(space.id, dict.fromkeys(parts))
+        return [part or b"" for part in parts.values()]
 
     def _refusal(self, commit: lite.RecordsCommit) -> lite.RefusedCommit | None:
         """Return why none of a commit's changes may be applied, or None."""
@@ -332,7 +326,7 @@ class RecordsState(Layers):
             self.indexes.fill(actor, change.index_keys)
         if answers := present.get("answers"):
             for call, result in zip(answers[::2], answers[1::2], strict=True):
-                if not (call.startswith(_DELIVERED) and self._is_delivery(call, result)):
+                if not self._is_delivery(call, result):
                     self._remember(call, actor, result)
         if not _RARE.isdisjoint(present):
             self._change_calls(actor, change)
@@ -406,7 +400,7 @@ class RecordsState(Layers):
         """Note the answer to a recorded call, which need not be kept: the call is then removed or retried."""
         if (delivery := delivery_of(call_id)) is None:
             return False
-        if not result.startswith("!"):  # a failure, see `Change.answers`
+        if failure_in(result) is None:
             self._answered(*delivery)
         return True
 

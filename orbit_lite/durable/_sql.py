@@ -12,6 +12,8 @@ from typing import Any, Final
 
 #: Rows per statement, of five values at most. SQLite allows 32766 values since 3.32, and 999 before.
 ROWS: Final = 500 if sqlite3.sqlite_version_info >= (3, 32) else 199
+#: Inserts a whole table. After a plain INSERT, SQLite keeps each page that it overwrites in memory, to undo only that.
+COPY: Final = "INSERT OR ROLLBACK INTO"
 
 
 class Damaged(Exception):

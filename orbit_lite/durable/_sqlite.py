@@ -23,7 +23,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from orbit_lite.durable._rules import Answer, Head, Recent, Record, Result, StoredCall
-from orbit_lite.durable._sql import ROWS, Damaged, batches, first, for_keys, put
+from orbit_lite.durable._sql import COPY, ROWS, Damaged, batches, first, for_keys, put
 from orbit_lite.durable._sqlite_rows import SCHEMA, RowTables, add_tables, copy_rows, has_rows
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model._formats import check_format
@@ -311,7 +311,7 @@ def _copy_tables(connection: sqlite3.Connection, tables: Iterable[str], source: 
     """Replace the rows of these tables. source, target: SQLite's names for the files."""
     for table in tables:
         connection.execute(f"DELETE FROM {target}.{table}").fetchall()  # noqa: S608  # constants
-        connection.execute(f"INSERT INTO {target}.{table} SELECT * FROM {source}.{table}").fetchall()  # noqa: S608
+        connection.execute(f"{COPY} {target}.{table} SELECT * FROM {source}.{table}").fetchall()  # noqa: S608
     if has_rows(connection, target):
         copy_rows(connection, source, target)
 

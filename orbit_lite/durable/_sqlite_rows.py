@@ -18,7 +18,7 @@ from zlib import crc32
 from orbit_lite.durable._index_entries import entries_of
 from orbit_lite.durable._layers import OVERHEAD, Position, Recent, StoredSpace
 from orbit_lite.durable._rows import pack_spaces, unpack_spaces
-from orbit_lite.durable._sql import Damaged, batches, first, for_keys, put
+from orbit_lite.durable._sql import COPY, Damaged, batches, first, for_keys, put
 from orbit_lite.model._limits import LONGEST_INDEX_KEY, LONGEST_ROW_KEY
 
 SCHEMA: Final = (
@@ -47,7 +47,7 @@ def has_rows(connection: sqlite3.Connection, schema: str = "main") -> bool:
 
 def add_tables(connection: sqlite3.Connection) -> None:
     """Raise a file to format 2, within the caller's transaction."""
-    for statement in (*SCHEMA, "PRAGMA user_version=2", f"INSERT INTO entries {_SIGNATURES} ORDER BY actor"):
+    for statement in (*SCHEMA, "PRAGMA user_version=2", f"{COPY} entries {_SIGNATURES} ORDER BY actor"):
         connection.execute(statement).fetchall()
 
 
@@ -58,9 +58,9 @@ def copy_rows(connection: sqlite3.Connection, source: str, target: str) -> None:
         execute(f"DELETE FROM {target}.{table}").fetchall()
         if is_full and table != "garbage":
             live = f"WHERE {_IS_LIVE.replace('FROM ', f'FROM {source}.')}" if table == "rows" else ""
-            execute(f"INSERT INTO {target}.{table} SELECT * FROM {source}.{table} {live}").fetchall()
+            execute(f"{COPY} {target}.{table} SELECT * FROM {source}.{table} {live}").fetchall()
     if not is_full:
-        execute(f"INSERT INTO {target}.entries {_SIGNATURES}").fetchall()
+        execute(f"{COPY} {target}.entries {_SIGNATURES}").fetchall()
 
 
 class RowTables:
@@ -153,7 +153,7 @@ class RowTables:
         """Write rows and index entries, within the caller's transaction and after the records."""
         writer = self._writer
         if not has_rows(writer):
-            if not recent.spaces and not any(recent.index_keys.values()):
+            if not recent.spaces and not recent.rows and not any(recent.index_keys.values()):
                 return
             add_tables(writer)
         self._write_packed("spaces", {actor: pack_spaces(all) if all else None for actor, all in recent.spaces.items()})
@@ -216,7 +216,7 @@ class RowTables:
                 budget -= OVERHEAD // 2
 
 
-def _checked(name: bytes, value: bytes, checksum: int) -> bytes:
+def _checked(name: bytes, value: object, checksum: int) -> bytes:
     """Return a stored value. name: what it is stored under. Raises Damaged."""
     if not isinstance(value, bytes) or checksum != crc32(value, crc32(name)):
         raise Damaged("a row of an actor is not what was written")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
@@ -47,6 +47,9 @@ class Store(Protocol):
 
     def counts(self) -> Counts:
         """Return what the store holds, as far as this node knows."""
+
+    def backlog(self) -> Awaitable[object] | None:
+        """Return what to wait for before the next entry, if the store is far behind with writing the earlier ones."""
 
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """Run a query function on the records. It may run several times, and must change nothing."""

@@ -36,6 +36,11 @@ MOST_REPEATED = 1_000
 _DELIVERY = re.compile(r"@([0-9]{1,18})/([0-9]{1,18})/[0-9]+")
 
 
+def delivery_id(number: int, due: int, attempts: int) -> str:
+    """Return the id of the call that makes an attempt at a scheduled call."""
+    return f"@{number}/{due}/{attempts}"
+
+
 def delivery_of(call_id: str) -> tuple[int, int] | None:
     """Return the number and due time of a recorded call from the id of its delivery, or None for any other id."""
     match = _DELIVERY.fullmatch(call_id)  # no match: for example, a call made by the delivered one
@@ -98,7 +103,7 @@ class Change:
     record is deleted, which ends the life; the answers stay. later: calls to record; one of the same name is replaced.
     cancelled: names of recorded calls to drop.
 
-    answers: results by call id, which `Records.answer` finds; a failed call's result starts with "!". There may be
+    answers: results by call id, which `Records.answer` finds; that of a failed call is a `Failure`. There may be
     millions of them, so a claim does not return them. repeated: the same for the few calls that arrived twice. Each
     later life gets them from its claim: the first attempt of such a call may still be in flight, and must not run any
     more. A result that does not fit into an entry of the log is kept as a failure that says so.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -15,6 +17,7 @@ from orbit_lite.converters.participation import (
 )
 from orbit_lite.errors import ConversionError
 from orbit_lite.model import Change, Held, InvocationRequest, Outcome, Tentative, Trail, TransactionContext, Wait
+from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_lite.testing import strategies
 from orbit_proto.orbit import lite
 
@@ -23,6 +26,12 @@ TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 ACTORS = strategies.addressable_references().filter(lambda actor: ":" not in actor.addressable_type)
 CONTEXTS = st.builds(TransactionContext, NUMBERS, TEXTS, NUMBERS, strategies.node_ids(), NUMBERS)
 CHANGES = st.builds(Change, ACTORS, NUMBERS, NUMBERS, NUMBERS, st.none() | st.binary(max_size=9))
+BYTES = st.binary(max_size=3)
+SPACES = st.builds(SpaceChange, st.dictionaries(BYTES, st.none() | BYTES), st.booleans(), BYTES, st.none() | BYTES)
+INDEX_KEYS = st.lists(st.builds(IndexKey, TEXTS, st.none() | BYTES, st.booleans(), st.booleans()), max_size=3)
+CHANGES |= st.builds(
+    replace, CHANGES, spaces=st.dictionaries(TEXTS, SPACES, max_size=2), index_keys=INDEX_KEYS.map(tuple)
+)
 WAITS = st.builds(Wait, ACTORS, st.floats(0, 1e10), strategies.node_ids(), NUMBERS, transaction=st.none() | CONTEXTS)
 
 

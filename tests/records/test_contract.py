@@ -17,7 +17,6 @@ from hypothesis import strategies as st
 from orbit_lite import OrbitNode
 from orbit_lite.converters.records import actor_to_text
 from orbit_lite.durable._journal import Log
-from orbit_lite.durable._rules import delivery_id
 from orbit_lite.durable._store import Store
 from orbit_lite.errors import CommitRefused, TransactionAborted, UniqueViolation
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Life, Outcome, StringKey
@@ -35,7 +34,7 @@ from orbit_lite.model._rows import (
     Space,
     SpaceChange,
 )
-from orbit_lite.model.records import NestedTransaction
+from orbit_lite.model.records import NestedTransaction, delivery_id
 from orbit_lite.records import ACTORS, Journal, LoneLog, RecordsAdministration, RecordsMachine
 from orbit_proto.orbit import lite
 
@@ -247,7 +246,11 @@ async def test_a_result_that_does_not_fit_into_an_entry_commits_but_is_not_kept(
     await place.save(ALICE, later=[REMIND])
     [(_, call)] = await place.store.take_due(DUE, 1, ())
     large = "1" * 2_000_000
-    await place.save(BOB, answers={"large": large, "small": "1"}, repeated={delivery_id(call): large})
+    await place.save(
+        BOB,
+        answers={"large": large, "small": "1"},
+        repeated={delivery_id(call.number, call.due_ms, call.attempts): large},
+    )
     assert await place.state(BOB) == b"1"
     assert await place.other.answer(BOB, "small") == "1"
     assert str(await place.other.answer(BOB, "large")).startswith("!\nthe call has taken effect")
@@ -276,9 +279,9 @@ async def test_a_recorded_call_is_replaced_by_name_and_goes_with_its_answer(plac
     await place.save(ALICE, later=[REMIND], cancelled=["other"])
     assert [recorded.call for recorded in await place.other.recorded(ALICE)] == [REMIND]
     [(_, call)] = await place.store.take_due(DUE, 10, ())
-    assert await place.other.answer(BOB, delivery_id(call)) is None
-    await place.save(BOB, repeated={delivery_id(call): "1"})
-    assert await place.other.answer(BOB, delivery_id(call)) == "null"
+    assert await place.other.answer(BOB, delivery_id(call.number, call.due_ms, call.attempts)) is None
+    await place.save(BOB, repeated={delivery_id(call.number, call.due_ms, call.attempts): "1"})
+    assert await place.other.answer(BOB, delivery_id(call.number, call.due_ms, call.attempts)) == "null"
     assert not await place.other.recorded(ALICE)
 
 

@@ -15,6 +15,7 @@ from orbit_lite.durable import _journal as journal_module
 from orbit_lite.durable._rules import SPAN_MS
 from orbit_lite.errors import CommitRefused, DrainingError, ParseError, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Outcome
+from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_lite.model.records import NestedTransaction
 from orbit_lite.raft import NotLeader, ProposalLost
 from orbit_lite.raft.core.errors import MachineMissing
@@ -190,24 +191,34 @@ class MixedLog(LoneLog):
         super().__init__(machine)
         self.answer: asyncio.Future[bytes] = asyncio.Future()
         self.entries: list[lite.RecordsEntry] = []
+        self.asked: list[int] = []
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
         if version > 1:
+            self.asked.append(version)
             return await self.answer
         self.entries.append(lite.RecordsEntry.FromString(data))
         return await super().propose(machine, data)
 
 
-@pytest.mark.parametrize("is_large", [False, True])
+@pytest.mark.parametrize("novelty", ["nested", "large", "rows", "index"])
 @pytest.mark.parametrize("is_upgraded", [False, True])
-async def test_only_a_commit_of_a_newer_version_depends_on_the_members(is_upgraded: bool, is_large: bool) -> None:
+async def test_only_a_commit_of_a_newer_version_depends_on_the_members(is_upgraded: bool, novelty: str) -> None:
     machine = RecordsMachine()
     log = MixedLog(machine)
     journal = Journal(log, machine, name="n1/1", clock=lambda: 0)
     alice, bob = await journal.claim(ALICE), await journal.claim(BOB)
-    result, nested = ("1" * 2_000_000, []) if is_large else ("", [NestedTransaction("n", "", 0)])
-    newer = journal.commit(ChangeSet([change(ALICE, alice.epoch, 0, b"1")], "t", result, nested=nested))
-    following = journal.commit(ChangeSet([change(ALICE, alice.epoch, 1, b"2")]))
+    older = journal.commit(ChangeSet([change(ALICE, alice.epoch, 0, b"0")]))
+    plain = change(ALICE, alice.epoch, 1, b"1")
+    changes, version = {
+        "nested": (ChangeSet([plain], "t", nested=[NestedTransaction("n", "", 0)]), 2),
+        "large": (ChangeSet([plain], "t", "1" * 2_000_000), 2),
+        "rows": (ChangeSet([replace(plain, spaces={"map": SpaceChange({b"k": b"v"})})]), 3),
+        "index": (ChangeSet([replace(plain, index_keys=[IndexKey("city", b"x")])]), 3),
+    }[novelty]
+    newer = journal.commit(changes)
+    following = journal.commit(ChangeSet([change(ALICE, alice.epoch, 2, b"2")]))
+    await older
     await journal.commit(ChangeSet([change(BOB, bob.epoch, 0, b"1")]))
     await journal.settle("other", is_final=True)
     if is_upgraded:
@@ -218,19 +229,21 @@ async def test_only_a_commit_of_a_newer_version_depends_on_the_members(is_upgrad
         with pytest.raises(CommitRefused, match=r"needs a newer release on all members.*n2") as refusal:
             await newer
         assert not refusal.value.retryable
-        with pytest.raises(CommitRefused, match="has version 0"):
+        with pytest.raises(CommitRefused, match=r"has version 1|needs a newer release"):
             await following
-    assert {entry.version for entry in log.entries} == ({0, 2} if is_upgraded else {0})
+    assert log.asked == [version]
+    assert {entry.version for entry in log.entries} == ({0, version} if is_upgraded else {0})
 
 
-@pytest.mark.parametrize("place", ["entry", "part", "move", "update", "commit", "nested", "change", "call"])
+@pytest.mark.parametrize("place", ["entry", "part", "move", "update", "commit", "nested", "change", "call", "space"])
 def test_a_node_stops_at_a_field_that_it_does_not_know(place: str) -> None:
     call, nested = lite.RecordedCall(name="n"), lite.NestedTransaction("n")
     changed, update, move = lite.RecordChange(later=[call]), lite.RecordedCallUpdate(1), lite.RecordsMove("s")
     commit = lite.RecordsCommit([changed], nested=[nested])
     entry = lite.RecordsEntry("j", 1, commits=[commit], updates=[update], move=move, part=lite.RecordsPart(1))
     parts = {"entry": entry, "move": move, "update": update, "commit": commit, "nested": nested, "call": call}
-    parts["part"] = entry.part
+    changed.spaces = [lite.SpaceChange("map")]
+    parts |= {"part": entry.part, "space": changed.spaces[0]}
     parts.get(place, changed)._unknown_fields = b"\xf8\x01\x01"  # field 31
     with pytest.raises(ParseError, match="fields that this version does not know"):
         RecordsMachine().apply(1, bytes(entry))
@@ -318,7 +331,9 @@ class PartsLog(LoneLog):
         return reply
 
     def rows(self) -> dict[str, bytes | None]:
-        return {actor: row[2] for batch in self._machine.export() for actor, row in batch.records.items() if row}
+        batches = list(self._machine.export())
+        assert not any(batch.rows for batch in batches), "parts are left"
+        return {actor: row[2] for batch in batches for actor, row in batch.records.items() if row}
 
 
 @pytest.mark.parametrize("end", ["commit", "retry", "forget", "move"])

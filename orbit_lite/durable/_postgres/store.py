@@ -106,6 +106,9 @@ class PostgresStore:
         """See Store."""
         return max(0, self.database.now_ms - _MARGIN_MS) * 1000
 
+    def backlog(self) -> None:
+        """See Store. An entry is written before it is answered."""
+
     def counts(self) -> Counts:
         """See Store."""
         return self.counted

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
@@ -18,7 +19,7 @@ from orbit_lite.converters.participation import (
 )
 from orbit_lite.converters.presence import build, each, fields, flag, optional, required, text
 from orbit_lite.converters.records import actor_to_text, change_from_proto, change_to_proto
-from orbit_lite.errors import InternalError, OrbitError, Status, TransactionAborted
+from orbit_lite.errors import InternalError, OrbitError, Status, TransactionAborted, quote
 from orbit_lite.model import (
     Change,
     Held,
@@ -27,6 +28,7 @@ from orbit_lite.model import (
     JsonText,
     NodeId,
     Outcome,
+    Tentative,
     Trail,
     TransactionContext,
 )
@@ -63,8 +65,11 @@ class TransactionPeerService(lite.TransactionPeerBase):
         try:
             result = await self._handler.handle(request, source=None, attempts=forwards, timeout=timeout)
         except OrbitError as error:
+            _check_reader(transacted_call, error.details)
             error.details = tuple(_to_detail(detail) for detail in error.details)
             raise for_caller(error)  # noqa: B904  # it is the same error
+        if isinstance(result, Tentative):
+            _check_reader(transacted_call, [result.held])
         return TransactedResultConverter.to_proto(result if isinstance(result, str) else result.decode())
 
     async def ask(self, ask_request: lite.AskRequest) -> lite.AskResponse:
@@ -96,6 +101,18 @@ class TransactionPeerService(lite.TransactionPeerBase):
         else:
             cycle = await self._deadlocks.follow_transaction(transaction, trail)
         return build(lite.FollowResponse, circle=None if cycle is None else TrailConverter.to_proto(cycle))
+
+
+def _check_reader(call: lite.TransactedCall, answers: Sequence[object]) -> None:
+    """End a transaction for good if the node that called would drop a part of what it holds here."""
+    for held in () if call.reads_rows else answers:
+        if isinstance(held, Held) and (change := held.change) is not None and (change.spaces or change.index_keys):
+            raise TransactionAborted(
+                f"{quote(str(change.actor))} has collections or indexes, and the transaction runs through a node whose "
+                "release does not know them: upgrade all nodes",
+                retryable=False,
+                details=[_to_detail(replace(held, change=None))],  # so that it releases the actor
+            )
 
 
 def _to_detail(detail: object) -> object:

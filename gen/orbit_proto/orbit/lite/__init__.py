@@ -1503,7 +1503,8 @@ class TransactedCall(orbit_lite.codec.Message):
     call: an orbit.lite.InvokeRequest.
      transaction: set by nodes. client, number: set by clients. id, since, is_named: set in the first call of an attempt, which
      begins it under this id. is_named: the caller has chosen the id, so the cluster keeps the transaction's result. If it has
-     committed before, the answer is ABORTED; Begin returns its outcome.
+     committed before, the answer is ABORTED; Begin returns its outcome. reads_rows: the node that sent this knows the
+     `spaces` and `index_keys` of a RecordChange. Others would drop them, so they get ABORTED instead.
     """
 
     transaction: "TransactionContext" = betterproto.message_field(1)
@@ -1513,6 +1514,7 @@ class TransactedCall(orbit_lite.codec.Message):
     id: str = betterproto.string_field(5)
     since: int = betterproto.uint64_field(6)
     is_named: bool = betterproto.bool_field(7)
+    reads_rows: bool = betterproto.bool_field(8)
 
 
 @dataclass(eq=False, repr=False)
