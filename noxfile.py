@@ -30,7 +30,17 @@ RELEASED = ("tests/release/test_surface.py", "tests/compat")
 NOT_RELEASED = [f"--ignore={name}" for name in RELEASED]
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 #: What can differ on PyPy: generated code, buffers, asyncio, weak references, SQLite; and a node, to see the whole run.
-PYPY = ("actors", "records", "codec", "http2", "rpc", "storage", "services/actors/test_service.py", "node/test_node.py")
+PYPY = (
+    "actors",
+    "durable/test_large_states.py",
+    "records",
+    "codec",
+    "http2",
+    "rpc",
+    "storage",
+    "services/actors/test_service.py",
+    "node/test_node.py",
+)
 #: Files and tests that take PyPy long, and check logic that is the same everywhere. `pypy_full` runs them, too.
 NOT_PYPY = (
     "actors/test_driver.py::test_a_flood_of_new_actors",

@@ -11,19 +11,13 @@ from typing import Any, NoReturn
 
 from orbit_lite.durable._host import current_call
 from orbit_lite.errors import CommitRefused
+from orbit_lite.values._purity import CHANGING
 
 __all__ = ["freeze", "refuse_change", "thaw"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
 _CONTAINERS = (list, dict, set, deque, bytearray)
-#: The methods by which they change.
-_CHANGING = (
-    *("__delitem__", "__iadd__", "__iand__", "__imul__", "__ior__", "__isub__", "__ixor__", "__setitem__", "add"),
-    *("append", "appendleft", "clear", "difference_update", "discard", "extend", "extendleft", "insert"),
-    *("intersection_update", "move_to_end", "pop", "popitem", "popleft", "remove", "reverse", "rotate", "setdefault"),
-    *("sort", "subtract", "symmetric_difference_update", "update"),
-)
 
 
 def refuse_change(*_: object, **__: object) -> NoReturn:
@@ -99,7 +93,7 @@ def _freeze_container(value: Any) -> Any:
 def _frozen_class(cls: Any) -> Any:
     """Return a subclass whose instances refuse changes, and pass for those of `cls`. Their copies are ordinary."""
     if issubclass(cls, _CONTAINERS):
-        members: dict[str, Any] = {name: refuse_change for name in _CHANGING if hasattr(cls, name)}
+        members: dict[str, Any] = {name: refuse_change for name in CHANGING if hasattr(cls, name)}
         members["__new__"] = lambda _, *args, **named: cls(*args, **named)
     else:
         members = {"__setattr__": refuse_change, "__delattr__": refuse_change}

@@ -15,6 +15,7 @@ both: a class keeps the fields that it does not know, and a name never gets anot
 from __future__ import annotations
 
 import inspect
+import math
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -24,18 +25,25 @@ from typing import Any, get_origin
 
 from orbit_lite.durable._prepared import HeldState, Prepared
 from orbit_lite.errors import ClusterError, ConfigurationError, SerializationError, quote
+from orbit_lite.fast import FAST
 from orbit_lite.model.json import parse_strictly, write_json
 from orbit_lite.values._base import STATE, Run, placed, refused
 from orbit_lite.values._build import Conversion, conversion_of
 from orbit_lite.values._defaults import has_constant_hooks, instructions, is_constant
 from orbit_lite.values._fields import annotations_of, fields_of, hint_of, hooks_of, is_record
 from orbit_lite.values._messages import MessageCodec, codec_of
+from orbit_lite.values._methods import Method
 from orbit_lite.values._notes import detach, difference
 from orbit_lite.values._plain import Misfit, name_of, shown
+from orbit_lite.values._purity import is_pure
 from orbit_lite.values._record import UPGRADES, Upgrade, pack, unpack, upgraded
+from orbit_lite.values._snapshot import Snapshot, snapshot_of
 from orbit_lite.values._unknown import inherit
 
 __all__ = ["BadState", "StateCodec", "StateType", "Upgrade", "sets_state", "show_state", "state_type"]
+
+#: A state of this many bytes gets a snapshot while it is read. A smaller one is not worth the memory.
+_LARGE = 4_096 if FAST else math.inf
 
 
 class BadState(SerializationError):
@@ -75,13 +83,16 @@ class StateType:
 class StateCodec:
     """Reads and writes the state of one active actor, and keeps the fields that its classes do not know."""
 
-    __slots__ = ("_has_unknown_notes", "_is_active", "_previous", "_run", "_type")
+    __slots__ = ("_has_unknown_notes", "_is_active", "_is_read", "_previous", "_run", "_snapshot", "_type", "_written")
 
     def __init__(self, states: StateType) -> None:
         self._type = states
         self._run = Run(STATE)
         self._previous: Any = None  # the JSON that was last written, while there are unknown fields
         self._has_unknown_notes = self._is_active = False
+        self._snapshot: Snapshot | None = None  # of the state whose bytes are `_written`
+        self._written = b""
+        self._is_read = False  # the snapshot has been of use
 
     @property
     def has_unknown(self) -> bool:
@@ -119,7 +130,7 @@ class StateCodec:
         states, form = self._type, self._type.form
         run = self._run = Run(STATE)
         run.is_forced = self._is_active
-        self._previous, self._has_unknown_notes = None, False
+        self._previous, self._has_unknown_notes, self._snapshot = None, False, None
         if record is None:
             return states.new()
         if not isinstance(form, Conversion):
@@ -162,9 +173,33 @@ class StateCodec:
 
         last: the bytes of the state before it. Raises SerializationError if it would not be read back equal.
         """
+        if self._snapshot is not None and self._snapshot.matches(state):
+            self._is_read = True
+            return self._written
+        self._snapshot = None
+        written = self._write(state, last)
+        if len(written) >= _LARGE and self._is_active:
+            if written == last:
+                written, self._is_read = last, True  # the same object, so comparing them again takes no time
+            if self._is_read:  # an actor that is only written pays for no snapshots
+                self._snapshot, self._written, self._is_read = snapshot_of(state, 4 * len(written)), written, False
+        return written
+
+    def is_safe_from(self, method: Method) -> bool:
+        """Return whether the method certainly cannot change the state that was last written."""
+        if self._snapshot is None or method.may_wait or not is_pure(method.function, self._snapshot.classes):
+            return False
+        self._is_read = True
+        return all(form is None or form.plain is not None for _, form in method.takes)
+
+    def drop_snapshot(self) -> None:
+        """Let the next `write` convert the state. A snapshot misses what a thread changes while it is taken."""
+        self._snapshot = None
+
+    def _write(self, state: Any, last: bytes | None) -> bytes:
         states, form = self._type, self._type.form
         if type(state) is Prepared:
-            return HeldState(state.transaction, last or b"", self.write(state.state, last)).to_bytes()
+            return HeldState(state.transaction, last or b"", self._write(state.state, last)).to_bytes()
         if not isinstance(form, Conversion):
             if not isinstance(state, states.cls):
                 raise BadState(f"{self._type.name} must be {states.cls.__name__}, not {shown(state)}")
@@ -202,7 +237,7 @@ class StateCodec:
         if back == written:
             return written
         self._run.is_verbatim = True
-        return self.write(state, last)
+        return self._write(state, last)
 
 
 def _changes(one: bytes, other: bytes) -> list[str]:

@@ -176,6 +176,7 @@ class DurableTurn:
         """Commit what tasks have left, run the actor's last hook if it has one, and wait until all is durable."""
         turns, activation = self.turns, self._activation
         try:
+            self._state.codec.drop_snapshot()
             turns.save()
             if has_hook:
                 await self.run(call, None, turns.host.instance.on_deactivate())
@@ -223,6 +224,10 @@ class DurableTurn:
             raise InvocationFailed.because(turn.flaw)
         if (rows := self._state.rows) is not None:
             rows.check(turn if turn.is_read_only else None, has_returned=turn.has_returned)
+        if turn.is_read_only and turn.method is not None and self._state.codec.is_safe_from(turn.method):
+            turn.is_pure = True
+            if len(turns.running) == 1 and not turns.has_threads():  # else it may have seen another reader's change
+                return activation.state
         state = self._state.written()
         if activation.has_recorded() and held_state(state) is not None:
             problem = "operations of a transaction from outside the cluster cannot record calls or change collections"

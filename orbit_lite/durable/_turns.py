@@ -44,6 +44,7 @@ class Turn:
 
     instance: the actor; None once the turn has ended. scope: the transaction in which the method was called. flaw: why
     the turn must fail although its method returns. aborted: the errors of its transactions that had to yield.
+    is_pure: it cannot have changed the state or started a task.
     """
 
     __slots__ = (
@@ -54,6 +55,7 @@ class Turn:
         "has_failed",
         "has_returned",
         "instance",
+        "is_pure",
         "is_read_only",
         "method",
         "scope",
@@ -67,7 +69,7 @@ class Turn:
         self.instance = turns.host.instance
         self.is_read_only = method is not None and method.is_read_only
         self.scope = current_scope.get()
-        self.has_returned = self.has_failed = False
+        self.has_returned = self.has_failed = self.is_pure = False
         self.flaw = ""
         self.aborted: tuple[BaseException, ...] = ()
         turns.running.append(self)
@@ -158,7 +160,7 @@ class Turns:
             self.enlistment.abort()
         if self._waiting is not None:
             self.wake()
-        if not has_failed:  # once only its tasks refer to it, `watch` must follow
+        if not (has_failed or turn.is_pure):  # once only its tasks refer to it, `watch` must follow
             self._ended.add(ref(turn, self._ended.discard))
 
     async def change(self) -> None:
@@ -300,7 +302,7 @@ class Turns:
             return True
         if not self.is_alive or not host.admits_tasks():
             return False
-        if self.enlistment is not None or self.undecided is not None or self._has_threads():
+        if self.enlistment is not None or self.undecided is not None or self.has_threads():
             return False
         if host.is_deactivating:
             return bool(self.running)  # `on_deactivate` saves the change
@@ -313,7 +315,7 @@ class Turns:
             host.loop.call_soon_threadsafe(self._watch_thread, context=Context())
         return True
 
-    def _has_threads(self) -> bool:
+    def has_threads(self) -> bool:
         """Return whether a blocking method may change the state at any moment."""
         return self.host.has_threads() or any(turn.call.jobs for turn in self.running)
 
@@ -332,7 +334,7 @@ class Turns:
 
     def compare(self) -> None:
         """Like `catch_up`, but also for references that tasks have kept. Nobody else may have changed the state."""
-        if self._is_touched or (self._timer is not None and not self.running and not self._has_threads()):
+        if self._is_touched or (self._timer is not None and not self.running and not self.has_threads()):
             self.save()
 
     def save(self) -> None:
@@ -376,6 +378,7 @@ class Turns:
         if not self.is_alive:
             return
         if host.is_idle:
+            self.state.codec.drop_snapshot()
             self.save()
             if self.state.rows is not None:
                 self.state.rows.look()

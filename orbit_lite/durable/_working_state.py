@@ -51,16 +51,16 @@ class WorkingState:
     collection is used.
     """
 
-    __slots__ = ("_attribute", "_blank", "_cell", "_codec", "_type", "life", "must_save", "rows")
+    __slots__ = ("_attribute", "_blank", "_cell", "_type", "codec", "life", "must_save", "rows")
 
     def __init__(self, cell: Host, attribute: Attribute, states: StateType, claimed: Life) -> None:
         self._cell = cell
         self._attribute = attribute
         self._type = states
-        self._codec = StateCodec(states)
+        self.codec = StateCodec(states)
         self._blank: bytes | None = None
         self.rows: WorkingRows | None = None
-        state, written = self._codec.begin(claimed.state, self.value)
+        state, written = self.codec.begin(claimed.state, self.value)
         attribute.set(cell.instance, state)
         self.life = DurableLife(cell.reference, claimed, written or b"", now=cell.loop.time())
         self.must_save = written is None
@@ -102,7 +102,7 @@ class WorkingState:
             if self.rows is not None and (names := self.life.buffer.names()):
                 raise InvocationFailed.because(f"it has written to `{names[0]}` after `del self.state`")
             return None
-        written = self._codec.write(state, self.life.state)
+        written = self.codec.write(state, self.life.state)
         if len(written) > LARGEST_STATE:
             problem = f"the state would have {len(written):,} bytes, and at most {LARGEST_STATE:,} are possible"
             raise InvocationFailed.because(f"{problem}: keep what grows in a DurableList or a DurableDict")
@@ -125,7 +125,7 @@ class WorkingState:
         self.life.buffer.return_to(self.life.buffer.kept if savepoint.rows is None else savepoint.rows)
         if self.rows is not None:
             self.rows.end(None, has_failed=True)
-        self._attribute.set(self._cell.instance, self._codec.read(savepoint.state))
+        self._attribute.set(self._cell.instance, self.codec.read(savepoint.state))
 
     def is_changed(self) -> bool:
         """Return whether anything was done since the last call that succeeded."""

@@ -135,6 +135,7 @@ def instructions(code: CodeType) -> Iterator[tuple[str, Any]]:
         operation, index = dis.opname[number], high << 8 | low
         high = index if operation == "EXTENDED_ARG" else 0
         names = code.co_names if number in dis.hasname else cells if operation == "STORE_DEREF" else None
+        names = code.co_varnames if number in dis.haslocal else names
         yield operation, None if names is None else names[index]
 
 

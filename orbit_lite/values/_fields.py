@@ -15,7 +15,19 @@ from typing import Any, NamedTuple, Self, TypeVar, Union, get_args, get_origin, 
 
 from orbit_lite.errors import ConfigurationError
 
-__all__ = ["Field", "annotations_of", "fields_of", "hint_of", "hooks_of", "is_model", "is_record", "substituted"]
+__all__ = [
+    "Field",
+    "annotations_of",
+    "fields_of",
+    "hint_of",
+    "hooks_of",
+    "is_model",
+    "is_record",
+    "substituted",
+    "users_function",
+]
+
+_LIBRARIES = ("attr", "collections", "dataclasses", "enum", "pydantic")
 
 
 class Field(NamedTuple):
@@ -95,13 +107,18 @@ def hooks_of(cls: type) -> Iterator[Callable[..., Any]]:
     if (decorators := getattr(cls, "__pydantic_decorators__", None)) is not None:
         found += [validator.func for validator in decorators.model_validators.values()]
     for item in found:
-        function = inspect.unwrap(getattr(item, "__func__", item))
-        if not inspect.iscode(code := getattr(function, "__code__", None)):  # PyPy's built-ins have another kind
-            continue
-        is_generated = code.co_qualname.startswith("__create_fn__") or code.co_filename.startswith("<attrs generated")
-        library = function.__globals__.get("__name__", "").partition(".")[0]
-        if not is_generated and library not in ("attr", "pydantic") and not library.startswith("namedtuple_"):
+        if (function := users_function(item)) is not None:
             yield function
+
+
+def users_function(member: Any) -> Callable[..., Any] | None:
+    """Return the function behind a member of a class, if the user has written it, and not Python or a library."""
+    function: Any = inspect.unwrap(getattr(member, "__func__", member))
+    if not inspect.iscode(code := getattr(function, "__code__", None)):  # PyPy's built-ins have another kind
+        return None
+    is_generated = code.co_qualname.startswith("__create_fn__") or code.co_filename.startswith("<attrs generated")
+    library = function.__globals__.get("__name__", "").partition(".")[0]
+    return None if is_generated or library in _LIBRARIES or library.startswith("namedtuple_") else function
 
 
 def annotations_of(cls: type) -> dict[str, Any]:
