@@ -48,6 +48,8 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.directory.resolver import members_of as members_of
     from orbit_lite.durable._collections import DurableDict as DurableDict
     from orbit_lite.durable._collections import DurableList as DurableList
+    from orbit_lite.durable._indexes import Indexed as Indexed
+    from orbit_lite.durable._indexes import Unique as Unique
     from orbit_lite.errors import AddressableNotFound as AddressableNotFound
     from orbit_lite.errors import AuthenticationError as AuthenticationError
     from orbit_lite.errors import BreakerOpen as BreakerOpen
@@ -59,7 +61,9 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.errors import DeadlockError as DeadlockError
     from orbit_lite.errors import DrainingError as DrainingError
     from orbit_lite.errors import Executed as Executed
+    from orbit_lite.errors import IndexNotReady as IndexNotReady
     from orbit_lite.errors import InternalError as InternalError
+    from orbit_lite.errors import InvalidQuery as InvalidQuery
     from orbit_lite.errors import InvocationFailed as InvocationFailed
     from orbit_lite.errors import IoError as IoError
     from orbit_lite.errors import LeaseExpired as LeaseExpired
@@ -75,6 +79,7 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.errors import TimeoutError as TimeoutError
     from orbit_lite.errors import TransactionAborted as TransactionAborted
     from orbit_lite.errors import TransactionInDoubt as TransactionInDoubt
+    from orbit_lite.errors import UniqueViolation as UniqueViolation
     from orbit_lite.model import AddressableReference as AddressableReference
     from orbit_lite.model import Key as Key
     from orbit_lite.model import Message as Message
@@ -139,6 +144,7 @@ _HOMES = {
     ),
     "orbit_lite.directory.resolver": ("members_of",),
     "orbit_lite.durable._collections": ("DurableDict", "DurableList"),
+    "orbit_lite.durable._indexes": ("Indexed", "Unique"),
     "orbit_lite.errors": (
         "AddressableNotFound",
         "AuthenticationError",
@@ -151,7 +157,9 @@ _HOMES = {
         "DeadlockError",
         "DrainingError",
         "Executed",
+        "IndexNotReady",
         "InternalError",
+        "InvalidQuery",
         "InvocationFailed",
         "IoError",
         "LeaseExpired",
@@ -167,6 +175,7 @@ _HOMES = {
         "TimeoutError",
         "TransactionAborted",
         "TransactionInDoubt",
+        "UniqueViolation",
     ),
     "orbit_lite.model": (
         "AddressableReference",

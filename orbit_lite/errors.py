@@ -38,7 +38,9 @@ __all__ = [
     "DeadlockError",
     "DrainingError",
     "Executed",
+    "IndexNotReady",
     "InternalError",
+    "InvalidQuery",
     "InvocationFailed",
     "IoError",
     "LeaseExpired",
@@ -343,6 +345,11 @@ class UniqueViolation(CommitRefused):
         super().__init__(message, **context)
         self.index, self.actor, self.holder = index, actor, holder
 
+    @property
+    def field(self) -> str:
+        """The name of the unique field."""
+        return self.index.partition("/")[0]
+
     def complete(self) -> None:
         with contextlib.suppress(KeyError, TypeError, ValueError, RecursionError):
             self.index, self.actor, self.holder = map(str, json.loads(dict(self.metadata)[_UNIQUE_METADATA]))
@@ -350,6 +357,13 @@ class UniqueViolation(CommitRefused):
     @property
     def particulars(self) -> tuple[tuple[str, str], ...]:
         return ((_UNIQUE_METADATA, json.dumps([self.index, self.actor, self.holder])),)
+
+
+class IndexNotReady(CommitRefused):
+    """A query, or a change of a unique field, needs an index that does not have all saved actors yet."""
+
+    code = Status.FAILED_PRECONDITION
+    orb_code = "ORB-1314"
 
 
 class StateUnknown(ClusterError):
@@ -477,6 +491,12 @@ class ParseError(OrbitError):
     code = Status.INVALID_ARGUMENT
     orb_code = "ORB-1502"
     executed = Executed.NO
+
+
+class InvalidQuery(ParseError):
+    """A query names an unknown field or one without an index, has a value of another type, or is in a transaction."""
+
+    orb_code = "ORB-1509"
 
 
 class ConfigurationError(OrbitError):

@@ -43,7 +43,9 @@ from orbit_lite.actors.transactions.running import run_nested
 from orbit_lite.actors.values import values_of
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import FAILOVER, Backoff
-from orbit_lite.durable._scope import current_scope, refuse_stream, scope_of
+from orbit_lite.durable._find import ListIndexes, Search
+from orbit_lite.durable._queries import Queries
+from orbit_lite.durable._scope import current_scope, refuse_query, refuse_stream, scope_of
 from orbit_lite.durable._turns import current_turn
 from orbit_lite.errors import (
     ConfigurationError,
@@ -134,6 +136,7 @@ class Dispatcher:
             wound=lambda transaction: self.transactions.ask(transaction, wound=True),
             spawn=tasks.spawn,
         )
+        self._queries = Queries(records, registry._indexes)
         self._population = Population(
             node_id,
             self,
@@ -143,6 +146,7 @@ class Dispatcher:
             registry=registry,
             cells=self._cells,
             records=records,
+            queries=self._queries,
             locks=locks,
             deadlocks=self.deadlocks,
             tasks=tasks,
@@ -553,6 +557,16 @@ class Dispatcher:
         if (home := self._home) is not None and home.is_elsewhere():
             return await home.run(partial(self.outcome, id), self.config.invocation_timeout)
         return await self.transactions.outcome(id)
+
+    async def _query(self, question: Search | ListIndexes, *, timeout: float | None = None) -> Any:
+        """See `Finder`."""
+        limit = self.config.invocation_timeout if timeout is None else timeout
+        if (home := self._home) is not None and home.is_elsewhere():
+            return await home.run(partial(self._query, question, timeout=timeout), limit)
+        refuse_query(self)
+        if self._is_draining and current_call.get() is None:
+            raise DrainingError(f"node {self.node_id} takes no new queries")
+        return await self._queries.answer(question, limit)
 
     async def _call_in_transaction(self, request: InvocationRequest, timeout: float | None) -> JsonText:
         """Make a call of a transaction that this node coordinates; see `transactions.driver.Call`."""

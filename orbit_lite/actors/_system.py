@@ -24,6 +24,7 @@ from orbit_lite.actors.views import ActorsDrained, ActorView
 from orbit_lite.errors import LeaseExpired
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._limits import STREAM_GRACE
+from orbit_lite.model.shards import split_shard
 from orbit_lite.telemetry import Sample
 
 __all__ = ["ActorSystem"]
@@ -57,6 +58,8 @@ class ActorSystem(Dispatcher):
         self._home = HomeLoop()
         if self._sweeper is None and not self._is_draining:
             self._sweeper = asyncio.create_task(self._sweep(), name=f"sweep actors of {self.node_id}")
+            self._queries.start()
+            self.registry._watchers[self._queries.note_new_type] = None
 
     async def _sweep(self) -> None:
         while True:
@@ -170,6 +173,8 @@ class ActorSystem(Dispatcher):
         if sweeper is not None:
             sweeper.cancel()
             await asyncio.wait([sweeper])
+        self.registry._watchers.pop(self._queries.note_new_type, None)
+        await self._queries.close()
         before = self._in_flight.ended
         await self._quiet(timeout)
         cut = sum(call.cut("the node is shutting down") for call in self._in_flight)
@@ -249,6 +254,8 @@ class ActorSystem(Dispatcher):
         yield Sample("orbit_actor_mailbox_depth", stages[Stage.WAITING])
         yield Sample("orbit_actor_calls_unsaved", stages[Stage.SAVING] + stages[Stage.HELD])
         yield from self._threads.samples()
+        if not split_shard(self.node_id)[1]:  # the samples of a node's shards are added up
+            yield from self._queries.samples()
         if self._transactions is not None:
             yield from self._transactions.samples()
 

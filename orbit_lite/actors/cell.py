@@ -35,6 +35,7 @@ from orbit_lite.actors.registry import ActorRegistry, ActorType, Method
 from orbit_lite.actors.routing import Moved
 from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
 from orbit_lite.actors.transactions.locks import Locks
+from orbit_lite.durable._queries import Queries
 from orbit_lite.durable._turn import DurableTurn
 from orbit_lite.durable._turns import Turn, Turns
 from orbit_lite.errors import (
@@ -46,6 +47,7 @@ from orbit_lite.errors import (
     LeaseExpired,
     OrbitError,
     TransactionAborted,
+    UniqueViolation,
     quote,
 )
 from orbit_lite.model import AddressableReference, Change, Held, NodeId, Records, Tentative, TransactionContext
@@ -85,6 +87,7 @@ class Surroundings:
     locks: Locks | None
     deadlocks: DeadlockDetector
     records: Records | None
+    queries: Queries
 
 
 class Cell:
@@ -395,6 +398,9 @@ class Cell:
             return call.ending
         if call.transaction is not None and isinstance(error, TransactionAborted):
             return error
+        if isinstance(error, UniqueViolation):  # of its own change, or of a call or transaction that it made
+            error.executed = Executed.YES
+            return error
         return method_failed(self.actor_type, self.reference, call.method, error) if call.blames(error) else None
 
     # ------------------------------------------------------------ transactions
@@ -560,7 +566,8 @@ class Cell:
             self._make()
             if claimed is not None:
                 self.instance.context._registry = around.registry
-                self.durable = DurableTurn(self, actor_type.cls, *claimed, owner=around.caller)
+                keys = around.queries.keys_of(actor_type.name, claimed[1].state)
+                self.durable = DurableTurn(self, actor_type.cls, *claimed, keys=keys, owner=around.caller)
                 hook.hold = partial(_hold, self.durable.turns)
             if actor_type.activates:
                 async with asyncio.timeout(around.config.activation_timeout):

@@ -22,6 +22,7 @@ from orbit_lite.actors.registry import ActorRegistry, ActorType
 from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
 from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.background import Tasks
+from orbit_lite.durable._queries import Queries
 from orbit_lite.errors import ConfigurationError, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference, NodeId, Records
 
@@ -56,6 +57,7 @@ class Population:
         registry: ActorRegistry,
         cells: dict[AddressableReference, Cell],
         records: Records | None,
+        queries: Queries,
         locks: Locks | None,
         deadlocks: DeadlockDetector,
         tasks: Tasks,
@@ -82,6 +84,7 @@ class Population:
             locks,
             deadlocks,
             records,
+            queries,
         )
         self._evictions = asyncio.Semaphore(HOOKS_AT_ONCE)
         self._leaving: set[asyncio.Task[None]] = set()  # hooks of actors whose places others wait for

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from typing import Protocol, TypeVar
 
+from orbit_lite.durable._find import Finder
 from orbit_lite.model import AddressableReference, InvocationRequest, Invoker, Json, JsonText, NodeId, Outcome
 
 __all__ = ["ActorCaller", "OtherNodes"]
@@ -20,7 +21,7 @@ class OtherNodes(Invoker, Protocol):
         ...
 
 
-class ActorCaller(Protocol):
+class ActorCaller(Finder, Protocol):
     """Calls actors wherever they are: an ActorSystem from inside a node, an OrbitClient from outside."""
 
     async def invoke(

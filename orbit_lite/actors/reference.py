@@ -4,18 +4,20 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from datetime import datetime
-from typing import Any, TypeVar, TypeVarTuple, Unpack, cast, overload
+from typing import Any, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
 from uuid import UUID
 
 from orbit_lite import _compat
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.proxy import Proxy, proxy_to
-from orbit_lite.actors.registry import ActorRegistry
+from orbit_lite.actors.registry import ActorRegistry, ActorType, actor_type_of
 from orbit_lite.actors.routing import check_names
 from orbit_lite.config import Duration, limit_of, seconds_of
+from orbit_lite.durable._find import IndexStatus, ListIndexes, Query, Search
+from orbit_lite.durable._indexes import Indexes
 from orbit_lite.durable._schedule import arguments_for, check_name, first_time, rule_of
 from orbit_lite.durable._turns import Turns
-from orbit_lite.errors import ConfigurationError, ParseError, quote
+from orbit_lite.errors import ConfigurationError, InvalidQuery, ParseError, quote
 from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId, Outcome, RecordedCall
 from orbit_lite.model._limits import LONGEST_ID
 from orbit_lite.model.shards import split_shard
@@ -25,7 +27,30 @@ __all__ = ["ActorAccess", "ActorContext", "ActorRef", "transaction_id"]
 
 _Actor = TypeVar("_Actor")
 _Result = TypeVar("_Result")
+_State = TypeVar("_State")
 _Args = TypeVarTuple("_Args")
+
+_INDEXES = "__orbit_indexes__"
+
+
+class _Durable(Protocol[_State]):
+    state: _State
+
+
+def _actor_type(cls: type) -> ActorType:
+    if (actor_type := actor_type_of(cls)) is None:
+        name = getattr(cls, "__name__", type(cls).__name__)
+        raise ConfigurationError(f"{name} is not an actor: give a class with @actor(NAME), or that name")
+    return actor_type
+
+
+def _indexes_of(cls: type) -> Indexes:
+    """Return the fields of an actor class's state. The class need not be registered where it is only queried."""
+    if (indexes := vars(cls).get(_INDEXES)) is None:
+        if (states := _actor_type(cls)._state_type({})) is None:
+            raise InvalidQuery(f"{cls.__name__} has no `state`, so nothing of it is saved")
+        setattr(cls, _INDEXES, indexes := Indexes(cls, states))
+    return indexes
 
 
 def transaction_id(id: object) -> str:
@@ -149,6 +174,35 @@ class ActorAccess:
     async def outcome(self, id: str | UUID | int) -> Outcome:
         """Return how a transaction ended. If it has not committed by now, it never will, but its id may run again."""
         return await self._way().outcome(transaction_id(id))
+
+    @overload
+    def find(self, actor: type[_Durable[_State]], /, **conditions: object) -> Query[_State]: ...
+
+    @overload
+    def find(self, actor: str, /, **conditions: Json) -> Query[Any]: ...
+
+    def find(self, actor: type | str, /, **conditions: object) -> Query[Any]:
+        """Return a query for the saved actors of a type whose state meets all conditions. It activates no actor.
+
+            async for key, order in node.find(Order, status="open", total__gte=100).order_by("total").limit(10):
+
+        Each condition names an `Indexed` field, alone for equality, or followed by `__lt`, `__lte`, `__gt`, `__gte` or
+        `__startswith`. Given a type name instead of a class, values and states are JSON. Raises InvalidQuery.
+        """
+        if isinstance(actor, str):
+            return Query(self._way(), Search(actor))._where(conditions)
+        actor_type = _actor_type(actor)
+        return Query(self._way(), Search(actor_type.name), _indexes_of(actor), actor_type.key)._where(conditions)
+
+    async def indexes(
+        self, actor: type | str, *, duplicates: bool = False, timeout: Duration | None = None
+    ) -> Sequence[IndexStatus]:
+        """Return for each indexed field of a type whether its index is ready.
+
+        duplicates: also read each unique index whole, for values that actors shared before the field became unique.
+        """
+        question = ListIndexes(actor if isinstance(actor, str) else _actor_type(actor).name, duplicates)
+        return cast("Sequence[IndexStatus]", await self._way()._query(question, timeout=limit_of(timeout)))
 
 
 class ActorContext(ActorAccess):

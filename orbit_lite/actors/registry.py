@@ -17,6 +17,7 @@ from typing import Any, TypedDict, TypeVar, Unpack, cast
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.config import Duration
 from orbit_lite.durable._declaring import check_collections, construct, declare_collections, empty_state
+from orbit_lite.durable._indexes import Indexes
 from orbit_lite.durable._prepared import PREPARE, prepare_method
 from orbit_lite.durable._state import StateType, Upgrade, state_type
 from orbit_lite.errors import ConfigurationError, ParseError, Status, quote
@@ -79,13 +80,16 @@ class ActorType:
             raise ConfigurationError(f"actor {self.name}: {error}; {hint}") from error
         methods = {name: method.typed(is_lenient=True) for name, method in self.methods.items()}
         make = partial(self.cls, **given) if given else self.cls
-        state = state_type(self.cls, self.upgrades, given)
         if has_collections:
-            state, make = state or empty_state(self.cls, self.upgrades), partial(construct, make)
-        if state is None:
+            make = partial(construct, make)
+        if (state := self._state_type(given)) is None:
             return replace(self, methods=methods, make=make)
         methods[PREPARE] = prepare_method(self.name, dict(methods))
         return replace(self, methods=methods, state=state, make=make)
+
+    def _state_type(self, given: Mapping[str, Any]) -> StateType | None:
+        state = state_type(self.cls, self.upgrades, given)
+        return empty_state(self.cls, self.upgrades) if state is None and check_collections(self.cls) else state
 
     def method(self, name: str) -> Method:
         """Return a method by its name. Raises InvocationFailed (UNIMPLEMENTED, not executed) if there is none."""
@@ -234,6 +238,10 @@ class ActorRegistry:
     def __init__(self, on_register: Callable[[type, Mapping[str, Any]], None] | None = None) -> None:
         self._on_register = on_register
         self._types: dict[str, ActorType] = {}
+        #: By type; None for one without a state.
+        self._indexes: dict[str, Indexes | None] = {}
+        #: Called after each new type.
+        self._watchers: dict[Callable[[], None], None] = {}
 
     def register(self, cls: type, /, **given: Any) -> ActorType:
         """Add a class that `@actor` decorates. given: constructor arguments. A second call has no effect.
@@ -246,9 +254,13 @@ class ActorRegistry:
         known = self._types.get(actor_type.name)
         if known is None:
             known = actor_type.registered(given)
+            indexes = known.state and Indexes(cls, known.state)
             if self._on_register is not None:
                 self._on_register(cls, given)
             self._types[actor_type.name] = known
+            self._indexes[actor_type.name] = indexes
+            for watcher in list(self._watchers):
+                watcher()
         elif known.cls is not cls:
             raise ConfigurationError(
                 f"actor type {actor_type.name!r} is registered twice: {_home(known.cls)} and {_home(cls)}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import TYPE_CHECKING
 
 import click
@@ -17,7 +18,7 @@ from orbit_lite.cli.options import (
     run,
     timeout_option,
 )
-from orbit_lite.cli.output import duration, moment, print_json, print_pairs, print_table
+from orbit_lite.cli.output import duration, json_text, moment, print_json, print_pairs, print_table
 from orbit_lite.cli.problems import Problem
 from orbit_lite.errors import ClusterError, quote
 
@@ -26,9 +27,13 @@ if TYPE_CHECKING:
 
     from orbit_lite.actors import ActorView
     from orbit_lite.admin._reports import ActorListing, ActorReport
+    from orbit_lite.durable._find import Condition, Found, IndexStatus, Search
     from orbit_lite.model import AddressableReference, Json, RecordedCall
 
 __all__ = ["actors"]
+
+_SHOWN = 100
+_SIGNS = {"=": "eq", "<": "lt", "<=": "lte", ">": "gt", ">=": "gte", "^=": "startswith"}
 
 
 class _Actors(click.Group):
@@ -129,6 +134,125 @@ def _document(view: ActorView) -> Json:
 def _busy(view: ActorView) -> str:
     parts = [view.method, f"transaction {view.transaction}" if view.transaction else ""]
     return ", ".join(part for part in parts if part)
+
+
+# ---------------------------------------------------------------- find
+
+
+@actors.command(short_help="Find saved actors by the fields of their state.")
+@click.argument("actor_type", metavar="TYPE")
+@click.argument("conditions", metavar="[CONDITION]...", nargs=-1)
+@click.option("--order-by", default="", metavar="FIELD", help="Sort by this field.")
+@click.option("--descending", is_flag=True, help="With --order-by: the largest value first.")
+@click.option("--limit", type=WholeNumber(1, 1 << 62), help=f"Show at most this many. Default: {_SHOWN}.")
+@click.option("--after", default="", metavar="CURSOR", help="Continue where the same query has stopped.")
+@click.option("--count", is_flag=True, help="Print only how many match.")
+@click.option("--scan", is_flag=True, help="Allow fields without an index; the node may read all actors of TYPE.")
+@endpoint_option
+@timeout_option
+@json_option
+def find(
+    *,
+    actor_type: str,
+    conditions: tuple[str, ...],
+    order_by: str,
+    descending: bool,
+    limit: int | None,
+    after: str,
+    count: bool,
+    scan: bool,
+    endpoint: str,
+    timeout: float,
+    as_json: bool,
+) -> None:
+    """Show the saved actors of TYPE that meet all CONDITIONs, with their states. It activates none.
+
+    A CONDITION is a field, one of = < <= > >= ^= (begins with), and a value, such as owner=ann or 'total>=100'. The
+    value is text if the field takes text, and else JSON. After := it is always JSON, as in slug:=null.
+    """
+    from orbit_lite.durable._find import Search
+
+    if descending and not order_by:
+        raise click.UsageError("--descending needs --order-by, too", click.get_current_context())
+    limit = limit or (None if count else _SHOWN)
+    search = Search(actor_type, [*map(_condition, conditions)], order_by, descending, limit, after, scan, count)
+    pages = run(_search(search, endpoint, timeout))
+    matches, cursor = [match for page in pages for match in page.matches], pages[-1].cursor
+    if count:
+        total = sum(page.count for page in pages)
+        print(json_text({"count": total}) if as_json else total)
+    elif as_json:
+        found = [
+            {**_name(actor), "state": json.loads(state or b"null"), "problem": problem or None}
+            for actor, state, problem in matches
+        ]
+        print_json({"actors": found, "cursor": cursor or None})
+    else:
+        for actor, state, problem in matches:
+            shown = f"{quote(str(actor), 2000)}  {json_text(json.loads(state or b'null'), indent=None)}"
+            print(f"{shown}  does not load: {quote(problem, 2000)}" if problem else shown)
+        if cursor:
+            print(f"… more may follow: raise --limit, or add --after {cursor}")
+        elif not matches:
+            print("no actor")
+
+
+def _condition(text: str) -> Condition:
+    from orbit_lite.durable._find import Condition
+
+    if (parts := re.fullmatch(r"\s*(\w+)\s*(:=|\^=|<=|>=|<|>|=)(.*)", text, re.DOTALL)) is None:
+        problem = f"{quote(text)!r} is no condition: write a field, one of = < <= > >= ^= :=, and a value"
+        raise click.UsageError(problem, click.get_current_context())
+    field, sign, value = parts.groups()
+    return Condition(field, json=value) if sign == ":=" else Condition(field, _SIGNS[sign], text=value)
+
+
+async def _search(search: Search, endpoint: str, timeout: float) -> list[Found]:
+    from orbit_lite.durable._find import pages_of
+    from orbit_lite.services._queries import ask_node
+
+    async with connected(endpoint, timeout) as channel:
+        return [page async for page in pages_of(search, lambda asked: ask_node(channel, asked, timeout))]
+
+
+@actors.command(short_help="Show whether the indexes of a type are ready.")
+@click.argument("actor_type", metavar="TYPE")
+@click.option("--duplicates", is_flag=True, help="Also list up to 100 pairs of actors that share a unique value.")
+@endpoint_option
+@timeout_option
+@json_option
+def indexes(*, actor_type: str, duplicates: bool, endpoint: str, timeout: float, as_json: bool) -> None:
+    """Show the indexed fields of TYPE. An index is ready when it has all saved actors."""
+    found = run(_indexes(actor_type, endpoint, timeout, duplicates=duplicates))
+    if as_json:
+        print_json([_index_document(index, with_duplicates=duplicates) for index in found])
+        return
+    rows = [(index.field, "yes" if index.is_unique else "no", "yes" if index.is_ready else "no") for index in found]
+    print_table(["field", "unique", "ready"], rows, empty="no index")
+    for index in found:
+        if index.problem:
+            print(f"{quote(index.field)} cannot be filled: {quote(index.problem, 2000)}")
+        for one, other in index.duplicates:
+            print(f"{quote(str(one), 2000)} and {quote(str(other), 2000)} have the same {quote(index.field)}")
+
+
+async def _indexes(actor_type: str, endpoint: str, timeout: float, *, duplicates: bool) -> list[IndexStatus]:
+    from orbit_lite.durable._find import ListIndexes
+    from orbit_lite.services._queries import ask_node
+
+    async with connected(endpoint, timeout) as channel:
+        return list(await ask_node(channel, ListIndexes(actor_type, duplicates), timeout))
+
+
+def _index_document(index: IndexStatus, *, with_duplicates: bool) -> dict[str, object]:
+    pairs = [[_name(one), _name(other)] for one, other in index.duplicates]
+    return {
+        "field": index.field,
+        "unique": index.is_unique,
+        "ready": index.is_ready,
+        "problem": index.problem or None,
+        "duplicates": pairs if with_duplicates else None,
+    }
 
 
 # ---------------------------------------------------------------- show

@@ -26,8 +26,9 @@ from orbit_lite.client._sharded_peer import ShardedPeer
 from orbit_lite.client._transactions import ClientRun, CoordinatingNode, Coordinators
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.converters.actors import read_result, with_attempt, write_call
-from orbit_lite.durable._scope import current_scope, refuse_stream, scope_of
-from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.durable._find import ListIndexes, Search
+from orbit_lite.durable._scope import current_scope, refuse_query, refuse_stream, scope_of
+from orbit_lite.errors import ConfigurationError, IndexNotReady, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, Json, Outcome
 from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, RetryConfig, TransportConfig
 from orbit_lite.rpc.client.credentials import Credentials
@@ -35,6 +36,7 @@ from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security.bookmarks import local_node
 from orbit_lite.security.clusters import credentials_of, nearby
+from orbit_lite.services._queries import ask_node
 from orbit_lite.services.actors.peer import STREAM
 from orbit_lite.services.actors.shards import Probes
 from orbit_lite.telemetry.tracing import Tracing
@@ -352,6 +354,21 @@ class OrbitClient(ActorAccess):
         ask = partial(self._coordinators.settle, id, is_final=is_final)
         found, _ = await self._ask_any(ask, monotonic() + self._request_timeout)
         return found
+
+    async def _query(self, question: Search | ListIndexes, *, timeout: float | None = None) -> Any:
+        """See `Finder`."""
+        refuse_query(self)
+
+        async def ask(url: str, left: float) -> Any:
+            try:
+                return await ask_node(self._nodes.pool.channel(url, retry=False), question, left)
+            except IndexNotReady as error:  # the node has waited, and no other one would answer
+                return error
+
+        answer, _ = await self._ask_any(ask, monotonic() + (self._request_timeout if timeout is None else timeout))
+        if isinstance(answer, IndexNotReady):
+            raise answer
+        return answer
 
     async def _ask_any(
         self, ask: Callable[[str, float], Awaitable[_Result]], deadline: float, key: Hashable = None

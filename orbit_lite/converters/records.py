@@ -10,17 +10,12 @@ import struct
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from orbit_lite.errors import ParseError, quote
+from orbit_lite.errors import ParseError
 from orbit_lite.model import (
-    AddressableReference,
     Change,
-    Int32Key,
-    Int64Key,
-    Key,
     LaterCall,
-    NoKey,
-    StringKey,
 )
+from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_proto.orbit import lite
 
@@ -37,40 +32,9 @@ __all__ = [
 _RARE: Final = frozenset({"answers", "repeated", "later", "cancelled", "spaces"})
 #: The fields that hold messages, at any depth of an entry.
 _INNER: Final = frozenset({"commits", "updates", "move", "part", "changes", "nested", "later", "spaces"})
-_KINDS: Final[Mapping[type[Key], str]] = {StringKey: "s", Int32Key: "i", Int64Key: "l", NoKey: "n"}
 #: What precedes the name and the key of a packed index key: flags, and their sizes.
 _INDEX_KEY: Final = struct.Struct(">BHH")
 _UNIQUE, _NO_KEY, _RESERVED = 1, 2, 4
-
-
-def actor_to_text(actor: AddressableReference) -> str:
-    """Return the actor's text form. Raises ParseError for a type whose name has a ':'."""
-    name, key = actor.addressable_type, actor.key
-    if ":" in name:
-        raise ParseError(f"actor type {quote(name)!r}: must be a name without ':'")
-    return f"{name}:{_KINDS[type(key)]}:{'' if key.value is None else key.value}"
-
-
-def actor_from_text(text: str) -> AddressableReference:
-    """Read what `actor_to_text` returned. Raises ParseError."""
-    name, _, rest = text.partition(":")
-    kind, colon, value = rest.partition(":")
-    key: Key
-    try:
-        match kind:
-            case "s":
-                key = StringKey(value)
-            case "i":
-                key = Int32Key(int(value))
-            case "l":
-                key = Int64Key(int(value))
-            case "n" if colon and not value:
-                key = NoKey()
-            case _:
-                raise ValueError("unknown kind of key")
-    except ValueError as error:
-        raise ParseError(f"actor {quote(text)!r}: {error}") from error
-    return AddressableReference(name, key)
 
 
 def _flat(answers: Mapping[str, str]) -> list[str]:

@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from orbit_lite.durable._buffer import NO_CHANGES, WriteBuffer
+from orbit_lite.durable._indexes import ActorKeys
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, AddressableReference, Change, LaterCall, Life
 from orbit_lite.model._limits import schedule_problem
@@ -30,7 +31,19 @@ _NOTHING: Mapping[str, str] = {}
 class DurableLife:
     """claimed: what the claim returned. state: the same state as the actor's class writes it today."""
 
-    __slots__ = ("_kept", "_later", "_repeated", "_totals", "actor", "buffer", "epoch", "saved", "state", "version")
+    __slots__ = (
+        "_kept",
+        "_later",
+        "_repeated",
+        "_totals",
+        "actor",
+        "buffer",
+        "epoch",
+        "keys",
+        "saved",
+        "state",
+        "version",
+    )
 
     def __init__(self, actor: AddressableReference, claimed: Life, state: bytes, *, now: float) -> None:
         self.actor = actor
@@ -46,6 +59,8 @@ class DurableLife:
         #: What the calls since the last accepted change have recorded, and the names of calls that they have cancelled.
         self._later: list[LaterCall | str] = []
         self._totals = [(0, 0)]  # for each length of that list: its calls, and the bytes of their arguments
+        #: Its keys in the indexes of its type; None if that has none.
+        self.keys: ActorKeys | None = None
         self._kept = 0  # this many are from successful calls
         self._repeated = {call: (now, answer) for call, answer in claimed.repeated.items()}
 
@@ -107,7 +122,8 @@ class DurableLife:
         """
         is_new = self.has_changed or answers or repeated
         version = self.version + 1 if is_new else self.version
-        change = Change(self.actor, self.epoch, self.version, version, self.state, answers=answers, repeated=repeated)
+        keys = self.keys.of(self.state) if self.keys is not None and is_new and self.state is not None else ()
+        change = Change(self.actor, self.epoch, self.version, version, self.state, answers, repeated, index_keys=keys)
         if self.buffer.kept and self.state is not None:
             change = replace(change, spaces=self.buffer.kept)
         if not self._later:
@@ -120,6 +136,8 @@ class DurableLife:
         """Build on a change of this life, which is on its way to the log. If it gets lost, this life ends."""
         self.version = change.version
         self.saved = self.state = change.state
+        if self.keys is not None:
+            self.keys.accept(change.state)
         self._later, self._kept = self._later[self._kept :], 0
         if change.state is None:
             self.buffer.forget()

@@ -136,7 +136,8 @@ class IndexEntries:
             if any(name not in json.loads(signature or "[]") for signature in signatures) or any(
                 actor not in after for actor in self.lacking(prefix, [name])
             ):
-                return lite.RefusedCommit(reason=f"the unique index {quote(name)!r} is not ready: some actors lack it")
+                reason = f"the unique index {quote(name)!r} is not ready: some actors lack it"
+                return lite.RefusedCommit(reason=reason, index=name)
         return None
 
     def _gained(self, actor: str, packed: bytes | None) -> list[tuple[str, bytes]]:

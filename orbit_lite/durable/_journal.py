@@ -25,7 +25,7 @@ from itertools import islice
 from typing import Any, Final, Protocol, TypeVar
 
 from orbit_lite.background import spawn
-from orbit_lite.converters.records import actor_to_text, call_from_proto
+from orbit_lite.converters.records import actor_from_text, actor_to_text, call_from_proto
 from orbit_lite.durable._commit import Commit
 from orbit_lite.durable._machine import ACTORS, MOVED
 from orbit_lite.durable._rules import ENTRY_VERSION, RecordsState, Result
@@ -34,6 +34,7 @@ from orbit_lite.errors import (
     CommitRefused,
     DrainingError,
     Executed,
+    IndexNotReady,
     OrbitError,
     ParseError,
     StateUnavailable,
@@ -481,8 +482,9 @@ def _refusal(reason: str, *, retryable: bool = True) -> CommitRefused:
 
 def _error_of(refusal: lite.RefusedCommit) -> CommitRefused:
     if not refusal.holder:
-        return _refusal(refusal.reason)
-    message = f"nothing has changed: {refusal.reason}"
+        return IndexNotReady(f"nothing has changed: {refusal.reason}") if refusal.index else _refusal(refusal.reason)
+    actor, holder = (quote(str(actor_from_text(text))) for text in (refusal.actor, refusal.holder))
+    message = f"nothing has changed: {actor} would have the same {refusal.index.partition('/')[0]} as {holder}"
     return UniqueViolation(message, index=refusal.index, actor=refusal.actor, holder=refusal.holder)
 
 

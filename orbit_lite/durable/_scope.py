@@ -14,11 +14,11 @@ import logging
 from collections.abc import Coroutine, Sequence
 from typing import Any, Protocol, TypeVar
 
-from orbit_lite.errors import Status, TransactionAborted, quote
+from orbit_lite.errors import InvalidQuery, Status, TransactionAborted, quote
 from orbit_lite.model import AddressableReference, Json, Outcome
 from orbit_lite.values._methods import refusal
 
-__all__ = ["Joined", "Scope", "current_scope", "refuse_stream", "scope_of"]
+__all__ = ["Joined", "Scope", "current_scope", "refuse_query", "refuse_stream", "scope_of"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -143,3 +143,9 @@ def refuse_stream(owner: object, reference: AddressableReference, method: str) -
         scope.check(f"{quote(method)} on {quote(str(reference))}")
         reason = "returns a stream, which transactions do not support"
         raise refusal(method, reference.addressable_type, reason, Status.FAILED_PRECONDITION)
+
+
+def refuse_query(owner: object) -> None:
+    """Raise InvalidQuery inside a transaction of this node or client, whose locks could not keep a result true."""
+    if scope_of(owner) is not None:
+        raise InvalidQuery("a query cannot be part of a transaction: find the actors first, and check each one inside")

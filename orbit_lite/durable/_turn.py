@@ -16,12 +16,13 @@ from contextlib import aclosing, closing
 from typing import Any
 
 from orbit_lite.durable._host import Call, Host
+from orbit_lite.durable._indexes import ActorKeys
 from orbit_lite.durable._prepared import held_state
 from orbit_lite.durable._state import StateType
 from orbit_lite.durable._state_attribute import StateAttribute
 from orbit_lite.durable._turns import Turn, Turns, current_turn
 from orbit_lite.durable._working_state import WorkingState
-from orbit_lite.errors import InvocationFailed, OrbitError
+from orbit_lite.errors import Executed, IndexNotReady, InvocationFailed, OrbitError
 from orbit_lite.model import Change, ChangeSet, Life, Records
 from orbit_lite.model._answers import Failure, failure_in
 from orbit_lite.model.records import delivery_of
@@ -43,10 +44,19 @@ class DurableTurn:
     __slots__ = ("_activation", "_state", "turns")
 
     def __init__(
-        self, host: Host, cls: type, states: StateType, claimed: Life, records: Records, *, owner: object
+        self,
+        host: Host,
+        cls: type,
+        states: StateType,
+        claimed: Life,
+        records: Records,
+        *,
+        keys: ActorKeys | None,
+        owner: object,
     ) -> None:
         state = self._state = WorkingState(host, StateAttribute.of(cls), states, claimed)
         self._activation = state.life
+        self._activation.keys = keys
         self.turns = host.instance.context.recorder = Turns(host, state, records, owner)
         if state.must_save:
             self._activation.keep(state.written())
@@ -157,6 +167,8 @@ class DurableTurn:
             if self.turns.undecided is not None:
                 await asyncio.shield(self.turns.undecided)
         except OrbitError as error:
+            if isinstance(error, IndexNotReady):
+                error.executed = Executed.YES
             call.refused = error
             raise
 

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
 from contextvars import Context, ContextVar
 from functools import partial
 from threading import get_ident
@@ -26,7 +27,7 @@ from orbit_lite.durable._host import Call, Host
 from orbit_lite.durable._prepared import held_state
 from orbit_lite.durable._scope import current_scope, scope_of
 from orbit_lite.durable._working_state import Savepoint, WorkingState
-from orbit_lite.errors import CommitRefused, Executed, OrbitError, quote
+from orbit_lite.errors import CommitRefused, Executed, IndexNotReady, OrbitError, quote
 from orbit_lite.model import Change, ChangeSet, LaterCall, RecordedCall, Records
 from orbit_lite.model._limits import LARGEST_ROWS
 from orbit_lite.values._methods import Method
@@ -37,6 +38,8 @@ _log = logging.getLogger("orbit_lite.actors")
 
 #: Seconds between two comparisons of the state, at first and at most, and in addition for each byte of it.
 _FIRST_PAUSE, _LONGEST_PAUSE, _PER_BYTE = 0.05, 1.0, 1e-5
+#: Seconds between the attempts of a commit that waits for a unique index.
+_WHILE_FILLING = (0.05, 0.1, 0.2, 0.4, 0.75, 1.5, 2.0)
 
 
 class Turn:
@@ -195,7 +198,7 @@ class Turns:
         """
         commit = asyncio.ensure_future(self.records.commit(ChangeSet((change,))), loop=self.host.loop)
         if may_wait and _takes_unique_key(change):
-            self.undecided = commit
+            self.undecided = commit = self.host.loop.create_task(self._once_ready(commit, change), context=Context())
             commit.add_done_callback(partial(self._decided, change))
         else:
             self.last_commit = commit
@@ -203,6 +206,20 @@ class Turns:
             if change.spaces:
                 commit.add_done_callback(lambda _: self.activation.buffer.committed(change.version))
             self._accept(change)
+
+    async def _once_ready(self, commit: Awaitable[None], change: Change) -> None:
+        """Wait for a commit, and repeat it for a while if a unique index is being filled. The method runs only once."""
+        for pause in _WHILE_FILLING:
+            with suppress(IndexNotReady):
+                return await commit
+            self._note_refusal()
+            await asyncio.sleep(pause)
+            commit = self.records.commit(ChangeSet((change,)))
+        return await commit
+
+    def _note_refusal(self) -> None:
+        if self.activation.keys is not None:
+            self.activation.keys.note_refusal()
 
     def _accept(self, change: Change) -> None:
         self.activation.accept(change, now=self.host.loop.time())
@@ -233,6 +250,8 @@ class Turns:
     def decide(self, change: Change | None) -> bool:
         """Build on what a transaction or an undecided commit has saved; None: roll it back. Return `is_alive`."""
         activation, enlistment = self.activation, self.enlistment
+        if change is None:
+            self._note_refusal()
         if not self.is_alive:
             pass
         elif change is None and not self.records.is_alive(activation.actor, activation.epoch):

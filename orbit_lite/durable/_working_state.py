@@ -106,6 +106,8 @@ class WorkingState:
         if len(written) > LARGEST_STATE:
             problem = f"the state would have {len(written):,} bytes, and at most {LARGEST_STATE:,} are possible"
             raise InvocationFailed.because(f"{problem}: keep what grows in a DurableList or a DurableDict")
+        if self.life.keys is not None and written != self.life.state:
+            self.life.keys.note(state, written)
         return written
 
     def savepoint(self) -> Savepoint:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from functools import partial
 from typing import Any
 
 from orbit_lite.actors import ActorRegistry, ActorSystem
@@ -33,6 +34,7 @@ from orbit_lite.services import (
     TransactionPeerService,
     TransactionsService,
 )
+from orbit_lite.services._queries import QueriesService, ask_host
 from orbit_lite.services.actors._routes import Located, Routes
 from orbit_lite.services.actors.shards import Relaying, ShardsService
 from orbit_lite.services.callers import CLUSTER_METADATA
@@ -143,6 +145,8 @@ class GrpcHosting(Hosting):
         self._guard = protection.guard
         self._server: Server | None = None
         allow, transactions = protection.allow, self.actors.transactions
+        self.actors._queries.forward = partial(ask_host, directory.members, pool)
+        queries = QueriesService(self.actors, protection.allow_query)
         self._calls = ActorsService(shard, self.actors, self.peers, allow)
         self._coordination = TransactionsService(transactions, allow, routes.locate)
         self._connections = OrbitConnectionService(shard, self.actors, relay=self.peers, allow=allow)
@@ -158,7 +162,7 @@ class GrpcHosting(Hosting):
             *self.parts,
             Part(
                 "calls",
-                services=[self._calls, self._connections, *relayed, shards],
+                services=[self._calls, self._connections, *relayed, shards, queries],
                 drain=self.drain_calls,
                 share=0.7,
                 close=self._close_calls,

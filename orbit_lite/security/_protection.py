@@ -102,6 +102,11 @@ class Protection:
         """Decides who may call which method of an actor; None = there are no rules."""
         return self._guard.check_actor if self._guard is not None and self._guard.has_rules else None
 
+    def allow_query(self, actor_type: str) -> None:
+        """Raise AuthenticationError if the current caller may not query such actors."""
+        if self._guard is not None and self._guard.has_rules:
+            self._guard._check_rules(actor_type)
+
     def operator(self, token: str) -> str:
         """Return the name of the operator who has this bearer token. Raises AuthenticationError."""
         if self._guard is None:

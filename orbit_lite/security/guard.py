@@ -113,12 +113,21 @@ class Guard:
 
         A node always may: it has applied the rules to its clients, and what an actor calls is the actor's decision.
         """
+        self._check_rules(actor, method)
+
+    def _check_rules(self, actor: str, method: str | None = None) -> None:
+        """Check a call of a method, or without one a query."""
         call = current_call()
         if call is None or (call.peer.identity is not None and Role.NODE in call.peer.identity.roles):
             return
-        if not isinstance(call.identity, Identity) or not self._rules.allow(actor, method, call.identity):
-            name = "a caller without identity" if call.identity is None else quote(call.identity.name)
-            raise self._forbidden("actor", name, f"{name} may not call {quote(method)} of {quote(actor)}")
+        if isinstance(caller := call.identity, Identity) and (
+            self._rules._allow_query(actor, caller) if method is None else self._rules.allow(actor, method, caller)
+        ):
+            return
+        name = "a caller without identity" if caller is None else quote(caller.name)
+        if method is None:
+            raise self._forbidden("actor", name, f"{name} may not query {quote(actor)}: no rule says `find = true`")
+        raise self._forbidden("actor", name, f"{name} may not call {quote(method)} of {quote(actor)}")
 
     def operator(self, token: str) -> str:
         """Return the name of the operator who enters this token on the admin page. Raises AuthenticationError."""

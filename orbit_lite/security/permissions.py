@@ -44,6 +44,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.DirectoryPeer", _MEMBERS, "Locate Vacate ListPlaced"),
         # Actors and their transactions.
         ("orbit.lite.Actors", _CALLERS, "Invoke Stream"),
+        ("orbit.lite.Queries", _CALLERS | _OPERATORS, "Find ListIndexes"),
         ("orbit.lite.Shards", _CALLERS, "Describe"),
         ("orbit.lite.Transactions", _CALLERS, "Attend Begin Invoke Nest Commit RollBack Settle"),
         ("orbit.lite.TransactionPeer", _MEMBERS, "TakePart Ask Release Finish Follow"),
@@ -78,23 +79,24 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """Lets some callers call some methods of an actor type.
+    """Lets some callers call some methods of an actor type, or query it.
 
-    actor: the type. methods: empty = all. names, roles: the callers' names and roles; empty = any.
+    actor: the type. methods: empty = all, or none with `find`. names, roles: the callers' names and roles; empty = any.
+    find: they may read the saved states of all its actors by queries.
     """
 
     actor: str
     methods: frozenset[str] = frozenset()
     names: frozenset[str] = frozenset()
     roles: frozenset[Role] = frozenset()
+    find: bool = False
 
     def covers(self, method: str, caller: Identity) -> bool:
         """Return whether the caller may call the method because of this rule."""
-        return (
-            (not self.methods or method in self.methods)
-            and (not self.names or caller.name in self.names)
-            and (not self.roles or bool(self.roles & caller.roles))
-        )
+        return (method in self.methods or not (self.methods or self.find)) and self._names(caller)
+
+    def _names(self, caller: Identity) -> bool:
+        return (not self.names or caller.name in self.names) and (not self.roles or bool(self.roles & caller.roles))
 
 
 class Rules:
@@ -112,3 +114,8 @@ class Rules:
         """Return whether the caller may call this method of such an actor."""
         rules = self._by_actor.get(actor)
         return rules is None or any(rule.covers(method, caller) for rule in rules)
+
+    def _allow_query(self, actor: str, caller: Identity) -> bool:
+        """Return whether the caller may query such actors. Operators may see every state anyway."""
+        rules = self._by_actor.get(actor)
+        return rules is None or Role.OPERATOR in caller.roles or any(one.find and one._names(caller) for one in rules)

@@ -14,7 +14,7 @@ from orbit_lite.security.permissions import Rule
 
 __all__ = ["SecurityConfig"]
 
-_FIELDS = ("actor", "methods", "names", "roles")
+_FIELDS = ("actor", "methods", "names", "roles", "find")
 _RULES = 'tables such as {actor = "Account", methods = ["balance"], roles = ["client"], names = ["shop"]}'
 
 
@@ -26,9 +26,11 @@ def _read_rule(value: object) -> Rule:
     for name in value:
         if name not in _FIELDS:
             raise ValueError(f"{_RULES}; there is no {quote(str(name))!r}{suggestion(str(name), _FIELDS)}")
-    methods, names, roles = (frozenset(words(value.get(name, ()), _RULES)) for name in _FIELDS[1:])
+    methods, names, roles = (frozenset(words(value.get(name, ()), _RULES)) for name in _FIELDS[1:4])
+    if not isinstance(find := value.get("find", False), bool):
+        raise ValueError(f"{_RULES}; find is true or false")
     try:
-        return Rule(actor=value["actor"], methods=methods, names=names, roles=frozenset(map(Role, roles)))
+        return Rule(actor=value["actor"], methods=methods, names=names, roles=frozenset(map(Role, roles)), find=find)
     except ValueError as error:
         raise ValueError(f"{_RULES}; {error}") from error
 
@@ -41,7 +43,7 @@ def _read_rules(value: object) -> tuple[Rule, ...]:
 
 def _show_rule(rule: Rule) -> dict[str, Any]:
     lists = {"methods": sorted(rule.methods), "names": sorted(rule.names), "roles": [role.value for role in rule.roles]}
-    return {"actor": rule.actor, **{name: value for name, value in lists.items() if value}}
+    return {"actor": rule.actor, **{name: value for name, value in {**lists, "find": rule.find}.items() if value}}
 
 
 def _read_identities(value: object) -> dict[str, Identity]:
@@ -81,7 +83,8 @@ class SecurityConfig(Config):
     """File with a line `NAME ROLE+ROLE TOKEN` for each client that presents a token instead of a certificate."""
 
     allow: tuple[Rule, ...] = setting((), RULES, variable=None)
-    """Rules for actors. Once a type has a rule, clients may call only what its rules name."""
+    """Rules for actors. Once a type has a rule, clients may call only what its rules name, and query it only by a rule
+    with `find = true`."""
 
     def _check_together(self) -> None:
         if self.certificate is None and (self.key is not None or self.roots is not None):

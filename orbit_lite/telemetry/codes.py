@@ -178,6 +178,13 @@ CODES: dict[str, Explanation] = {
         "The message names the field and that actor.",
         "Choose another value, or change the other actor first.",
     ),
+    "ORB-1314": Explanation(
+        "IndexNotReady",
+        "An index does not have all saved actors yet, so a query would be incomplete, or a unique value might be taken "
+        "twice. Nothing has changed.",
+        "`orbit-lite actors indexes TYPE` shows whether filling it has stopped, and why.",
+        "Try again when it is ready. It cannot be while nodes with an older class change such actors.",
+    ),
     "ORB-1320": Explanation(
         "LoadShed",
         "Calls keep waiting longer than `max_queue_time` for the server's event loop. The server shed this one, or its "
@@ -259,6 +266,13 @@ CODES: dict[str, Explanation] = {
         "Metadata of a call has a name or a value that HTTP/2 cannot carry. Nothing was sent.",
         "",
         "Use names of lower-case letters, digits, `_`, `-` and `.`. Bytes need a name that ends in `-bin`.",
+    ),
+    "ORB-1509": Explanation(
+        "InvalidQuery",
+        "A query names a field that the state lacks or that has no index, has a value of another type or a foreign "
+        "cursor, or runs in a transaction.",
+        "`orbit-lite actors indexes TYPE` lists the indexed fields.",
+        "Correct the query. Mark the field as `Indexed`, or ask for a scan.",
     ),
     # ------------------------------------------------------------ settings, identity, files, bugs
     "ORB-1600": Explanation(

@@ -87,6 +87,7 @@ HELP: Mapping[str, str] = {
     "orbit_actor_commits_total": "Changes of actors that this node has committed.",
     "orbit_actor_commits_refused_total": "Changes of actors that were refused, since the actor lives elsewhere by now.",
     "orbit_actor_claims_total": "Actors that this node has taken over.",
+    "orbit_index_ready": "1 if the index of a field had all saved actors of its type when this node last looked.",
     "orbit_actor_database_up": "1 while this node can use the database that `state` names.",
     "orbit_actor_database_writes_total": "Batches of commits and claims that this node wrote to the database.",
     "orbit_actor_database_conflicts_total": "Batches that were decided again, because another node changed their rows.",

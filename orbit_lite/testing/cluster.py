@@ -21,7 +21,8 @@ from typing import Any, TypeVar, cast
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem, render_arguments
 from orbit_lite.actors._threads import has_working_threads
-from orbit_lite.durable._scope import current_scope
+from orbit_lite.durable._find import ListIndexes, Search
+from orbit_lite.durable._scope import current_scope, refuse_query
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, Json, NodeId, Outcome
 from orbit_lite.testing.clock import Deadlock
@@ -253,3 +254,9 @@ class _Client:
     async def outcome(self, id: str) -> Outcome:
         """See ActorCaller."""
         return await self._ask(lambda _, member: member.system.outcome(id), None)
+
+    async def _query(self, question: Search | ListIndexes, *, timeout: float | None = None) -> Any:
+        """See Finder."""
+        if (scope := current_scope.get()) is not None:
+            refuse_query(scope.run.owner)
+        return await self._ask(lambda _, member: member.system._query(question, timeout=timeout), timeout)

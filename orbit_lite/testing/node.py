@@ -19,6 +19,7 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
+from orbit_lite.durable._find import ListIndexes, Search
 from orbit_lite.durable._machine import RecordsMachine
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import (
@@ -72,6 +73,9 @@ class _Caller:
 
     async def outcome(self, id: str) -> Outcome:
         return await self._node.system.outcome(id)
+
+    async def _query(self, question: Search | ListIndexes, *, timeout: float | None = None) -> Any:
+        return await self._node.system._query(question, timeout=timeout)
 
 
 class MemoryNode(ActorAccess):

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Iterator
 from dataclasses import MISSING
 from types import UnionType
-from typing import Any, NamedTuple, Self, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, NamedTuple, Self, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from orbit_lite.errors import ConfigurationError
 
@@ -173,6 +173,6 @@ def substituted(hint: Any, arguments: dict[Any, Any]) -> Any:
     if all(new is old for new, old in zip(changed, args, strict=True)):
         return hint
     if hasattr(hint, "__metadata__"):  # Annotated
-        return changed[0]
+        return Annotated[(changed[0], *hint.__metadata__)]
     origin = get_origin(hint)
     return Union[changed] if origin is UnionType else origin[changed if len(changed) > 1 else changed[0]]  # noqa: UP007

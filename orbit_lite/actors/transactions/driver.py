@@ -28,6 +28,7 @@ from orbit_lite.errors import (
     StateUnknown,
     TransactionAborted,
     TransactionInDoubt,
+    UniqueViolation,
     quote,
 )
 from orbit_lite.model import (
@@ -463,6 +464,8 @@ class LocalRun:
             with suppress(OrbitError):  # the next attempt asks again
                 if self._is_named and (known := await self._transactions.recall(name)) is not None:
                     return known
+            if isinstance(error, UniqueViolation):
+                raise
             raise TransactionAborted(error.message, retryable=error.retryable) from error
         except StateUnknown as error:
             problem = f"nobody knows whether transaction {quote(name)} has committed; ask for its outcome"

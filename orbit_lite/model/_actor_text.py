@@ -1,0 +1,41 @@
+"""An actor as the text under which the records keep it and by which they sort it, such as `Account:s:alice`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from orbit_lite.errors import ParseError, quote
+from orbit_lite.model.identifiers import AddressableReference, Int32Key, Int64Key, Key, NoKey, StringKey
+
+_KINDS: Final[Mapping[type[Key], str]] = {StringKey: "s", Int32Key: "i", Int64Key: "l", NoKey: "n"}
+
+
+def actor_to_text(actor: AddressableReference) -> str:
+    """Return the actor's text form. Raises ParseError for a type whose name has a ':'."""
+    name, key = actor.addressable_type, actor.key
+    if ":" in name:
+        raise ParseError(f"actor type {quote(name)!r}: must be a name without ':'")
+    return f"{name}:{_KINDS[type(key)]}:{'' if key.value is None else key.value}"
+
+
+def actor_from_text(text: str) -> AddressableReference:
+    """Read what `actor_to_text` returned. Raises ParseError."""
+    name, _, rest = text.partition(":")
+    kind, colon, value = rest.partition(":")
+    key: Key
+    try:
+        match kind:
+            case "s":
+                key = StringKey(value)
+            case "i":
+                key = Int32Key(int(value))
+            case "l":
+                key = Int64Key(int(value))
+            case "n" if colon and not value:
+                key = NoKey()
+            case _:
+                raise ValueError("unknown kind of key")
+    except ValueError as error:
+        raise ParseError(f"actor {quote(text)!r}: {error}") from error
+    return AddressableReference(name, key)

@@ -1,0 +1,135 @@
+"""`orbit.lite.Queries`: finds saved actors for clients in any language, and for nodes that do not host their type."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from time import monotonic
+from typing import Any
+
+from orbit_lite.durable._find import Condition, Finder, Found, IndexStatus, ListIndexes, Match, Search
+from orbit_lite.errors import (
+    AddressableNotFound,
+    ClusterError,
+    Executed,
+    IndexNotReady,
+    NetworkError,
+    OrbitError,
+    Status,
+    quote,
+)
+from orbit_lite.model import AddressableReference, Int32Key, Int64Key, NodeView, NoKey, StringKey
+from orbit_lite.rpc import ConnectionPool, current_call, current_deadline
+from orbit_lite.services.actors.service import for_caller
+from orbit_proto.orbit import lite
+
+__all__ = ["QueriesService", "ask_host", "ask_node"]
+
+#: Marks a question that a node has forwarded, so that it goes no further.
+_FORWARDED = "orbit-forwarded"
+_ID_FIELDS: Mapping[Any, str] = {StringKey: "key", Int64Key: "number", Int32Key: "short_number"}
+
+
+class QueriesService(lite.QueriesBase):
+    """allow: raises AuthenticationError if the caller may not query a type."""
+
+    def __init__(self, finder: Finder, allow: Callable[[str], None]) -> None:
+        self._finder = finder
+        self._allow = allow
+
+    async def find(self, find_request: lite.FindRequest) -> lite.FindResponse:
+        asked = find_request
+        conditions = [
+            Condition(
+                one.field, one.comparison or "eq", *(getattr(one, form, None) for form in ("key", "json", "text"))
+            )
+            for one in asked.conditions
+        ]
+        options = asked.order_by, asked.is_descending, asked.limit, asked.after, asked.may_scan, asked.only_counts
+        found: Found = await self._answer(Search(asked.type, conditions, *options, asked.as_saved))
+        matches = [
+            _match(actor, record=state) if asked.as_saved else _match(actor, state=state.decode(), problem=problem)
+            for actor, state, problem in found.matches
+        ]
+        return lite.FindResponse(matches, found.count, found.cursor)
+
+    async def list_indexes(self, list_indexes_request: lite.ListIndexesRequest) -> lite.ListIndexesResponse:
+        indexes = await self._answer(ListIndexes(list_indexes_request.type, list_indexes_request.with_duplicates))
+        return lite.ListIndexesResponse([_index(index) for index in indexes])
+
+    async def _answer(self, question: Search | ListIndexes) -> Any:
+        deadline = current_deadline()
+        try:
+            self._allow(question.actor_type)
+            return await self._finder._query(question, timeout=deadline and deadline.at - monotonic())
+        except OrbitError as error:
+            error.executed = Executed.NO
+            raise for_caller(error)  # noqa: B904  # it is the same error
+
+
+def _index(index: IndexStatus) -> lite.FieldIndex:
+    duplicates = [_match(actor) for pair in index.duplicates for actor in pair]
+    return lite.FieldIndex(index.field, index.is_unique, index.is_ready, index.problem, duplicates)
+
+
+def _match(actor: AddressableReference, **rest: Any) -> lite.FindMatch:
+    if (name := _ID_FIELDS.get(type(actor.key))) is not None:
+        rest[name] = actor.key.value
+    return lite.FindMatch(**rest)
+
+
+async def ask_node(channel: Any, question: Search | ListIndexes, timeout: float, **options: Any) -> Any:
+    """Return a node's answer; see `Finder.query`. A query changes nothing, so its errors say that it has not run."""
+    stub, name = lite.QueriesStub(channel), question.actor_type
+
+    def actor(match: lite.FindMatch) -> AddressableReference:
+        keys = (kind(getattr(match, field)) for kind, field in _ID_FIELDS.items() if hasattr(match, field))
+        return AddressableReference(name, next(keys, NoKey()))
+
+    try:
+        if isinstance(question, Search):
+            page = await stub.find(_request(question), timeout=timeout, **options)
+            matches = [Match(actor(one), one.record or one.state.encode(), one.problem) for one in page.matches]
+            return Found(matches, page.count, page.cursor)
+        request = lite.ListIndexesRequest(name, question.with_duplicates)
+        listed = await stub.list_indexes(request, timeout=timeout, **options)
+    except OrbitError as error:
+        if error.code is Status.UNIMPLEMENTED:
+            problem = "the node runs a release without queries: upgrade it"
+            raise ClusterError(problem, retryable=True, peer=error.peer) from error
+        error.executed = Executed.NO
+        raise
+    pairs = [(one, [*map(actor, one.duplicates)]) for one in listed.indexes]
+    return [
+        IndexStatus(one.field, one.is_unique, one.is_ready, one.problem, [*zip(flat[::2], flat[1::2], strict=False)])
+        for one, flat in pairs
+    ]
+
+
+def _request(search: Search) -> lite.FindRequest:
+    conditions = []
+    for one in search.conditions:
+        forms: dict[str, Any] = {"key": one.key, "json": one.json, "text": one.text}
+        given = {name: value for name, value in forms.items() if value is not None}
+        conditions.append(lite.FindCondition(one.field, one.comparison, **given))
+    options = search.order_by, search.is_descending, search.limit, search.after, search.may_scan, search.only_counts
+    return lite.FindRequest(search.actor_type, conditions, *options, search.as_saved)
+
+
+async def ask_host(
+    members: Callable[[], Sequence[NodeView]], pool: ConnectionPool, question: Search | ListIndexes, timeout: float
+) -> Any:
+    """Return the answer of another node that hosts the type: only its class can read the states."""
+    call, deadline = current_call(), monotonic() + timeout
+    failure: OrbitError = AddressableNotFound(quote(question.actor_type))
+    if call is not None and _FORWARDED in call.metadata:
+        raise failure
+    for view in members():
+        if view.is_active and not view.is_self and question.actor_type in view.node.capabilities.addressable_types:
+            channel = pool.channel(view.node.url, retry=False)
+            try:
+                return await ask_node(channel, question, max(0.0, deadline - monotonic()), metadata={_FORWARDED: "1"})
+            except IndexNotReady:
+                raise
+            except (NetworkError, ClusterError) as error:
+                failure = error
+    raise failure
