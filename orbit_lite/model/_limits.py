@@ -106,7 +106,7 @@ def transaction_problem(transaction: ChangeSet) -> str:
         _past(len(changes), MOST_ACTORS, "durable actors in one transaction")
         or _past(len(scheduled), MOST_SCHEDULED, "calls scheduled at once")
         or _past(rows, MOST_ROWS, "rows changed at once")
-        or _past(size, LARGEST_TRANSACTION, "bytes of changed states, scheduled calls and results in one transaction")
+        or _past(size, LARGEST_TRANSACTION, "bytes of states, rows, scheduled calls and results in one transaction")
     )
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from orbit_lite import ActorContext, OrbitClient, OrbitNode, TransportConfig, actor
+from orbit_lite import ActorContext, DurableDict, OrbitClient, OrbitNode, TransportConfig, actor
 from orbit_lite.actors import ActorAccess
 from orbit_lite.errors import Executed, OrbitError, TransactionAborted
 from orbit_lite.model import _limits
@@ -46,6 +46,8 @@ class Sheet:
 class Page:
     state: Sheet
     context: ActorContext
+    notes: DurableDict[int, str]
+    tags: DurableDict[str, int]
 
     def _change(self) -> None:
         self.state = Sheet(changes=self.state.changes + 1)
@@ -77,6 +79,15 @@ class Page:
         self._change()
         for _ in range(count):
             self.context.later("take", "x" * (size - len('[""]')), after=3600)
+
+    async def note(self, count: int, size: int = 2) -> None:
+        """size: bytes of each value."""
+        self._change()
+        self.notes.update(dict.fromkeys(range(count), "x" * (size - len('""'))))
+
+    async def tag(self, key: str) -> None:
+        self._change()
+        self.tags[key] = 1
 
     async def chain(self, depth: int) -> int:
         return depth and 1 + await self.context.actor(Page, depth).chain(depth - 1)
@@ -165,6 +176,8 @@ PROBES: dict[str, Callable[[Any, int], Awaitable[Any]]] = {
     "calls that a transaction schedules": lambda way, count: in_transaction(
         way, ("schedule", count - 1), ("schedule", 1)
     ),
+    "rows that a method changes": lambda way, count: call(way, "note", count),
+    "rows that a transaction changes": lambda way, count: in_transaction(way, ("note", count - 1), ("note", 1)),
 }
 #: These take too long to reach, so their constants are compared with the table and then lowered.
 LOWERED = {
@@ -173,6 +186,14 @@ LOWERED = {
     "arguments that a method schedules": "LARGEST_SCHEDULED",
     "calls that a method schedules": "MOST_SCHEDULED",
     "calls that a transaction schedules": "MOST_SCHEDULED",
+    "rows that a method changes": "MOST_ROWS",
+    "rows that a transaction changes": "MOST_ROWS",
+}
+#: These count a few bytes of encoding, so their probes stay 1 % away from the limit.
+OF_ROWS: dict[str, Callable[[Any, int], Awaitable[Any]]] = {
+    "value in a collection": lambda way, size: call(way, "note", 1, size),
+    "key in a collection": lambda way, size: call(way, "tag", "x" * size),
+    "bytes of rows that a method changes": lambda way, size: call(way, "note", 10, size // 10),
 }
 
 
@@ -189,7 +210,7 @@ async def check_refused(what: str, work: Awaitable[Any], way: ActorAccess, limit
 
 
 async def test_each_row_has_a_test() -> None:
-    assert TABLE.keys() == {*PROBES, "arguments that are sent", "result that is kept", "id of a call"}
+    assert TABLE.keys() == {*PROBES, "arguments that are sent", "result that is kept", "id of a call", *OF_ROWS}
 
 
 @pytest.mark.parametrize("what", PROBES)
@@ -201,6 +222,13 @@ async def test_a_limit_is_as_the_table_says(ways: list[Any], what: str, monkeypa
     for way in ways:
         await PROBES[what](way, limit)
         await check_refused(what, PROBES[what](way, limit + 1), way, limit)
+
+
+@pytest.mark.parametrize("what", OF_ROWS)
+async def test_a_limit_of_rows_is_as_the_table_says(ways: list[Any], what: str) -> None:
+    limit = TABLE[what][0]
+    await OF_ROWS[what](ways[2], limit * 99 // 100)
+    await check_refused(what, OF_ROWS[what](ways[2], limit * 101 // 100), ways[2])
 
 
 async def test_a_call_past_a_limit_changes_nothing_in_a_transaction_that_goes_on(ways: list[Any]) -> None:

@@ -4,7 +4,11 @@ import asyncio
 import importlib
 import json
 import shutil
+import sqlite3
+import subprocess
+import sys
 import uuid
+from contextlib import closing
 from decimal import Decimal
 
 import pytest
@@ -14,12 +18,14 @@ from orbit_lite.codec import decode, encode
 from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.directory.etcd.keys import OWNERS, Entry
 from orbit_lite.etcd import Etcd
+from orbit_lite.model._rows import ScanActors
 from orbit_lite.node import NodeConfig
 from orbit_lite.raft import Configuration, Member
 from orbit_lite.storage import import_snapshot
 from record_version import SCHEMA
-from releases import EARLIER, RELEASES, bank, kinds, ledger
+from releases import EARLIER, RELEASES, bank, environment, kinds, ledger
 from releases.bank import DAY, Account, Book
+from releases.diary import Diary
 from releases.kinds import Collector
 from releases.writing import CLIENTS, SESSIONS, Database
 
@@ -80,7 +86,7 @@ async def check_accounts(caller):
 
 
 def bank_node(folder, **settings):
-    node = OrbitNode(node_id="one", port=0, data_dir=folder, actors=[Account, Collector], **settings)
+    node = OrbitNode(node_id="one", port=0, data_dir=folder, actors=[Account, Collector, Diary], **settings)
     node.two_phase.add("database", Database())
     return node
 
@@ -105,6 +111,50 @@ async def test_actors_go_on_from_the_backup_and_the_keys_of_a_release(commit, fi
     async with bank_node(folder, cluster_id="restored") as node:
         await check_accounts(node)
         assert await node.actor(Account, "dave").book(Decimal(1)) == 7
+
+
+#: Writes a row, and dies once the file has the new tables and the row, before their transaction commits.
+KILLED = """
+import asyncio, os, sys
+from orbit_lite import OrbitNode
+from orbit_lite.durable._sqlite import SqliteTables
+from releases.diary import Diary
+
+def write_head(tables, head, write=SqliteTables._write_head):
+    if tables._writer.execute("PRAGMA user_version").fetchall() == [(2,)]:
+        os._exit(9)
+    write(tables, head)
+
+async def main():
+    SqliteTables._write_head = write_head
+    async with OrbitNode(node_id="one", port=0, data_dir=sys.argv[1], actors=[Diary]) as node:
+        await node.actor(Diary, 1).write("first")
+
+asyncio.run(main())
+"""
+
+
+def format_of(folder):
+    with closing(sqlite3.connect(folder / "actors/actors.db")) as database:
+        return database.execute("PRAGMA user_version").fetchall()[0][0]
+
+
+@pytest.mark.parametrize("is_killed", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("commit", LATER)
+async def test_the_file_of_a_release_gains_rows_and_loses_nothing(commit, is_killed, files_of):
+    folder = files_of(commit) / "bank"
+    if is_killed:
+        command = [sys.executable, "-c", KILLED, str(folder)]
+        assert (await asyncio.to_thread(subprocess.run, command, env=environment(None))).returncode == 9
+        assert format_of(folder) == 1
+    async with bank_node(folder) as node:
+        assert await node.actor(Diary, 1).write(*["first"] * (not is_killed)) == ["first"]
+    assert format_of(folder) == 2
+    async with bank_node(folder) as node:
+        assert await node.actor(Diary, 1).write("second") == ["first", "second"]
+        await check_accounts(node)
+        [page] = await node._wiring.records.read([ScanActors("Account", lacking=["any"])])
+        assert {"alice", "bob"} <= {one.actor.key.value for one in page.actors}
 
 
 @pytest.mark.parametrize("commit", LATER)

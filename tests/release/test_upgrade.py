@@ -19,6 +19,7 @@ from orbit_lite.rpc import Channel
 from orbit_lite.services import HealthClient, ServingStatus
 from releases import RELEASES, environment, python
 from releases.bank import Archive
+from releases.diary import Diary
 
 pytestmark = [pytest.mark.upgrade, pytest.mark.timeout(1200)]
 
@@ -149,6 +150,8 @@ def cluster(tmp_path, reserve_port):
 def serve(cluster, name, code, *options):
     options += ("--node-id", name, "--grpc-port", str(cluster.ports[name]), "--http-port", "off")
     common = ("--no-config", "--die-with-parent", "--actors", "releases.bank", "--log-format", "text")
+    if code is NEW:
+        options += ("--actors", "releases.diary")
     cluster.nodes[name] = cluster.spawn(name, code, "orbit_lite", "serve", *common, *options, **SHORT_LOG)
 
 
@@ -191,7 +194,7 @@ async def test_a_cluster_with_raft_and_certificates(commit, code_of, cluster):
     cluster.start_clients(old, "releases.bank", "client.pem")
     await roll(cluster, old, options, has_raft=True)
 
-    # A commit above max_entry_bytes has a new format. It waits for the last old member, and ends the way back.
+    # Rows and commits above max_entry_bytes have new formats. They wait for the last old member, and end the way back.
     async with OrbitClient(
         cluster.url("n2"), cluster_file=cluster.folder / "client.pem", request_timeout=PATIENCE
     ) as client:
@@ -205,6 +208,9 @@ async def test_a_cluster_with_raft_and_certificates(commit, code_of, cluster):
 
         with pytest.raises(OrbitError, match=r"needs a newer release on all members: .*default:n1"):
             await client.transact(add, 700_000)
+        diary = client.actor(Diary, 1)
+        with pytest.raises(OrbitError, match=r"collection .* needs a newer release on all members: .*default:n1"):
+            await diary.write("refused")
         await restart(NEW)
         await cluster.ready("n1")
         assert await client.transact(add, 700_000) == [700_000] * 3
@@ -212,6 +218,16 @@ async def test_a_cluster_with_raft_and_certificates(commit, code_of, cluster):
         await cluster.logged("'actors.v2', which this node does not have", "n1")
         await restart(NEW)
         await cluster.ready("n1")
+        assert await diary.write("kept") == ["kept"]
+        await restart(NEW)
+        await cluster.ready("n1")
+        await restart(old)
+        process = cluster.nodes.pop("n1")
+        assert await asyncio.to_thread(process.wait, PATIENCE) != 0
+        assert "its format is 2, and this program knows up to 1" in cluster.log("n1")
+        serve(cluster, "n1", NEW, *options["n1"])
+        await cluster.ready("n1")
+        assert await diary.write() == ["kept"]
         assert await add(0) == [700_000] * 3
 
 

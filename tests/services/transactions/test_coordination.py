@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from orbit_lite import DurableList
 from orbit_lite.actors import ActorContext, ActorRegistry, ActorSystem, actor
+from orbit_lite.converters.participation import TransactedCallConverter
 from orbit_lite.errors import (
     ClusterError,
     InvocationFailed,
@@ -59,6 +61,17 @@ class Account:
     async def pay(self, target: str, cents: int) -> int:
         self.state.cents -= cents
         return await self.context.actor(Account, target).add(cents)
+
+
+@actor("Diary")
+class Diary:
+    lines: DurableList[str]
+
+    async def write(self, line: str) -> None:
+        self.lines.append(line)
+
+    async def read(self) -> list[str]:
+        return await self.lines.slice(0, 10)
 
 
 class Homes:
@@ -128,6 +141,7 @@ async def bank(serve: Serve, stack: AsyncExitStack) -> AsyncIterator[Bank]:
         pool = await stack.enter_async_context(ConnectionPool(metadata={CLUSTER_METADATA: "bank"}))
         registry = ActorRegistry()
         registry.register(Account)
+        registry.register(Diary)
         peers = PeerStreams(node_id, homes, pool)
         stack.push_async_callback(peers.close)
         journal = Journal(log, machine, name=name, clock=lambda: next(clock))
@@ -161,6 +175,30 @@ async def test_a_client_commits_over_two_nodes_once_for_each_id(bank: Bank) -> N
     assert await bank.balances() == [6, 4]
     outcome = await bank.client.outcome("order-77")
     assert (outcome.is_committed, outcome.result) == (True, '"done"')
+
+
+async def test_rows_commit_through_another_node_unless_its_release_would_drop_them(
+    bank: Bank, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    diary, to_proto = bank.client.actor(Diary, "2 bob"), TransactedCallConverter.to_proto
+
+    async def work(line: str) -> None:
+        await bank.transfer(1)
+        with suppress(OrbitError):
+            await diary.write(line)
+
+    def as_released(*arguments: Any) -> lite.TransactedCall:
+        call = to_proto(*arguments)
+        call.reads_rows = False
+        return call
+
+    await bank.client.transact(work, "kept")
+    monkeypatch.setattr(TransactedCallConverter, "to_proto", as_released)
+    with pytest.raises(TransactionAborted, match="upgrade all nodes") as refusal:
+        await bank.client.transact(work, "refused")
+    assert not refusal.value.retryable
+    await bank.client.transact(bank.transfer, 1)
+    assert (await diary.read(), await bank.balances()) == (["kept"], [8, 2])
 
 
 async def test_the_first_result_of_a_named_function_is_kept_even_if_it_calls_nobody(bank: Bank) -> None:
