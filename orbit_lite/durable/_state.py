@@ -81,12 +81,26 @@ class StateType:
 
 
 class StateCodec:
-    """Reads and writes the state of one active actor, and keeps the fields that its classes do not know."""
+    """Reads and writes the state of one active actor, and keeps the fields that its classes do not know.
 
-    __slots__ = ("_has_unknown_notes", "_is_active", "_is_read", "_previous", "_run", "_snapshot", "_type", "_written")
+    has_snapshots: it may keep a snapshot of a large state, and with that a reference to each of its parts.
+    """
 
-    def __init__(self, states: StateType) -> None:
+    __slots__ = (
+        "_has_snapshots",
+        "_has_unknown_notes",
+        "_is_active",
+        "_is_read",
+        "_previous",
+        "_run",
+        "_snapshot",
+        "_type",
+        "_written",
+    )
+
+    def __init__(self, states: StateType, *, has_snapshots: bool = False) -> None:
         self._type = states
+        self._has_snapshots = has_snapshots
         self._run = Run(STATE)
         self._previous: Any = None  # the JSON that was last written, while there are unknown fields
         self._has_unknown_notes = self._is_active = False
@@ -178,7 +192,7 @@ class StateCodec:
             return self._written
         self._snapshot = None
         written = self._write(state, last)
-        if len(written) >= _LARGE and self._is_active:
+        if len(written) >= _LARGE and self._has_snapshots and self._is_active:
             if written == last:
                 written, self._is_read = last, True  # the same object, so comparing them again takes no time
             if self._is_read:  # an actor that is only written pays for no snapshots

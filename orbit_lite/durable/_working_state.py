@@ -57,7 +57,7 @@ class WorkingState:
         self._cell = cell
         self._attribute = attribute
         self._type = states
-        self.codec = StateCodec(states)
+        self.codec = StateCodec(states, has_snapshots=True)
         self._blank: bytes | None = None
         self.rows: WorkingRows | None = None
         state, written = self.codec.begin(claimed.state, self.value)

@@ -86,7 +86,7 @@ def _readers(cls: Any, objects: list[Any]) -> tuple[list[Callable[[Any], Any]], 
     """Return the functions that tell the shape of such an object, and the readers of the objects' parts."""
     items = partial(chain.from_iterable, objects)
     if cls in _MAPS:
-        shapes = [len, attrgetter("default_factory")] if cls is defaultdict else [len]
+        shapes: list[Any] = [len, attrgetter("default_factory")] if cls is defaultdict else [len]
         return shapes, [items, lambda: chain.from_iterable(map(cls.values, objects))]
     if cls in _ARRAYS or (issubclass(cls, tuple) and hasattr(cls, "_fields")):
         return [len], [items]
