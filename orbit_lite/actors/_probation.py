@@ -33,6 +33,7 @@ from orbit_lite.actors.mailbox import MailboxState
 from orbit_lite.errors import CommitRefused, Executed, InvocationFailed, OrbitError, quote
 from orbit_lite.model import Attempt, ChangeSet, NodeId, Records
 from orbit_lite.model._retries import GIVEN_UP
+from orbit_lite.model.records import is_scheduled
 
 __all__ = ["Probation"]
 
@@ -131,7 +132,7 @@ class Probation:
         if call.transaction is not None:  # a transaction that has lost the actor's node finds it newly activated
             return self._records.now() - (cell.loop.time() - cell.born) * 1000 > call.transaction.since
         # Recorded calls, and the calls that they make, say AGAIN even the first time.
-        return bool(call.id) and (call.attempt is Attempt.IF_DURABLE or not call.id.startswith("@"))
+        return bool(call.id) and (call.attempt is Attempt.IF_DURABLE or not is_scheduled(call.id))
 
     async def admit(self, call: ActorCall) -> None:
         """Leave the attempt's mark; `end` must follow. Raises InvocationFailed if it must not run, or OrbitError."""
@@ -148,7 +149,7 @@ class Probation:
     async def _admit(self, call: ActorCall, key: str) -> _Mark:
         number = open_marks = 0
         last_id, last = "", dict[str, str]()
-        attempt = call.id if call.id.startswith("@") else ""  # an operator's retry of a recorded call has a new id
+        attempt = call.id if is_scheduled(call.id) else ""  # an operator's retry of a recorded call has a new id
         while True:
             mark = _Mark(key, number, self._records.index)
             if (known := await self._records.recall(mark.id)) is not None:
@@ -246,7 +247,7 @@ def _key(call: ActorCall) -> str:
     """Return what all attempts of a call have in common."""
     if call.transaction is not None:  # each attempt has new ids
         name = f"{call.transaction.since} {call.arguments!r}"
-    elif call.id.startswith("@"):  # without the count of attempts
+    elif is_scheduled(call.id):  # without the count of attempts
         delivery, _, nested = call.id.partition(".")
         name = f"{delivery.rpartition('/')[0]} {nested}"
     else:

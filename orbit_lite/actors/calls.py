@@ -135,7 +135,7 @@ class ActorCall(Call):
             counts = self.caller._nested = self.caller._nested or Counter()
             counts[target] += 1
             self.id = f"{origin}.{target:x}-{counts[target]}"
-            if len(self.id) > LONGEST_CALL_ID:  # other nodes would refuse it. Its first character tells its kind.
+            if len(self.id) > LONGEST_CALL_ID:  # other nodes would refuse it. `is_scheduled` must hold as before.
                 self.id = f"{origin[0]}#{sha256(self.id.encode()).hexdigest()}"
             if self.caller.attempt is not Attempt.FIRST:
                 self.attempt = Attempt.AGAIN

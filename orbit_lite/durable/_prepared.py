@@ -16,12 +16,10 @@ from typing import Any, Final
 
 from orbit_lite.errors import InvocationFailed, Status, StorageError
 from orbit_lite.model import Json
+from orbit_lite.model.messages import PREPARE
 from orbit_lite.values._methods import Method, refusal
 
 __all__ = ["PREPARE", "HeldState", "Prepared", "committed_state", "held_state", "prepare_method"]
-
-#: Name of the call. No method of a class has such a name.
-PREPARE: Final = "$prepare"
 
 #: Prefix of a held actor's record. Neither JSON nor a protobuf message begins with it.
 _MARK: Final = b"\x00"

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from orbit_lite.errors import PLATFORM, ParseError
 from orbit_lite.model.identifiers import AddressableReference, NodeId
 from orbit_lite.model.participation import TransactionContext
+from orbit_lite.model.records import is_scheduled
 
 __all__ = [
     "Attempt",
@@ -33,6 +34,9 @@ Json: TypeAlias = "dict[str, Json] | list[Json] | str | int | float | bool | Non
 
 #: A JSON value as text, or as that text in UTF-8. Nodes forward it unparsed.
 JsonText: TypeAlias = str | bytes
+
+#: The name on the wire of the call that prepares an actor for a two-phase commit. No method of a class has it.
+PREPARE: Final = "$prepare"
 
 _INT64 = 1 << 63
 
@@ -106,6 +110,11 @@ class InvocationRequest:
     transaction: TransactionContext | None = None
     call_id: str = ""
     attempt: Attempt = Attempt.FIRST
+
+
+def is_internal(request: InvocationRequest) -> bool:
+    """Return whether only a node may make the call: it is scheduled, or prepares its actor for a two-phase commit."""
+    return is_scheduled(request.call_id) or request.method == PREPARE
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,6 +41,11 @@ def delivery_id(number: int, due: int, attempts: int) -> str:
     return f"@{number}/{due}/{attempts}"
 
 
+def is_scheduled(call_id: str) -> bool:
+    """Return whether the id is that of a scheduled call's delivery, or of a call that it has caused."""
+    return call_id.startswith("@")
+
+
 def delivery_of(call_id: str) -> tuple[int, int] | None:
     """Return the number and due time of a recorded call from the id of its delivery, or None for any other id."""
     match = _DELIVERY.fullmatch(call_id)  # no match: for example, a call made by the delivered one

@@ -12,6 +12,7 @@ from typing import TypeAlias
 
 from orbit_lite.errors import AuthenticationError, ClusterError, Status, quote
 from orbit_lite.model import Identity, InvocationRequest, NodeId, Role
+from orbit_lite.model.messages import is_internal
 from orbit_lite.model.shards import split_shard
 from orbit_lite.rpc import CallContext, PermissionDenied, current_call
 from orbit_lite.rpc.context import current_identity
@@ -57,7 +58,7 @@ def check_node(call: CallContext | None) -> None:
 
 def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> None:
     """Raise OrbitError if the current caller may not make this actor call."""
-    if request.call_id[:1] == "@" or request.method[:1] == "$":  # a recorded call, or a transaction from outside
+    if is_internal(request):
         check_node(current_call())
     if allow is not None:
         allow(request.reference.addressable_type, request.method)

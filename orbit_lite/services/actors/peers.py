@@ -12,6 +12,7 @@ from orbit_lite.converters.actors import home_field, read_result, with_attempt, 
 from orbit_lite.errors import ConnectionLost, Executed
 from orbit_lite.fast import FAST
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, NodeResolver
+from orbit_lite.model.messages import is_internal
 from orbit_lite.model.shards import node_of
 from orbit_lite.rpc import ConnectionPool, Metadata, current_metadata
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
@@ -68,7 +69,7 @@ class PeerStreams:
         _, peer = await self._find(node_id)
         timeout = self._config.invocation_timeout if timeout is None else timeout
         # Shedding would park a recorded call, which is committed work, or abort a two-phase commit.
-        metadata = _context(is_critical=request.call_id[:1] == "@" or request.method[:1] == "$")
+        metadata = _context(is_critical=is_internal(request))
         value, _ = read_result(await peer.invoke(call, timeout=timeout, metadata=metadata))
         return value
 
