@@ -496,7 +496,7 @@ class Cell:
         """See Host."""
         return self.mailbox.holder is None and (not self.epoch or self.may_run())
 
-    def lose_activation(self) -> None:
+    def lose_activation(self, reason: str) -> None:
         """See Host."""
         self._is_dropped = True
         if self.mailbox.state is MailboxState.LOCKED:
@@ -504,7 +504,7 @@ class Cell:
         elif self.mailbox.current is None:
             self.retire()
         for call in self.mailbox.running:
-            call.cut("the actor's state was not saved", CommitRefused)
+            call.cut(reason, CommitRefused)
 
     # ------------------------------------------------------------ the right to live here
 

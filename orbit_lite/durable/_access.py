@@ -20,7 +20,7 @@ from orbit_lite.durable._state import BadState, StateCodec
 from orbit_lite.durable._tracking import Tracked
 from orbit_lite.durable._turns import Turn, Turns, current_turn
 from orbit_lite.durable._working_rows import WorkingRows
-from orbit_lite.errors import InvocationFailed, OrbitError, OverloadedError
+from orbit_lite.errors import ClusterError, InvocationFailed, OrbitError, OverloadedError
 from orbit_lite.model._limits import LARGEST_IN_FLIGHT
 from orbit_lite.model._rows import PAGE_ITEMS, GetRows, RowPage, ScanRows, SpaceChange
 
@@ -203,7 +203,7 @@ class Access:
         codec = StateCodec(self.declared.values)
         try:
             value, written = codec.begin(data, None)
-        except BadState as error:
+        except (BadState, ClusterError) as error:
             raise BadState(f"{self.declared.row_name(key)} cannot be read: {error.message}") from error
         tracked = Tracked(self.declared, key, value, codec)
         tracked.written = written or tracked.dump()

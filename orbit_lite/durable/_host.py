@@ -50,6 +50,6 @@ class Host(Protocol):
         """Return whether the node may run the actor, and no transaction has locked it."""
         ...
 
-    def lose_activation(self) -> None:
-        """Fail the running calls and deactivate the actor, because a commit is lost."""
+    def lose_activation(self, reason: str) -> None:
+        """Fail the running calls and deactivate the actor, because a commit is lost or a read has failed."""
         ...

@@ -17,7 +17,7 @@ _T = TypeVar("_T")
 
 _OPERATORS = ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "and", "or", "xor", "lshift", "rshift")
 _USES = (
-    *("bool", "int", "float", "index", "str", "format", "len", "iter", "reversed", "contains", "neg", "abs", "round"),
+    *("bool", "int", "float", "index", "str", "format", "len", "reversed", "contains", "neg", "abs", "round"),
     *("getitem", "setitem", "delitem", "eq", "ne", "lt", "le", "gt", "ge"),
     *_OPERATORS,
     *(f"r{name}" for name in _OPERATORS),
@@ -77,6 +77,9 @@ class Pending(Coroutine[Any, Any, _T]):
             if name.startswith(("_", "cr_", "gi_")):  # asyncio looks for them
                 raise AttributeError(name)
             self._refuse()
+
+        def __iter__(self):
+            yield self._refuse()  # `dict(…)` replaces the error if it comes any earlier
 
         def __setattr__(self, name, value):
             if not name.startswith("_"):

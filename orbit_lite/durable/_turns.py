@@ -238,7 +238,7 @@ class Turns:
         if self.is_alive:
             _log.warning("%s is activated anew, because %s", quote(str(self.host.reference)), reason)
             self.is_alive = False
-            self.host.lose_activation()
+            self.host.lose_activation(reason)
 
     def _decided(self, change: Change, commit: asyncio.Future[None]) -> None:
         self.undecided = None
