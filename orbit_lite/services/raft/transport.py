@@ -7,7 +7,7 @@ does that itself, and limits the requests to a peer.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from typing import Any, TypeVar
@@ -151,16 +151,11 @@ class GrpcRaftTransport:
 
     # ------------------------------------------------------------ one request
 
-    async def _call(
-        self,
-        target: NodeId,
-        path: str,
-        request: Any,
-        reply_type: type[R],
-        purpose: Purpose = Purpose.CONSENSUS,
-    ) -> R:
+    def _call(
+        self, target: NodeId, path: str, request: Any, reply_type: type[R], purpose: Purpose = Purpose.CONSENSUS
+    ) -> Awaitable[R]:
         link, us = self._way_to(target)
-        return await link.call(us, path, request, reply_type, purpose)
+        return link.call(us, path, request, reply_type, purpose)
 
     def _way_to(self, target: NodeId) -> tuple[PeerLink, RaftConsensus | None]:
         """Return the target's link, and the sending node."""
