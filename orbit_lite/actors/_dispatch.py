@@ -21,30 +21,22 @@ from typing import Any, TypeVar
 from orbit_lite.actors._fairness import Fairness
 from orbit_lite.actors._home_loop import HomeLoop
 from orbit_lite.actors._locator import Locator
-from orbit_lite.actors._ownership import Ownership
 from orbit_lite.actors._probation import Probation
-from orbit_lite.actors._threads import Threads
-from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.at_once import AtOnce
 from orbit_lite.actors.calls import ActorCall, Stage, call_ids, current_call
 from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.failures import failure_kind
-from orbit_lite.actors.in_flight import Forwarded, InFlight
+from orbit_lite.actors.in_flight import Forwarded
 from orbit_lite.actors.population import Population
 from orbit_lite.actors.ports import OtherNodes
 from orbit_lite.actors.reference import ActorRef
-from orbit_lite.actors.registry import ActorRegistry
 from orbit_lite.actors.routing import Forward, Moved, refuse_repeat
-from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
 from orbit_lite.actors.transactions._enlistment import transact_in
 from orbit_lite.actors.transactions.driver import Transactions
-from orbit_lite.actors.transactions.ports import OtherCoordinators
 from orbit_lite.actors.transactions.running import run_nested
 from orbit_lite.actors.values import values_of
-from orbit_lite.background import Tasks
-from orbit_lite.backoff import FAILOVER, Backoff
+from orbit_lite.backoff import Backoff
 from orbit_lite.durable._find import ListIndexes, Search
-from orbit_lite.durable._queries import Queries
 from orbit_lite.durable._scope import current_scope, refuse_query, refuse_stream, scope_of
 from orbit_lite.durable._turns import current_turn
 from orbit_lite.errors import (
@@ -61,7 +53,6 @@ from orbit_lite.fast import FAST
 from orbit_lite.model import (
     AddressableReference,
     Attempt,
-    Homes,
     InvocationReason,
     InvocationRequest,
     Json,
@@ -70,7 +61,6 @@ from orbit_lite.model import (
     NodeId,
     Outcome,
     PassOn,
-    Records,
     Sink,
 )
 from orbit_lite.model._retries import Caller, Retries
@@ -99,59 +89,23 @@ class Dispatcher:
 
     def __init__(
         self,
-        node_id: NodeId,
-        *,
-        registry: ActorRegistry,
+        population: Population,
+        transactions: Transactions | None,
         invoker: OtherNodes,
-        directory: Homes,
-        records: Records | None = None,
-        coordinators: OtherCoordinators | None = None,
-        config: ActorConfig | None = None,
-        backoff: Backoff | None = FAILOVER,
-        idempotent: Container[str] = (),
+        backoff: Backoff | None,
+        idempotent: Container[str],
     ) -> None:
-        self.node_id = node_id
-        self.registry = registry
-        self.config = config or ActorConfig()
+        around = population.around
+        self.node_id, self.registry, self.config = around.node_id, around.registry, around.config
         #: The calls that were served here, as `Type.method`.
         self.stats = CallStats()
+        self._cells, self._in_flight, self._ownership = population.cells, around.in_flight, around.ownership
+        self._queries = around.queries
+        self._transactions = transactions
         self._invoker = invoker
         self._backoff = backoff
         self._idempotent = idempotent
-        self._ownership = Ownership(node_id, directory)
-        self._in_flight = InFlight(self.config.call_memory_bytes)
-        self._cells: dict[AddressableReference, Cell] = {}
-        tasks, locks = Tasks(), None
-        self._transactions: Transactions | None = None
-        if records is not None:
-            self._transactions = Transactions(
-                node_id, records, coordinators, owner=self, call=self._call_in_transaction, spawn=tasks.spawn
-            )
-            locks = self._transactions.locks
-        self.deadlocks = DeadlockDetector(
-            node_id,
-            self._cells,
-            self._in_flight,
-            coordinators,
-            wound=lambda transaction: self.transactions.ask(transaction, wound=True),
-            spawn=tasks.spawn,
-        )
-        self._queries = Queries(records, registry._indexes)
-        self._population = Population(
-            node_id,
-            self,
-            self.config,
-            self._in_flight,
-            self._ownership,
-            registry=registry,
-            cells=self._cells,
-            records=records,
-            queries=self._queries,
-            locks=locks,
-            deadlocks=self.deadlocks,
-            tasks=tasks,
-        )
-        self._locator = Locator(self._population)
+        self._locator = Locator(population)
         self._ids = call_ids()
         self._node_gone = asyncio.Event()
         self._home: HomeLoop | None = None
@@ -160,7 +114,6 @@ class Dispatcher:
         self._fairness = Fairness()
         self._probation: Probation | None = None  # a node's `Hosting` sets it
         self._is_cut_off: Callable[[], bool] = lambda: False  # and this, too
-        self._threads = Threads(self.config.blocking_threads)  # `blocking` finds them through the owner of its call
         self._at_once = AtOnce(self, self.stats)
 
     @cached_property
@@ -270,7 +223,7 @@ class Dispatcher:
     def run_at_once(self, reference: AddressableReference, method: str, arguments: JsonText) -> str | None:
         """Serve a call in one step; see `PassingHandler` and `at_once`. Raises as `handle`."""
         cell = self._cells.get(reference)
-        if cell is None or self._is_draining or self._gate is not None:
+        if cell is None or cell.actor_type.state is not None or self._is_draining or self._gate is not None:
             return None
         return self._at_once.run(cell, method, arguments)
 

@@ -10,19 +10,32 @@ import contextlib
 import logging
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from itertools import islice
 from types import TracebackType
 from typing import Self
 
 from orbit_lite.actors._dispatch import Dispatcher
 from orbit_lite.actors._home_loop import HomeLoop
+from orbit_lite.actors._ownership import Ownership
+from orbit_lite.actors._threads import Threads
+from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.calls import Stage
-from orbit_lite.actors.cell import Cell
-from orbit_lite.actors.population import HOOKS_AT_ONCE
+from orbit_lite.actors.cell import Cell, Surroundings
+from orbit_lite.actors.in_flight import InFlight
+from orbit_lite.actors.places import Places
+from orbit_lite.actors.population import HOOKS_AT_ONCE, Population
+from orbit_lite.actors.ports import OtherNodes
+from orbit_lite.actors.registry import ActorRegistry
+from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
+from orbit_lite.actors.transactions.driver import Transactions
+from orbit_lite.actors.transactions.ports import OtherCoordinators
 from orbit_lite.actors.views import ActorsDrained, ActorView
+from orbit_lite.background import Tasks
+from orbit_lite.backoff import FAILOVER, Backoff
+from orbit_lite.durable._queries import Queries
 from orbit_lite.errors import LeaseExpired
-from orbit_lite.model import AddressableReference
+from orbit_lite.model import AddressableReference, Homes, NodeId, Records
 from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.shards import split_shard
 from orbit_lite.telemetry import Sample
@@ -50,8 +63,48 @@ class ActorSystem(Dispatcher):
     end the system; or use `async with`.
     """
 
-    _sweeper: asyncio.Task[None] | None = None
-    _streams_cut = 0
+    def __init__(
+        self,
+        node_id: NodeId,
+        *,
+        registry: ActorRegistry,
+        invoker: OtherNodes,
+        directory: Homes,
+        records: Records | None = None,
+        coordinators: OtherCoordinators | None = None,
+        config: ActorConfig | None = None,
+        backoff: Backoff | None = FAILOVER,
+        idempotent: Container[str] = (),
+    ) -> None:
+        config = config or ActorConfig()
+        cells: dict[AddressableReference, Cell] = {}
+        tasks, in_flight, transactions = Tasks(), InFlight(config.call_memory_bytes), None
+        if records is not None:
+            transactions = Transactions(
+                node_id, records, coordinators, owner=self, call=self._call_in_transaction, spawn=tasks.spawn
+            )
+        wound = lambda attempt: self.transactions.ask(attempt, wound=True)  # noqa: E731
+        self.deadlocks = DeadlockDetector(node_id, cells, in_flight, coordinators, wound=wound, spawn=tasks.spawn)
+        around = Surroundings(
+            node_id,
+            self,
+            registry,
+            config,
+            in_flight,
+            Places(config.max_addressables),
+            tasks.spawn,
+            lambda cell: self._population.forget(cell),  # noqa: PLW0108  # it does not exist yet
+            Ownership(node_id, directory),
+            None if transactions is None else transactions.locks,
+            self.deadlocks,
+            records,
+            Queries(records, registry._indexes),
+        )
+        self._population: Population = Population(around, cells, tasks)
+        self._threads = Threads(config.blocking_threads)  # `blocking` finds them through the owner of its call
+        self._sweeper: asyncio.Task[None] | None = None
+        self._streams_cut = 0
+        super().__init__(self._population, transactions, invoker, backoff, idempotent)
 
     async def start(self) -> None:
         """Start the sweep for idle actors. From now on, calls from other event loops run in this one."""
@@ -121,7 +174,7 @@ class ActorSystem(Dispatcher):
 
     async def make_room(self) -> int:
         """Deactivate the least recently used idle actors, to make room for others: 1% of the limit."""
-        places = self._population.places
+        places = self._population.around.places
         return await self._population.retire(list(islice(places.idle, max(1, places.limit // 100))))
 
     async def leave(self, timeout: float) -> None:

@@ -44,16 +44,15 @@ class AtOnce:
         self._call.end()
 
     def run(self, cell: Cell, name: str, text: JsonText) -> str | None:
-        """Run the method `name` with the arguments in `text`, and return its result. Raises as `Cell.run`.
+        """Run the method `name` of an actor without a state, with the arguments in `text`. Raises as `Cell.run`.
 
-        Return None, with no side effects, if the fast path does not apply.
+        Return its result; None, with no side effects, if the fast path does not apply.
         """
         mailbox, method = cell.mailbox, cell.actor_type.methods.get(name)
         if (
             method is None
             or method.may_wait
             or mailbox.state is not IDLE
-            or cell.actor_type.state is not None
             or len(text) > _SHORT
             or _get_call() is not None
             or not cell.may_run()

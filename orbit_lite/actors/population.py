@@ -11,20 +11,12 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import islice
 
-from orbit_lite.actors._ownership import Ownership
-from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.calls import ActorCall, Stage
 from orbit_lite.actors.cell import Cell, Surroundings
-from orbit_lite.actors.in_flight import InFlight
-from orbit_lite.actors.places import Places
-from orbit_lite.actors.ports import ActorCaller
-from orbit_lite.actors.registry import ActorRegistry, ActorType
-from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
-from orbit_lite.actors.transactions.locks import Locks
+from orbit_lite.actors.registry import ActorType
 from orbit_lite.background import Tasks
-from orbit_lite.durable._queries import Queries
 from orbit_lite.errors import ConfigurationError, OrbitError, OverloadedError, quote
-from orbit_lite.model import AddressableReference, NodeId, Records
+from orbit_lite.model import AddressableReference
 
 __all__ = ["HOOKS_AT_ONCE", "Population"]
 
@@ -39,64 +31,32 @@ _LAST_ROUNDS = 10
 
 
 class Population:
-    """The cells of one node. caller: makes the calls of its actors. ownership: says which actors may run here. records:
-    keep the state of durable actors; None: this node hosts none. tasks: runs hooks and releases.
+    """The cells of one node. around: what they share; its `on_gone` must be `forget`. tasks: behind its `spawn`.
 
     cells: by reference; only `open` adds to them. keeps_homes: set while the node drains, because it gives all its
     homes back together at the end.
     """
 
-    def __init__(
-        self,
-        node_id: NodeId,
-        caller: ActorCaller,
-        config: ActorConfig,
-        in_flight: InFlight,
-        ownership: Ownership,
-        *,
-        registry: ActorRegistry,
-        cells: dict[AddressableReference, Cell],
-        records: Records | None,
-        queries: Queries,
-        locks: Locks | None,
-        deadlocks: DeadlockDetector,
-        tasks: Tasks,
-    ) -> None:
+    def __init__(self, around: Surroundings, cells: dict[AddressableReference, Cell], tasks: Tasks) -> None:
+        self.around = around
         self.cells = cells
         #: The number of cells by type.
         self.by_type = Counter[str]()
         self.keeps_homes = False
         #: Set while the sweep for idle actors may find something to do.
         self.is_busy = asyncio.Event()
-        self._node_id = node_id
-        self._ownership = ownership
-        self.places: Places[Cell] = Places(config.max_addressables)
-        self.around = Surroundings(
-            node_id,
-            caller,
-            registry,
-            config,
-            in_flight,
-            self.places,
-            tasks.spawn,
-            self._forget,
-            ownership,
-            locks,
-            deadlocks,
-            records,
-            queries,
-        )
-        self._evictions = asyncio.Semaphore(HOOKS_AT_ONCE)
-        self._leaving: set[asyncio.Task[None]] = set()  # hooks of actors whose places others wait for
         #: The cells that `ActorSystem.move` ends. Each future is done once the home is released.
         self.moving: dict[Cell, asyncio.Future[None]] = {}
+        self._node_id, self._ownership, self._places = around.node_id, around.ownership, around.places
+        self._evictions = asyncio.Semaphore(HOOKS_AT_ONCE)
+        self._leaving: set[asyncio.Task[None]] = set()  # hooks of actors whose places others wait for
         self._tasks = tasks
 
     # ------------------------------------------------------------ starting actors
 
     def open(self, actor_type: ActorType, reference: AddressableReference) -> Cell | None:
         """Return a new cell for the actor; None if there is no place, see `make_room`. Raises LeaseExpired."""
-        if len(self.cells) >= self.places.limit:
+        if len(self.cells) >= self._places.limit:
             return None
         if (epoch := self._ownership.epoch_of(reference)) is None:
             raise self._ownership.refusal(reference)
@@ -110,7 +70,7 @@ class Population:
     async def slow_down(self, call: ActorCall) -> bool:
         """Wait until the node admits a new actor, if it is crowded. Return whether it waited."""
         now = asyncio.get_running_loop().time()
-        delay = self.places.delay(len(self.cells), now, call.deadline)
+        delay = self._places.delay(len(self.cells), now, call.deadline)
         if delay is None:
             problem = f"node {self._node_id} hosts {len(self.cells)} actors and takes new ones at a limited pace"
             raise OverloadedError(f"{problem}: {quote(str(call.reference))} would come too late")
@@ -123,23 +83,24 @@ class Population:
     async def make_room(self) -> None:
         """Deactivate the least recently used idle actor, unless room has opened up."""
         async with self._evictions:
-            if len(self.cells) < self.places.limit:
+            if len(self.cells) < self._places.limit:
                 return
-            oldest = self.places.oldest()
+            oldest = self._places.oldest()
             if oldest is not None and (hook := oldest.retire()) is not None:
                 self._leaving.add(hook)
                 hook.add_done_callback(self._leaving.discard)
             elif oldest is None and not self._leaving:
-                limit = self.places.limit
+                limit = self._places.limit
                 raise OverloadedError(
                     f"node {self._node_id} hosts its limit of {limit} actors, and may deactivate none of them"
                 )
-            if self._leaving and len(self.cells) >= self.places.limit:
+            if self._leaving and len(self.cells) >= self._places.limit:
                 await asyncio.wait(self._leaving, return_when=asyncio.FIRST_COMPLETED)
 
     # ------------------------------------------------------------ ending actors
 
-    def _forget(self, cell: Cell) -> None:
+    def forget(self, cell: Cell) -> None:
+        """Forget a cell that has closed, and release its home."""
         del self.cells[cell.reference]
         self.by_type[cell.reference.addressable_type] -= 1
         move = self.moving.pop(cell, None)

@@ -46,10 +46,16 @@ def members(package: str) -> str:
     names = (name for name in module.__all__ if not name.endswith("Converter") and name not in deprecated)
     found = ((name, getattr(module, name)) for name in names)
     return "".join(
-        f"::: {item.__module__}.{item.__qualname__}\n    options:\n      heading: {name}\n      toc_label: {name}\n\n"
+        f"::: {item.__module__}.{item.__qualname__}\n    options:\n      heading: {name}\n      toc_label: {name}\n"
+        f"      inherited_members: {_has_private_base(item)}\n\n"
         for name, item in found
         if inspect.isclass(item) or inspect.isfunction(item)
     )
+
+
+def _has_private_base(item: object) -> bool:
+    """Return whether a class inherits from one that has no page, such as ActorSystem from its Dispatcher."""
+    return any(re.match(r"orbit_lite\.\w+\._", base.__module__) for base in getattr(item, "__bases__", ()))
 
 
 def on_page_markdown(markdown: str, **_: object) -> str:
