@@ -9,7 +9,7 @@ from contextlib import aclosing
 import pytest
 
 from orbit_lite.actors import ActorSystem, actor
-from orbit_lite.errors import Executed, InvocationFailed, TimeoutError
+from orbit_lite.errors import ConnectionLost, DrainingError, Executed, InvocationFailed, TimeoutError
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId
 
 Host = Callable[..., ActorSystem]
@@ -119,3 +119,55 @@ async def test_values_of_an_actor_elsewhere_come_from_its_node(host: Host) -> No
 
     system = host(hosts=There(), invoker=There())
     assert [value async for value in system.ref("Remote", "a").stream("history", 2)] == [1, [2]]
+
+
+@pytest.mark.parametrize(
+    ("before", "executed", "seen"),
+    [([], Executed.NO, [2]), ([], Executed.MAYBE, ["lost"]), (["1"], Executed.NO, [1, "lost"])],
+)
+async def test_a_stream_is_retried_only_if_it_has_not_begun(host, before, executed, seen):
+    class There:
+        nodes = (OTHER,)
+        has_failed = False
+
+        async def stream(self, node_id, request, *, timeout):
+            if not self.has_failed:
+                self.has_failed = True
+                for value in before:
+                    yield value
+                raise ConnectionLost("lost", executed=executed)
+            yield "2"
+
+    values, system = [], host(hosts=There(), invoker=There(), idempotent={"/Remote/history"})
+    try:
+        async for value in system.ref("Remote", "a").stream("history"):
+            values.append(value)  # noqa: PERF401  # those before the error count
+    except ConnectionLost as error:
+        values.append(error.message)
+    assert values == seen
+
+
+async def test_a_node_that_drains_streams_only_for_the_tasks_of_running_methods(host):
+    begun, go = asyncio.Event(), asyncio.Event()
+
+    async def read(ledger):
+        return [value async for value in ledger.stream("history", 2)]
+
+    @actor("Auditor")
+    class Auditor:
+        async def audit(self):
+            begun.set()
+            await go.wait()
+            return await asyncio.create_task(read(self.context.actor("Ledger", "a")))
+
+    system = host(Ledger, Auditor)
+    audit = asyncio.create_task(system.ref("Auditor", "a").invoke("audit"))
+    await system.ref("Ledger", "a").invoke("size")
+    await begun.wait()
+    drain = asyncio.create_task(system.drain(10.0))
+    await asyncio.sleep(0.1)
+    with pytest.raises(DrainingError):
+        await read(system.ref("Ledger", "a"))
+    go.set()
+    assert await audit == [0, 1]
+    assert (await drain).cancelled == 0
