@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeAlias
 
+from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (
     ClusterError,
@@ -42,7 +43,7 @@ from orbit_lite.two_phase._coordinator import DUTIES, FINAL, Coordinator, Duty
 from orbit_lite.two_phase._entries import Begin, Decide, End, Refused
 from orbit_lite.two_phase._ledger import Ledger, insist
 from orbit_lite.two_phase._participant import branch_name
-from orbit_lite.two_phase._ports import Resource, Spawn
+from orbit_lite.two_phase._ports import Resource
 from orbit_lite.two_phase._resources import attempt
 
 __all__ = ["CommitOwn", "Conductor"]
@@ -113,13 +114,13 @@ class Conductor:
         sender: TransactionSender,
         resources: Mapping[str, Resource],
         records: Records | None,
-        spawn: Spawn,
+        tasks: Tasks,
     ) -> None:
         self._ledger = ledger
         self._sender = sender
         self._resources = resources
         self._records = records
-        self._spawn = spawn
+        self._spawn = tasks.spawn
         self._runs: dict[str, _Run] = {}
 
     async def commit(

@@ -6,11 +6,10 @@ import asyncio
 import logging
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from datetime import UTC, datetime
-from typing import Any
 
-from orbit_lite.background import report_failure
+from orbit_lite.background import Tasks
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
 from orbit_lite.model import (
@@ -82,10 +81,10 @@ class TwoPhaseCommit:
         self._is_alive = is_alive
         self._actors = actors
         self._resources: dict[str, Resource] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._ledger = Ledger(log, machine)
-        self._conductor = Conductor(self._ledger, sender, self._resources, records, self._spawn)
-        self._participants = Participants(self._ledger, sender, self._find, self._spawn, check)
+        self._conductor = Conductor(self._ledger, sender, self._resources, records, self._tasks)
+        self._participants = Participants(self._ledger, sender, self._find, self._tasks, check)
 
     def add(self, name: str, resource: Resource) -> None:
         """Let a resource take part under this name, which is the actor type in operations. Add it on every node."""
@@ -207,7 +206,7 @@ class TwoPhaseCommit:
 
     def start(self) -> None:
         """Begin to look for unfinished transactions: those of this node's earlier life, and those of dead nodes."""
-        self._spawn(self._sweep(), "transactions")
+        self._tasks.spawn(self._sweep(), "transactions")
 
     async def _sweep(self) -> None:
         while True:
@@ -224,18 +223,9 @@ class TwoPhaseCommit:
                 self._participants.ask(asyncio.get_running_loop().time())
             await asyncio.sleep(SWEEP)
 
-    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        task = asyncio.create_task(work, name=name)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(report_failure)
-
     async def close(self) -> None:
         """Stop. Another node, or this one after a restart, finishes the open transactions."""
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tasks.cancel()
         await self._participants.close()
 
     def samples(self) -> Iterator[Sample]:

@@ -9,6 +9,7 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable
 
+from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -42,7 +43,7 @@ from orbit_lite.two_phase._entries import Close, Hold, Refused
 from orbit_lite.two_phase._ledger import Ledger
 from orbit_lite.two_phase._machine import Branch
 from orbit_lite.two_phase._participant import DUTIES, BranchState, Duty, Order, branch_name
-from orbit_lite.two_phase._ports import Resource, Spawn
+from orbit_lite.two_phase._ports import Resource
 from orbit_lite.two_phase._resources import attempt
 
 __all__ = ["Participants", "coordinator_of"]
@@ -93,14 +94,14 @@ class Participants:
         ledger: Ledger,
         sender: TransactionSender,
         find: Callable[[AddressableReference], Resource | None],
-        spawn: Spawn,
+        tasks: Tasks,
         check: Callable[[TransactionId], Awaitable[None]] | None = None,
     ) -> None:
         self._check = check
         self._ledger = ledger
         self._sender = sender
         self._find = find
-        self._spawn = spawn
+        self._spawn = tasks.spawn
         self._working: dict[Branch, asyncio.Task[None]] = {}
         self._is_closed = False
         self._ready: set[Branch] = set()  # those for which this node has voted YES

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Protocol, TypeAlias
+from collections.abc import Sequence
+from typing import Protocol
 
 from orbit_lite.model import TransactionOperation
 
-__all__ = ["Resource", "Spawn", "TransactionLog"]
-
-#: Runs a coroutine as a task with this name, and logs its failure.
-Spawn: TypeAlias = Callable[[Coroutine[Any, Any, None], str], object]
+__all__ = ["Resource", "TransactionLog"]
 
 
 class Resource(Protocol):

@@ -14,7 +14,7 @@ import pytest
 from orbit_lite import AddressableReference, InvocationFailed, NodeId, OrbitNode, actor
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, TimeoutError, TransactionAborted
 from orbit_lite.model import Prepare, TransactionId, TransactionOperation
-from orbit_lite.rpc import Channel
+from orbit_lite.rpc import Channel, Deadline, deadline_scope
 from orbit_lite.services import AdminClient, GrpcTransactionMessageSender
 
 
@@ -125,6 +125,19 @@ async def test_an_actor_here_one_of_another_cluster_and_a_database_commit_togeth
     while shop.node.two_phase.machine.begun:  # noqa: ASYNC110  # the participants finish in the background
         await asyncio.sleep(0.01)
     assert shop.journal.rows == ["alice bought tea for 5"]
+
+
+async def test_a_commit_reaches_its_participants_after_the_deadline_of_the_call_that_began_it(shop, caplog):
+    shop.journal.is_open.clear()
+    with deadline_scope(Deadline.after(0.3)):
+        commit = asyncio.ensure_future(shop.node.two_phase.commit(order(5)))
+    await asyncio.sleep(0.35)
+    shop.journal.is_open.set()
+    await commit
+    while shop.node.two_phase.machine.begun:  # noqa: ASYNC110  # the participants finish in the background
+        await asyncio.sleep(0.01)
+    assert "did not take COMMITTING" not in caplog.text
+    assert await shop.warehouse.actor("Stock", "tea").invoke("add", 0) == 9
 
 
 async def test_nothing_changes_when_one_of_them_refuses(shop: Shop) -> None:
