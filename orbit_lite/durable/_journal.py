@@ -32,6 +32,7 @@ from orbit_lite.durable._rules import ENTRY_VERSION, RecordsState, Result
 from orbit_lite.durable._store import Store
 from orbit_lite.errors import (
     CommitRefused,
+    ConfigurationError,
     DrainingError,
     Executed,
     IndexNotReady,
@@ -412,7 +413,10 @@ class Journal:
         except OrbitError as error:
             for commit in [commit for commit in self._commits if commit.version >= version]:
                 problem = f"{commit.novelty} needs a newer release on all members: {error.message}"
-                self._refuse(commit, _refusal(problem, retryable=not isinstance(error, MachineMissing)))
+                if isinstance(error, ConfigurationError | StateUnavailable):  # a database says what it lacks
+                    self._refuse(commit, _refusal(error.message, retryable=error.retryable))
+                else:
+                    self._refuse(commit, _refusal(problem, retryable=not isinstance(error, MachineMissing)))
         else:
             self._version = version
         finally:

@@ -18,7 +18,10 @@ from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.state import STATUS, NodeState
 from orbit_lite.rpc import ConnectionPool
 
-__all__ = ["LocalNode", "Peers"]
+__all__ = ["ROWS_TAG", "LocalNode", "Peers"]
+
+#: Members with a `state` say which version of its schema they can use. Older releases do not.
+ROWS_TAG = "orbit-lite.schema"
 
 _log = logging.getLogger("orbit_lite.node")
 
@@ -60,6 +63,8 @@ class LocalNode:
     def info(self) -> NodeInfo:
         """The node's current description of itself."""
         tags = {**shard_tags(self._shard_ports), **({"zone": self.config.zone} if self.config.zone else {})}
+        if self.config.state is not None:
+            tags[ROWS_TAG] = "2"
         capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
 

@@ -16,6 +16,10 @@ from orbit_lite.records import Journal
 Connect: TypeAlias = Callable[..., Awaitable[tuple[Journal, PostgresStore]]]
 
 
+async def all_members_are_new():
+    pass
+
+
 @pytest.fixture
 async def connect(database_url: str) -> AsyncIterator[Connect]:
     """Return a function that connects one more node to the test's database."""
@@ -27,7 +31,7 @@ async def connect(database_url: str) -> AsyncIterator[Connect]:
         ) -> tuple[Journal, PostgresStore]:
             database = Database(Address.parse(url, {}), cluster, timeout=timeout)
             ends.push_async_callback(database.close)
-            store = PostgresStore(database)
+            store = PostgresStore(database, all_members_are_new)
             if opens:
                 await open_store(database)
             store.waits = ""

@@ -139,7 +139,10 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         return bool(known["transaction_read_only"] == "off")
 
     def transact(self, text: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
-        """Run a statement as a transaction. Return the server and the rows. Lists and tuples are sent as arrays."""
+        """Run a statement as a transaction. Return the server and the rows. Lists and tuples are sent as arrays.
+
+        Statements without values may precede it, each followed by a semicolon and a new line. Then ignore the rows.
+        """
         try:
             return self._transact(text, values)
         except native.DatabaseError as error:
@@ -151,11 +154,12 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
 
     def _transact(self, text: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
         messages = []
+        *earlier, text = text.split(";\n")
         statement = self._statements.pop(text) if text in self._statements else _Statement(text)
         self._statements[text] = statement
         if len(self._statements) > _MOST_PREPARED:
             messages.append(_close(self._statements.pop(next(iter(self._statements))).name))
-        for opening in self._opening:
+        for opening in (*self._opening, *map(_Statement, earlier)):
             messages += self._bind(opening, {}), _EXECUTE
         messages += self._bind(statement, values), _DESCRIBE, _EXECUTE, _SYNC
         context = core.Context(text, columns=(), input_funcs=(str, str))  # for the first row, which is the opening's

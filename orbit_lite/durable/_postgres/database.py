@@ -8,14 +8,25 @@ import logging
 import time
 import uuid
 from collections.abc import Collection
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, Final, TypeAlias
 
 from orbit_lite.durable._postgres._driver import Server
 from orbit_lite.durable._postgres.address import Address
 from orbit_lite.durable._postgres.connection import Conflict, Connection, Run
-from orbit_lite.durable._postgres.excerpt import Lookup
-from orbit_lite.durable._postgres.schema import IS_TICK_DUE, NOW_MS, TICK, Row, create, identify, schema_of
+from orbit_lite.durable._postgres.excerpt import SCANS, Lookup
+from orbit_lite.durable._postgres.scans import Scan, hits_of, statement_for
+from orbit_lite.durable._postgres.schema import (
+    IS_TICK_DUE,
+    NOW_MS,
+    TICK,
+    UPGRADE,
+    VERSION,
+    Row,
+    create,
+    identify,
+    schema_of,
+)
 from orbit_lite.errors import ConfigurationError, OrbitError, StateUnavailable
 
 __all__ = ["Database"]
@@ -28,6 +39,12 @@ _Found: TypeAlias = dict[Lookup, list[Row]]
 _ATTEMPTS: Final = 30
 #: Seconds for which a node extrapolates the database's clock, which stops during an outage.
 _EXTRAPOLATED: Final = 10.0
+#: Scans after which a statement takes no more callers. Each may return a megabyte.
+_MOST_SCANS: Final = 64
+#: All commits of the cluster wait while the upgrade waits for its lock. Autovacuum gives way after a second.
+_UPGRADE: Final = ";\n".join(("SELECT set_config('lock_timeout', '1500', true)", *UPGRADE))
+#: Seconds for which a failed upgrade is not tried again.
+_UPGRADE_PAUSE: Final = 5.0
 
 
 class Database:
@@ -36,6 +53,8 @@ class Database:
     def __init__(self, address: Address, cluster_id: str, *, timeout: float = 10.0) -> None:
         #: Identifies these records. Empty until the first connection, unless the node expects a specific id.
         self.identity = ""
+        #: Of the schema. It may be outdated, but then statements about records fail.
+        self.version = 1
         #: Set when another server answers, or the same one after a restart. It may lack changes that were committed.
         self.has_new_server = asyncio.Event()
         self._starts: set[str] = set()
@@ -47,6 +66,7 @@ class Database:
         self._batch: tuple[set[Lookup], asyncio.Task[_Found]] | None = None  # it has not begun
         self._loading: set[asyncio.Task[_Found]] = set()
         self._turn = asyncio.Lock()
+        self._refused_upgrade: tuple[float, OrbitError] | None = None
 
     def connect(self, timeout: float) -> Connection:
         """Return another connection, which the caller closes."""
@@ -68,7 +88,8 @@ class Database:
         """Create the tables at the first contact. Later, refuse a database that has others or none."""
         drawn = str(uuid.uuid4())
         for _ in range(_ATTEMPTS):
-            if (found := identify(run, self._schema)) or self.identity:
+            version, found = identify(run, self._schema)
+            if found or self.identity:
                 break
             with suppress(Conflict):
                 create(run, self._schema, drawn)
@@ -82,6 +103,26 @@ class Database:
                 f"{self} does not hold this cluster's records ({self.identity}): set `state` to the database that "
                 "does, or restore a dump of it there"
             )
+        self.version = version
+
+    async def upgrade(self) -> None:
+        """Add the tables for rows and indexes, which locks older releases out. Raises OrbitError."""
+        if self._refused_upgrade is not None and time.monotonic() < self._refused_upgrade[0]:
+            raise type(self._refused_upgrade[1])(self._refused_upgrade[1].message)
+        try:
+            with closing(self.connect(10.0)) as connection:  # so that a failure does not cost the node its readiness
+                await connection.run(_UPGRADE)
+            _log.warning("added the tables for collections and indexes to %s: older releases cannot use it", self)
+        except OrbitError as error:
+            await self.read_clock()
+            if self.version == VERSION:  # another node was faster
+                return
+            problem = f"{self} needs tables for collections and indexes, and this node cannot add them: {error.message}"
+            if isinstance(error, ConfigurationError):
+                problem += '. Their owner can: see "Use collections and indexes" in docs/guides/postgresql.md'
+            self._refused_upgrade = time.monotonic() + _UPGRADE_PAUSE, type(error)(problem)
+            raise type(error)(problem) from error
+        self.version = VERSION
 
     @property
     def now_ms(self) -> int:
@@ -90,9 +131,9 @@ class Database:
 
     async def read_clock(self, columns: str = "1") -> list[Any]:
         """Set `now_ms`, keep the clock running, and return these columns of the table `store`. Raises OrbitError."""
-        query = f"SELECT {NOW_MS}, {IS_TICK_DUE}, {columns} FROM $schema.store"
-        [(self._read_ms, is_due, *values)] = await self.reader.run(query)
-        self._read_at = time.monotonic()
+        query = f"SELECT {NOW_MS}, {IS_TICK_DUE}, version, {columns} FROM $schema.store"
+        [(self._read_ms, is_due, version, *values)] = await self.reader.run(query)
+        self._read_at, self.version = time.monotonic(), min(version, VERSION)
         if is_due:
             with suppress(Conflict):  # another node was faster
                 await self.reader.run(TICK)
@@ -122,16 +163,29 @@ class Database:
         async with self._turn:
             self._batch = None
             found: _Found = {lookup: [] for lookup in lookups}
-            by_query: dict[str, list[object]] = {}
+            by_query: dict[str, list[Any]] = {}
             for query, key in lookups:
-                if isinstance(key, tuple):
+                if isinstance(key, tuple) and query is not SCANS:
                     found[query, key] = await self.reader.run(query, **dict(zip("abc", key, strict=False)))
                 else:
                     by_query.setdefault(query, []).append(key)
+            await self._scan(by_query.pop(SCANS, []), found)
             for query, keys in by_query.items():
                 for key, *row in await self.reader.run(query, keys=keys):
                     found[query, key].append(row)
             return found
+
+    async def _scan(self, groups: list[tuple[Scan, ...]], found: _Found) -> None:
+        """Add the hits of each group of scans. A statement makes whole groups."""
+        while groups:
+            taken, scans = [], list[Scan]()
+            while groups and len(scans) < _MOST_SCANS:
+                taken.append(groups.pop())
+                scans += taken[-1]
+            statement, values = statement_for(scans, self.version)
+            hits = iter(hits_of(await self.reader.run(statement, **values) if statement else [], len(scans)))
+            for group in taken:
+                found[SCANS, group] = [next(hits) for _ in group]
 
     async def close(self) -> None:
         """Close both connections. Pending requests fail."""

@@ -10,19 +10,27 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterator
+from typing import Final
 
 from orbit_lite.durable._journal import Log
 from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.durable._postgres.database import Database
 from orbit_lite.durable._postgres.excerpt import rows_of
-from orbit_lite.durable._postgres.schema import Row, Table, import_statement
-from orbit_lite.durable._rules import SPAN_MS
+from orbit_lite.durable._postgres.keys import all_entry_rows, key_of
+from orbit_lite.durable._postgres.schema import ENTRIES, RECORDS, Row, Table, import_statement
+from orbit_lite.durable._rows import pack_spaces
+from orbit_lite.durable._rules import SPAN_MS, Recent
 from orbit_lite.errors import ConfigurationError, StateUnavailable
 from orbit_proto.orbit import lite
 
 __all__ = ["move_records", "open_store"]
 
 _log = logging.getLogger("orbit_lite.records")
+
+#: Columns of the records that come after the rest of them.
+_SPACES: Final = Table("records", {"id": "BYTEA", "spaces": "BYTEA"})
+_KEYS: Final = Table("records", {"id": "BYTEA", "keys": "BYTEA"})
 
 
 async def open_store(database: Database, importer: str = "") -> None:
@@ -62,16 +70,31 @@ async def move_records(database: Database, log: Log, machine: RecordsMachine, gr
 async def _copy(database: Database, machine: RecordsMachine) -> None:
     batches = machine.export()
     while (recent := await asyncio.to_thread(next, batches, None)) is not None:
-        span = database.now_ms // SPAN_MS  # the log has a different clock, so retention restarts
-        for actor, answers in recent.repeated.items():
-            recent.repeated[actor] = [(span, call, result) for _, call, result in answers]
+        if database.version == 1 and (recent.spaces or recent.index_keys):
+            await database.upgrade()  # all members can use it, or the log would not have these
         tables: dict[Table, list[Row]] = {}
-        for table, _, row in rows_of(recent, 1, span):
-            if row is not None:
-                tables.setdefault(table, []).append(row)
+        for table, row in _rows(recent, database):
+            tables.setdefault(table, []).append(row)
         for table, rows in tables.items():
-            statement, values = import_statement(table, rows)
+            statement, values = import_statement(table, rows, "put" if table in (_SPACES, _KEYS) else "insert")
             if not await database.writer.run(statement, **values):
                 return  # another member has finished
     head = machine.state.head
     _log.info("moved %d records and %d recorded calls to %s", head.records, head.calls, database)
+
+
+def _rows(recent: Recent, database: Database) -> Iterator[tuple[Table, Row]]:
+    """Yield the rows for a batch of an export. `Upkeep` lists the actors without index keys later."""
+    span = database.now_ms // SPAN_MS  # the log has a different clock, so retention restarts
+    for actor, answers in recent.repeated.items():
+        recent.repeated[actor] = [(span, call, result) for _, call, result in answers]
+    yield from ((table, row) for table, _, row in rows_of(recent, 1, span) if row is not None)
+    for actor, record in recent.records.items():
+        if record is not None:
+            yield RECORDS[database.version], (key_of(actor), *record, actor.encode(), b"", b"")
+    for actor, spaces in recent.spaces.items():
+        yield _SPACES, (key_of(actor), pack_spaces(spaces))
+    for actor, packed in recent.index_keys.items():
+        if packed:
+            yield _KEYS, (key_of(actor), packed)
+            yield from ((ENTRIES, row) for row in all_entry_rows(actor, packed))

@@ -2,6 +2,8 @@
 
 The SQL is meant for CockroachDB and YugabyteDB, too: no procedures, LISTEN or advisory locks. Texts are UTF-8 in
 BYTEA, because keys may contain NUL, and must not depend on the encoding or the collation of the database.
+
+A new schema has version 1, which older releases use, too. The first entry with rows or index keys needs `UPGRADE`.
 """
 
 from __future__ import annotations
@@ -19,14 +21,20 @@ from orbit_lite.errors import ConfigurationError, quote
 __all__ = [
     "ANSWERS",
     "CALLS",
+    "DROPPED",
+    "ENTRIES",
     "IS_TICK_DUE",
     "JOURNALS",
     "MAX_SKEW_MS",
     "NOW_MS",
     "RECORDS",
     "REPEATED",
+    "ROWS",
+    "SAVED",
     "TICK",
     "TRANSACTIONS",
+    "UPGRADE",
+    "VERSION",
     "Row",
     "Table",
     "Writes",
@@ -39,7 +47,7 @@ __all__ = [
 
 _log = logging.getLogger("orbit_lite.records")
 
-_VERSION: Final = 1
+VERSION: Final = 2
 _WALL_MS: Final = "(extract(epoch FROM now()) * 1000)::BIGINT"
 _CLOCK_MS: Final = f"clock_ms + least(greatest({_WALL_MS} - ticked_ms, 0), 30000)"
 #: The database's clock. It follows the server's for at most 30 s after each `TICK`. So neither an outage nor a step of
@@ -54,11 +62,11 @@ _NUMBER, _BYTES = "BIGINT", "BYTEA"
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Table:
-    """columns: name → type, the key first. checked: this many of them show whether a row has changed."""
+    """columns: name → type, the key first. checked: those that show whether a row has changed."""
 
     name: str
     columns: Mapping[str, str]
-    checked: int = 0
+    checked: tuple[str, ...] = ()
 
     def select(self, by: str = "id") -> str:
         """Return the query for the rows whose column is among `:keys`. That column comes first, then the row."""
@@ -66,10 +74,26 @@ class Table:
         return f"SELECT {by}, {columns} FROM $schema.{self.name} WHERE {by} = ANY(:keys::{self.columns[by]}[])"
 
 
-RECORDS: Final = Table(
-    "records", {"id": _BYTES, "epoch": _NUMBER, "version": _NUMBER, "state": _BYTES, "actor": _BYTES}, 3
+_RECORD: Final = {"id": _BYTES, "epoch": _NUMBER, "version": _NUMBER, "state": _BYTES}
+#: By the version of the schema. keys, spaces: packed. A fill changes the keys and leaves the version.
+RECORDS: Final = {
+    1: Table("records", {**_RECORD, "actor": _BYTES}, ("id", "epoch", "version")),
+    2: Table(
+        "records",
+        {**_RECORD, "name": _BYTES, "keys": _BYTES, "spaces": _BYTES},
+        ("id", "epoch", "version", "keys", "spaces"),
+    ),
+}
+#: The records for queries, with the columns of version 2.
+SAVED: Final = {
+    1: "(SELECT id, epoch, version, state, actor AS name, ''::BYTEA AS keys, ''::BYTEA AS spaces"
+    " FROM $schema.records) AS records",
+    2: "$schema.records",
+}
+#: It also has the guards of unique keys, which expire in the same way; see excerpt.py.
+TRANSACTIONS: Final = Table(
+    "transactions", {"id": _BYTES, "entry": _NUMBER, "span": _NUMBER, "result": _BYTES}, ("id", "entry")
 )
-TRANSACTIONS: Final = Table("transactions", {"id": _BYTES, "entry": _NUMBER, "span": _NUMBER, "result": _BYTES}, 2)
 CALLS: Final = Table(
     "calls",
     {
@@ -81,16 +105,24 @@ CALLS: Final = Table(
         "actor": _BYTES,
         "body": _BYTES,
     },
-    2,
+    ("id", "entry"),
 )
-#: These two change only together with their actor's record, whose check covers them.
+#: These change only together with their actor's record, whose check covers them.
 ANSWERS: Final = Table("answers", TRANSACTIONS.columns)
 REPEATED: Final = Table("repeated", {"id": _BYTES, "span": _NUMBER, "answers": _BYTES})
+ROWS: Final = Table("actor_rows", {"id": _BYTES, "value": _BYTES})
+ENTRIES: Final = Table("index_entries", {"id": _BYTES, "key": _BYTES, "actor_id": _BYTES})
+#: The rows from an id up to another one are garbage.
+DROPPED: Final = Table("dropped_rows", {"id": _BYTES, "until": _BYTES})
+#: Saved actors from this id on may lack the entry of their signature.
+_UNLISTED: Final = Table("unlisted_records", {"id": _NUMBER, "start": _BYTES})
+_ADDED: Final = (ROWS, ENTRIES, DROPPED, _UNLISTED)
 #: The last entry of each node.
 JOURNALS: Final = Table("journals", {"id": _BYTES, "number": _NUMBER, "span": _NUMBER, "reply": _BYTES})
 #: The columns by which tables are told from those of another application that have the same names.
 _OURS: Final = {
-    **{table.name: set(table.columns) for table in (RECORDS, TRANSACTIONS, CALLS, ANSWERS, REPEATED, JOURNALS)},
+    **{table.name: set(table.columns) for table in (TRANSACTIONS, CALLS, ANSWERS, REPEATED, JOURNALS)},
+    "records": set(_RECORD),
     "store": {"version", "uuid"},
     "lease": {"directory", "until_ms"},  # only nodes on etcd create it
 }
@@ -114,7 +146,18 @@ def schema_of(cluster_id: str) -> str:
 
 def _definition(table: Table, further: str = "") -> str:
     columns = ", ".join(f"{name} {kind}" for name, kind in table.columns.items())
-    return f"CREATE TABLE IF NOT EXISTS $schema.{table.name} ({columns}, {further}PRIMARY KEY (id))"
+    return f"$schema.{table.name} ({columns}, {further}PRIMARY KEY (id))"
+
+
+#: From version 1 to 2, as one transaction that reads no row. Each statement for version 1 that saves or reads a record
+#: names the column `actor`. So it fails from then on, its node connects again, and finds the new version.
+UPGRADE: Final = (
+    "ALTER TABLE $schema.records RENAME actor TO name",
+    "ALTER TABLE $schema.records ADD keys BYTEA NOT NULL DEFAULT '', ADD spaces BYTEA NOT NULL DEFAULT ''",
+    *(f"CREATE TABLE {_definition(table)}" for table in _ADDED),
+    "INSERT INTO $schema.unlisted_records VALUES (1, '')",
+    "UPDATE $schema.store SET version = 2",
+)
 
 
 def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
@@ -130,10 +173,11 @@ def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
             schema,
             quote(others[0]),
         )
+    table_of = "CREATE TABLE IF NOT EXISTS {}".format
     index = "CREATE INDEX IF NOT EXISTS {0}_{1} ON $schema.{0} ({1} ASC)".format
     for statement in (
-        *map(_definition, (RECORDS, TRANSACTIONS, ANSWERS, REPEATED, JOURNALS)),
-        _definition(CALLS, "leased_for BIGINT NOT NULL DEFAULT 0, leased_ms BIGINT NOT NULL DEFAULT 0, "),
+        *(table_of(_definition(table)) for table in (RECORDS[1], TRANSACTIONS, ANSWERS, REPEATED, JOURNALS)),
+        table_of(_definition(CALLS, "leased_for BIGINT NOT NULL DEFAULT 0, leased_ms BIGINT NOT NULL DEFAULT 0, ")),
         *(index(table.name, "span") for table in (TRANSACTIONS, ANSWERS, REPEATED)),
         *(index(CALLS.name, column) for column in ("actor_id", "name_id")),
         # All rows meet the condition. Without it, a plan for an empty table reads this whole index to find an id.
@@ -143,14 +187,14 @@ def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
         "CREATE TABLE IF NOT EXISTS $schema.store (id BIGINT PRIMARY KEY, version BIGINT, uuid TEXT, is_open BOOLEAN,"
         " importer TEXT, records BIGINT, calls BIGINT, parked BIGINT, count_ms BIGINT, expire_ms BIGINT,"
         " clock_ms BIGINT, ticked_ms BIGINT)",
-        f"INSERT INTO $schema.store VALUES (1, {_VERSION}, '{identity}', false, '', 0, 0, 0, 0, 0,"
+        f"INSERT INTO $schema.store VALUES (1, 1, '{identity}', false, '', 0, 0, 0, 0, 0,"
         f" {_WALL_MS}, {_WALL_MS}) ON CONFLICT DO NOTHING",
     ):
         run(statement)
 
 
-def identify(run: Callable[[str], list[Any]], schema: str) -> str:
-    """Return the id that the tables got when they were created; empty: they are not all there.
+def identify(run: Callable[[str], list[Any]], schema: str) -> tuple[int, str]:
+    """Return the version of the tables, and the id that they got when they were created; empty: some are missing.
 
     Raises ConfigurationError for tables of a newer version, or of another application.
     """
@@ -159,17 +203,17 @@ def identify(run: Callable[[str], list[Any]], schema: str) -> str:
         found.setdefault(table, set()).add(column)
     foreign = sorted(table for table, columns in found.items() if not _OURS[table] <= columns)
     rows = run("SELECT version, uuid FROM $schema.store") if "store" in found and "store" not in foreign else []
-    version, identity = rows[0] if rows else (_VERSION, "")
-    if version > _VERSION:
+    version, identity = rows[0] if rows else (1, "")
+    if version > VERSION:
         raise ConfigurationError(
-            f"schema {schema} has version {version}, and this program knows up to {_VERSION}: use a newer one"
+            f"schema {schema} has version {version}, and this program knows up to {VERSION}: use a newer one"
         )
     if foreign and (foreign, bool(identity)) != (["lease"], True):  # a cluster without etcd may have lived beside it
         raise ConfigurationError(
             f"in schema {schema}, another application has taken names that nodes need: {', '.join(foreign)}. "
             "Remove ?schema= from `state`, or name an unused schema there"
         )
-    return str(identity)
+    return version, str(identity)
 
 
 # ---------------------------------------------------------------- writing
@@ -183,11 +227,16 @@ def entry_statement(writes: Writes) -> tuple[str, dict[str, object]]:
     return _entry_text(tuple(writes)), _values(writes)
 
 
-def import_statement(table: Table, rows: list[Row]) -> tuple[str, dict[str, object]]:
-    """Return the statement that adds missing rows to a store that is not open. It returns a row unless it is open."""
+def import_statement(
+    table: Table, rows: list[Row], verb: Literal["insert", "put"] = "insert"
+) -> tuple[str, dict[str, object]]:
+    """Return the statement that adds rows to a store that is not open. It returns a row unless it is open.
+
+    verb: `insert` leaves the rows that exist, and `put` sets these columns in them.
+    """
     gate = "accepted AS (SELECT 1 FROM $schema.store WHERE NOT is_open FOR UPDATE)"
-    insert = f"{_text('insert', table)} ON CONFLICT DO NOTHING RETURNING 1"
-    return f"WITH {gate}, added AS ({insert}) SELECT 1 FROM accepted", _values({("insert", table): rows})
+    insert = f"{_text(verb, table)}{' ON CONFLICT DO NOTHING' * (verb == 'insert')} RETURNING 1"
+    return f"WITH {gate}, added AS ({insert}) SELECT 1 FROM accepted", _values({(verb, table): rows})
 
 
 def _values(writes: Writes) -> dict[str, object]:
@@ -219,7 +268,7 @@ def _entry_text(steps: tuple[_Step, ...]) -> str:
 
 
 def _text(verb: str, table: Table) -> str:
-    names = list(table.columns)[: {"check": table.checked, "delete": 1}.get(verb)]
+    names = {"check": table.checked, "delete": ("id",)}.get(verb, table.columns)
     columns, target = ", ".join(names), f"$schema.{table.name}"
     arrays = ", ".join(f":{verb}_{table.name}_{name}::{table.columns[name]}[]" for name in names)
     given, if_accepted = f"unnest({arrays}) AS given ({columns})", "EXISTS (SELECT 1 FROM accepted)"

@@ -20,19 +20,24 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 from orbit_lite.backoff import Backoff
 from orbit_lite.durable._postgres.connection import Conflict
 from orbit_lite.durable._postgres.database import Database
-from orbit_lite.durable._postgres.excerpt import Excerpt, key_of
-from orbit_lite.durable._postgres.schema import MAX_SKEW_MS, NOW_MS, entry_statement
+from orbit_lite.durable._postgres.excerpt import SCANS, Excerpt
+from orbit_lite.durable._postgres.keys import key_of
+from orbit_lite.durable._postgres.reading import read_of
+from orbit_lite.durable._postgres.scans import Hit
+from orbit_lite.durable._postgres.schema import MAX_SKEW_MS, NOW_MS, Writes, entry_statement
+from orbit_lite.durable._postgres.seen import SeenRecords
 from orbit_lite.durable._rules import SPAN_MS, RecordsState, StoredCall
 from orbit_lite.durable._store import Counts
 from orbit_lite.errors import Executed, OrbitError, StateUnavailable
 from orbit_lite.model import TransactionEnd
+from orbit_lite.model._rows import Page, Question
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
 
@@ -40,6 +45,8 @@ __all__ = ["PostgresStore"]
 
 _Answer = TypeVar("_Answer")
 
+#: Entries of this version have rows or index keys, which need version 2 of the schema.
+_WITH_ROWS: Final = 3
 _MARGIN_MS: Final = 60_000 + MAX_SKEW_MS
 #: Attempts to write a conflicting entry before the journal takes over the retries, and the pauses in between.
 _ATTEMPTS: Final = 8
@@ -76,12 +83,17 @@ WHERE id = ANY(ARRAY(SELECT id FROM $schema.calls WHERE id = ANY(:ours::BIGINT[]
 
 
 class PostgresStore:
-    """A `Log` and a `Store`. It serves once `waits` is empty; `Upkeep` does its periodic work."""
+    """A `Log` and a `Store`. It serves once `waits` is empty; `Upkeep` does its periodic work.
+
+    check_members: raises OrbitError unless all members of the cluster can use version 2 of the schema.
+    """
 
     reports_commits = _needs_parts = False
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, check_members: Callable[[], Awaitable[None]]) -> None:
         self.database = database
+        self._check_members = check_members
+        self._seen = SeenRecords()
         #: Why the records cannot be used yet.
         self.waits = f"this node has not opened {database} yet"
         self.counted = Counts()
@@ -123,22 +135,28 @@ class PostgresStore:
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
         """Apply an entry, and return its reply. Raises OrbitError, whose `executed` says whether it may be applied."""
-        if not data:
-            return b""  # a question for a version: no other node reads this node's entries
+        if not data:  # a question for a version: no other node reads this node's entries, only what they write
+            await self._excerpt_for(version)
+            return b""
         entry = lite.RecordsEntry.FromString(data)
         has_calls = any("later" in vars(change) for commit in entry.commits for change in commit.changes)
         for attempt in range(_ATTEMPTS):
             try:
-                reply, statement, values, stale = await self._decide(entry, has_calls=has_calls, presumes=not attempt)
+                excerpt, reply, writes = await self._decide(entry, has_calls=has_calls, presumes=not attempt)
             except OrbitError as error:
                 error.executed = Executed.NO
                 raise
+            statement, values = (_CONFIRM, {}) if writes is None else entry_statement(writes)
+            values.update(id=key_of(entry.journal), number=entry.number, reply=reply)
+            values.update(now_ms=excerpt.now_ms, span=excerpt.now_ms // SPAN_MS)
             with suppress(Conflict):
                 if await self.database.writer.run(statement, **values):
                     self._writes += 1
+                    if writes and excerpt.version > 1:
+                        excerpt.note_records(writes, self._seen)
                     if self.on_recorded is not None and (has_calls or entry.updates):
                         self.on_recorded()
-                    await self._end_epochs(stale)
+                    await self._end_epochs(excerpt.stale)
                     return reply
             self._conflicts += 1
             if attempt:
@@ -147,21 +165,24 @@ class PostgresStore:
 
     async def _decide(
         self, entry: lite.RecordsEntry, *, has_calls: bool, presumes: bool
-    ) -> tuple[bytes, str, dict[str, object], Collection[tuple[str, int]]]:
-        """Return the reply, the statement that applies the entry, its values, and `Excerpt.stale`."""
+    ) -> tuple[Excerpt, bytes, Writes | None]:
+        """Return the excerpt for an entry, and what its `apply` returns."""
         last_number = 0
         if has_calls or not presumes:
             [last_number] = await self.database.read_clock("nextval('$schema.call_numbers')" if has_calls else "0")
-        excerpt = self._excerpt()
+        excerpt = await self._excerpt_for(entry.version)
         if presumes:
-            excerpt.presume(entry)
-        reply, writes = await self._complete(excerpt, lambda: excerpt.apply(entry, last_number))
-        if writes is None:
-            return reply, _CONFIRM, {"id": key_of(entry.journal)}, ()
-        statement, values = entry_statement(writes)
-        values.update(id=key_of(entry.journal), number=entry.number, reply=reply)
-        values.update(now_ms=excerpt.now_ms, span=excerpt.now_ms // SPAN_MS)
-        return reply, statement, values, excerpt.stale
+            excerpt.presume(entry, self._seen)
+        return excerpt, *await self._complete(excerpt, lambda: excerpt.apply(entry, last_number))
+
+    async def _excerpt_for(self, version: int) -> Excerpt:
+        """Return an excerpt for an entry of this version. Upgrade the schema if it needs that."""
+        while (excerpt := self._excerpt()).version == 1 and version >= _WITH_ROWS:
+            await self.database.read_clock()
+            if self.database.version == 1:
+                await self._check_members()
+                await self.database.upgrade()
+        return excerpt
 
     async def _end_epochs(self, stale: Collection[tuple[str, int]]) -> None:
         for actor, epoch in stale:
@@ -179,7 +200,7 @@ class PostgresStore:
     def _excerpt(self) -> Excerpt:
         if self.waits:
             raise StateUnavailable(self.problem)
-        return Excerpt(self.database.now_ms)
+        return Excerpt(self.database.now_ms, self.database.version)
 
     async def _complete(self, excerpt: Excerpt, work: Callable[[], _Answer]) -> _Answer:
         """Repeat the work until the excerpt has all rows that it needs."""
@@ -194,11 +215,18 @@ class PostgresStore:
 
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """See Store."""
+        return await self._patiently(lambda: self._read(question))
+
+    async def pages(self, questions: Sequence[Question]) -> list[Page]:
+        """See Store."""
+        return await self._patiently(lambda: self._pages(questions))
+
+    async def _patiently(self, read: Callable[[], Awaitable[_Answer]]) -> _Answer:
         loop = asyncio.get_running_loop()
         deadline, failures = loop.time() + _READ_PATIENCE, itertools.count(1)
         while True:
             try:
-                return await self._read(question)
+                return await read()
             except StateUnavailable:
                 if loop.time() >= deadline:
                     raise
@@ -207,6 +235,18 @@ class PostgresStore:
     async def _read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         excerpt = self._excerpt()
         return await self._complete(excerpt, lambda: question(excerpt.state()))
+
+    async def _pages(self, questions: Sequence[Question]) -> list[Page]:
+        """Answer questions in one statement. It guesses the ids of spaces, and is repeated if they were others."""
+        if self.waits:
+            raise StateUnavailable(self.problem)
+        reads = [read_of(question, self._seen) for question in questions]
+        while True:
+            lookup = SCANS, tuple([scan for read in reads for scan in read.scans()])
+            hits = iter(cast(list[list[Hit]], (await self.database.load([lookup]))[lookup]))
+            pages = [read.page(hits) for read in reads]
+            if None not in pages:
+                return cast(list[Page], pages)
 
     async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> list[StoredCall]:
         """See Store. For a call that is not due yet, return only the time."""

@@ -16,11 +16,12 @@ from orbit_lite.durable._postgres.upkeep import Upkeep
 from orbit_lite.durable._store import Store
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
 from orbit_lite.model._limits import LARGEST_ENTRY
-from orbit_lite.node._local import LocalNode
+from orbit_lite.node._local import ROWS_TAG, LocalNode
 from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.node.cluster.ports import Membership
 from orbit_lite.node.cluster.schema_lease import SchemaLease
 from orbit_lite.node.parts import Part
+from orbit_lite.raft import MachineMissing
 from orbit_lite.two_phase._holds import HoldingJournal
 
 __all__ = ["PostgresStorage"]
@@ -44,7 +45,7 @@ class PostgresStorage:
         self._raft = raft
         self._membership = membership
         self._database = Database(address, node.config.cluster_id)
-        store = self._store = PostgresStore(self._database)
+        store = self._store = PostgresStore(self._database, self._check_members)
         etcd = node.config.directory
         self._lease = None if etcd is None else SchemaLease(node, membership.directory, etcd, self._database)
         self._tasks = Tasks()
@@ -85,7 +86,17 @@ class PostgresStorage:
                 "use --directory etcd://…, or --new-cluster and --join",
                 executed=Executed.NO,
             )
-        return await self._store.propose(machine, data)
+        return await self._store.propose(machine, data, version=version)
+
+    async def _check_members(self) -> None:
+        """Raise MachineMissing if a running member cannot use the tables for rows; other OrbitErrors if in doubt."""
+        directory = self._membership.directory
+        await directory.refresh()
+        if directory.permit() is None:
+            raise StateUnavailable("this node has no lease, so it does not know the members")
+        for view in directory.members():
+            if view.reachable and ROWS_TAG not in view.node.capabilities.tags:
+                raise MachineMissing(f"{view.node.id} runs an older release, or has no `state`: upgrade it")
 
     async def _start(self) -> None:
         """Raises ConfigurationError if the database refuses the node. While it is down, the node is not ready."""

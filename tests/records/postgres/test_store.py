@@ -161,7 +161,7 @@ async def test_clusters_in_one_database_have_their_own_records(connect: Connect,
 
 @pytest.mark.parametrize(
     ("damage", "problem"),
-    [("UPDATE $schema.store SET version = 2", "use a newer one"), ("DROP SCHEMA $schema CASCADE", "does not hold")],
+    [("UPDATE $schema.store SET version = 3", "use a newer one"), ("DROP SCHEMA $schema CASCADE", "does not hold")],
 )
 async def test_a_node_does_not_reconnect_to_other_tables(connect: Connect, damage: str, problem: str) -> None:
     _, store = await connect()
