@@ -34,7 +34,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.RaftPeer", _MEMBERS, "Identify FetchState ReadIndex Propose"),
         ("orbit.lite.RaftMembership", _MEMBERS, "Join"),
         ("orbit.lite.Leases", _MEMBERS, "Renew Testify ReportStuck"),
-        ("orbit.lite.Fallback", _MEMBERS, "FindHome Decide CheckId"),
+        ("orbit.lite.Fallback", _MEMBERS, "FindHome Decide CheckId Read"),
         # Certificates. A new machine presents the secret of an invitation.
         ("orbit.lite.Enrolment", ANYONE, "Introduce Enrol"),
         ("orbit.lite.Enrolment", frozenset(Role), "Renew"),

@@ -6,11 +6,13 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
+from orbit_lite.converters._questions import page_from_proto, page_to_proto, question_from_proto, question_to_proto
 from orbit_lite.converters.participation import MAX_ID, OutcomeConverter
 from orbit_lite.converters.presence import fields, flag, octets, text, uint64
 from orbit_lite.converters.records import actor_from_text, actor_to_text
 from orbit_lite.errors import (
     AddressableNotFound,
+    CommitRefused,
     ConnectError,
     Executed,
     OrbitError,
@@ -18,6 +20,7 @@ from orbit_lite.errors import (
     TransactionAborted,
 )
 from orbit_lite.model import AddressableReference, Directory, LiteKind, NodeId, Outcome, Records
+from orbit_lite.model._rows import Page, Question
 from orbit_lite.raft import MachineMissing, RaftConsensus, StoreFailed
 from orbit_lite.rpc import ConnectionPool, current_call
 from orbit_lite.services.actors.service import for_caller
@@ -33,7 +36,7 @@ _EACH, _ALL = 3.0, 15.0
 #: Seconds before the next member is asked.
 _PAUSE = 0.05
 #: Errors that every member would answer with.
-_FINAL = (AddressableNotFound, MachineMissing, OverloadedError, TransactionAborted)
+_FINAL = (AddressableNotFound, CommitRefused, MachineMissing, OverloadedError, TransactionAborted)
 
 
 class FallbackService(lite.FallbackBase):
@@ -70,6 +73,14 @@ class FallbackService(lite.FallbackBase):
             raise for_caller(error)  # noqa: B904  # it is the same error
         return OutcomeConverter.to_proto(begun) if isinstance(begun, Outcome) else lite.TransactionOutcome(begun=begun)
 
+    async def read(self, store_questions: lite.StoreQuestions) -> lite.StorePages:
+        self._check()
+        try:
+            pages = await self._records.read(list(map(question_from_proto, store_questions.questions)), is_fresh=True)
+        except CommitRefused as error:
+            raise for_caller(error)  # noqa: B904  # it is the same error
+        return lite.StorePages(list(map(page_to_proto, pages)))
+
 
 class HealthyMembers:
     """Asks the other members in turn, and stays with the one that answers. urls: returns their addresses."""
@@ -96,6 +107,12 @@ class HealthyMembers:
         request = lite.CheckIdRequest(transaction, first)
         answer = await self._ask(lambda stub: stub.check_id(request, timeout=_EACH), Executed.NO)
         return OutcomeConverter.from_proto(answer) if answer.begun is None else answer.begun
+
+    async def read(self, questions: Sequence[Question]) -> list[Page]:
+        """See `Records.read`. It is always fresh: another member may have taken this node's last commit."""
+        request = lite.StoreQuestions(list(map(question_to_proto, questions)))
+        answer = await self._ask(lambda stub: stub.read(request, timeout=_EACH), Executed.NO)
+        return list(map(page_from_proto, answer.pages))
 
     async def _ask(self, ask: Callable[[lite.FallbackStub], Awaitable[_Answer]], executed: Executed) -> _Answer:
         """Return the first answer. executed: what an error means for the caller."""

@@ -1,13 +1,19 @@
-"""What every place for records does: memory, a Raft log, and a real PostgreSQL. Two nodes write to each."""
+"""What every place for records does: memory, a Raft log, and a real PostgreSQL. Two nodes write to each.
+
+Shards and nodes outside consensus reach the records through others, and must get the same answers.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import random
+import socket
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,7 +25,17 @@ from orbit_lite.converters.records import actor_to_text
 from orbit_lite.durable._journal import Log
 from orbit_lite.durable._store import Store
 from orbit_lite.errors import CommitRefused, TransactionAborted, UniqueViolation
-from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Life, Outcome, StringKey
+from orbit_lite.model import (
+    AddressableReference,
+    Change,
+    ChangeSet,
+    LaterCall,
+    Life,
+    NodeId,
+    Outcome,
+    Records,
+    StringKey,
+)
 from orbit_lite.model._limits import LARGEST_ROW
 from orbit_lite.model._rows import (
     ActorPage,
@@ -35,7 +51,11 @@ from orbit_lite.model._rows import (
     SpaceChange,
 )
 from orbit_lite.model.records import NestedTransaction, delivery_id
+from orbit_lite.node.shards.link import Link
+from orbit_lite.node.shards.proxy import Proxy
+from orbit_lite.node.shards.remote import RemoteDirectory, RemoteRecords
 from orbit_lite.records import ACTORS, Journal, LoneLog, RecordsAdministration, RecordsMachine
+from orbit_lite.services._fallback import HealthyMembers
 from orbit_proto.orbit import lite
 
 
@@ -51,8 +71,9 @@ REMIND = LaterCall("remind", BOB, "ring", "[1]", DUE)
 
 @dataclass
 class Place:
-    one: Journal
-    other: Journal
+    one: Records
+    other: Records
+    journal: Journal
     log: Log
     store: Store
     #: Moves the records on, by a number from 0 to 2: to the tables, to a reopened file, or to another member.
@@ -100,7 +121,36 @@ class Restarting:
             old.close()
 
 
-@pytest.fixture(params=["memory", "file", "raft", pytest.param("postgres", marks=pytest.mark.slow)])
+class OutsideConsensus(Journal):
+    """Lets a member commit and read pages, over gRPC."""
+
+    def __init__(self, member: OrbitNode, name: str) -> None:
+        self.members = HealthyMembers(member.pool, lambda: [member.url])
+        super().__init__(self, member._wiring.raft.records, name=name, clock=lambda: 0)
+
+    async def propose(self, machine, data, *, version=1, timeout=None):
+        return (await self.members.decide(machine, data, version))[0]
+
+    async def read(self, questions, *, is_fresh=False):
+        return await self.members.read(questions)
+
+
+async def shard_of(journal: Journal, ends: AsyncExitStack) -> Records:
+    """Return the records of another shard of the journal's node, over a real link."""
+    links = Link("shard 1"), Link("shard 0")
+    for link, sock in zip(links, socket.socketpair(), strict=True):
+        await link.open(sock)
+        ends.push_async_callback(link.close)
+    directory = SimpleNamespace(lease_ends=0.0, permit=int, known_home=str, refresh=int, resolve_node=str)
+    RemoteDirectory(NodeId("a"), links[1])
+    Proxy(NodeId("a"), 1, directory, journal, silence=1.0).attach(links[0])
+    return RemoteRecords(links[1], reports_commits=True)
+
+
+_SLOW = [pytest.param(kind, marks=pytest.mark.slow) for kind in ("fallback", "postgres")]
+
+
+@pytest.fixture(params=["memory", "file", "raft", "shard", *_SLOW])
 def kind(request: pytest.FixtureRequest) -> Any:
     return request.getfixturevalue("connect") if request.param == "postgres" else request.param
 
@@ -109,7 +159,7 @@ def kind(request: pytest.FixtureRequest) -> Any:
 async def place(kind: Any, tmp_path: Path) -> AsyncIterator[Place]:
     def on(log: Log, store: Store) -> Place:
         one, other = (Journal(log, store, name=name, clock=lambda: 0) for name in "ab")
-        return Place(one, other, log, store)
+        return Place(one, other, one, log, store)
 
     if kind == "memory":
         machine = RecordsMachine()
@@ -118,13 +168,21 @@ async def place(kind: Any, tmp_path: Path) -> AsyncIterator[Place]:
         file: Any = Restarting(tmp_path)
         yield replace(on(file, file), disturb=file.disturb)
         file.close()
-    elif kind == "raft":
+    elif kind == "shard":
+        machine = RecordsMachine()
+        place = on(LoneLog(machine), machine)
+        async with AsyncExitStack() as ends:
+            yield replace(place, one=await shard_of(place.one, ends), other=await shard_of(place.other, ends))
+    elif kind in ("raft", "fallback"):
         async with OrbitNode(port=0, data_dir=tmp_path) as node:
             assert node._wiring.raft is not None
-            yield on(node.consensus, node._wiring.raft.records)
+            place = on(node.consensus, node._wiring.raft.records)
+            if kind == "fallback":
+                place = replace(place, one=OutsideConsensus(node, "x"), other=OutsideConsensus(node, "y"))
+            yield place
     else:
         (one, store), (other, _) = await kind(), await kind()
-        yield Place(one, other, store, store)
+        yield Place(one, other, one, store, store)
 
 
 async def test_a_commit_needs_the_latest_epoch_and_version(place: Place) -> None:
@@ -286,10 +344,10 @@ async def test_a_recorded_call_is_replaced_by_name_and_goes_with_its_answer(plac
 
 
 async def test_operators_see_retry_and_cancel_parked_calls(place: Place) -> None:
-    operator = RecordsAdministration(place.one, place.store)
+    operator = RecordsAdministration(place.journal, place.store)
     await place.save(ALICE, later=[REMIND, *(replace(REMIND, name=str(n), due=DUE + n) for n in range(1, 40))])
     [(_, call), *_] = await place.store.take_due(DUE, 1, ())
-    await place.other.update(lite.RecordedCallUpdate(call.number, DUE, attempts=20, problem="no"))
+    await place.journal.update(lite.RecordedCallUpdate(call.number, DUE, attempts=20, problem="no"))
     assert await operator.parked(10) == [ALICE]
     assert [one.call.name for _, one in await operator.recorded(30)] == ["remind", *map(str, range(1, 30))]
     await operator.retry(ALICE, "remind")
@@ -306,7 +364,7 @@ async def test_keys_and_states_may_be_anything(place: Place) -> None:
     for key in keys:
         assert await place.state(account(key)) == key.encode()
         assert await place.other.answer(account(key), key) == key
-    operator = RecordsAdministration(place.one, place.store)
+    operator = RecordsAdministration(place.journal, place.store)
     assert await operator.find("Account", "", 10) == list(map(account, keys))
     assert await operator.find("Account", long + "2", 10) == [account(long + "2")]
     await place.save(ALICE, large := random.randbytes(1_000_000))

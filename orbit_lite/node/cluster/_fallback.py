@@ -15,14 +15,16 @@ import os
 import tempfile
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from orbit_lite.background import Tasks
 from orbit_lite.directory import ReplicatedDirectory
 from orbit_lite.durable._machine import ACTORS
 from orbit_lite.errors import ClusterError, Executed, OrbitError, StateUnknown
 from orbit_lite.model import AddressableReference, Directory, Life, NodeId, Outcome, RecordedCall
+from orbit_lite.model._rows import Page, Question
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.parts import Part
@@ -34,6 +36,8 @@ from orbit_proto.orbit import lite
 __all__ = ["Fallback", "FallbackJournal"]
 
 _log = logging.getLogger("orbit_lite.node")
+
+_Answer = TypeVar("_Answer")
 
 #: Seconds for running calls and transactions to end. Meanwhile no actor of this node can start elsewhere.
 _LAST_CALLS = 3.0
@@ -58,8 +62,7 @@ class Fallback:
     ) -> None:
         #: Whether the other members answer for this node.
         self.is_on = False
-        #: Limits of the proposals that wait for this node's log. A removed node would never apply them.
-        self.waiting: set[asyncio.Timeout] = set()
+        self._waiting: set[asyncio.Timeout] = set()
         self.others = HealthyMembers(node.pool, self._addresses)
         # The directory's own methods, which saves a call on the hot path.
         self.permit, self.members, self.next_change = directory.permit, directory.members, directory.next_change
@@ -98,10 +101,24 @@ class Fallback:
         """Return whether the other members answer for this node. The first time they do, begin to end its actors."""
         if not self.is_on and not self._is_closed and self._is_out() and self._addresses():
             self.is_on = True
-            for limit in self.waiting:
+            for limit in self._waiting:
                 limit.reschedule(0)
             self._tasks.spawn(self._end_actors(), "end the actors of a node outside consensus")
         return self.is_on
+
+    async def from_own_log(self, answer: Awaitable[_Answer]) -> _Answer | None:
+        """Wait for this node's log, or return None once the node has left consensus: it would apply nothing more."""
+        try:
+            async with asyncio.timeout(None) as limit:
+                self._waiting.add(limit)
+                try:
+                    return await answer
+                finally:
+                    self._waiting.remove(limit)
+        except (OrbitError, builtins.TimeoutError):
+            if not self.check():
+                raise
+        return None
 
     def _is_out(self) -> bool:
         consensus = self._raft.consensus
@@ -176,10 +193,10 @@ class Fallback:
         return None if self.is_on else self._directory.awaited(addressable_type)
 
     async def refresh(self, reference: AddressableReference | None = None) -> None:
-        await self._unless_failed(lambda: self._directory.refresh(reference))
+        await self.unless_failed(lambda: self._directory.refresh(reference))
 
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
-        if (home := await self._unless_failed(lambda: self._directory.resolve_addressable(addressable))) is not None:
+        if (home := await self.unless_failed(lambda: self._directory.resolve_addressable(addressable))) is not None:
             return home
         while True:
             home, url = await self.others.find_home(addressable)
@@ -190,8 +207,8 @@ class Fallback:
                 raise _moving()
             await asyncio.sleep(_PAUSE)
 
-    async def _unless_failed(self, ask: Callable[[], Awaitable[NodeId | None]]) -> NodeId | None:
-        """Return the directory's answer; None if the node has left consensus, before or meanwhile."""
+    async def unless_failed(self, ask: Callable[[], Awaitable[_Answer | None]]) -> _Answer | None:
+        """Return this node's own answer; None if the node has left consensus, before or meanwhile."""
         try:
             answer = None if self.check() else await ask()
         except OrbitError:
@@ -215,16 +232,9 @@ class _Log:
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
         if not self._fallback.is_on:
-            try:
-                async with asyncio.timeout(None) as limit:
-                    self._fallback.waiting.add(limit)
-                    try:
-                        return await self._consensus.propose(machine, data, version=version, timeout=timeout)
-                    finally:
-                        self._fallback.waiting.remove(limit)
-            except (OrbitError, builtins.TimeoutError):
-                if not self._fallback.check():
-                    raise
+            proposal = self._consensus.propose(machine, data, version=version, timeout=timeout)
+            if (own := await self._fallback.from_own_log(proposal)) is not None:
+                return own
         reply, self.index = await self._fallback.others.decide(machine, data, version)  # a duplicate has no effect
         if machine == ACTORS and reply:  # actors here still wait for their transactions
             index = lite.RecordsReply.FromString(reply).epoch
@@ -233,7 +243,7 @@ class _Log:
 
 
 class FallbackJournal(HoldingJournal):
-    """A journal that still commits when the node has left consensus, but no longer reads the node's records."""
+    """A journal that still commits when the node has left consensus, and then lets another member read."""
 
     def __init__(self, raft: NodeConsensus, fallback: Fallback, **options: Any) -> None:
         self._fallback = fallback
@@ -245,26 +255,32 @@ class FallbackJournal(HoldingJournal):
         return max(self._any_log.index, self._store.applied_index)
 
     async def begin(self, transaction: str, first: int | None = None) -> Outcome | int:
-        begun = None if self._fallback.check() else await super().begin(transaction, first)
-        if begun is None or self._fallback.check():
-            return await self._fallback.others.check_id(transaction, first)
-        return begun
+        begun = await self._fallback.unless_failed(partial(super().begin, transaction, first))
+        return await self._fallback.others.check_id(transaction, first) if begun is None else begun
+
+    async def read(self, questions: Sequence[Question], *, is_fresh: bool = False) -> Sequence[Page]:
+        fallback, ask = self._fallback, partial(super().read, questions, is_fresh=is_fresh)
+        pages = await fallback.unless_failed((lambda: fallback.from_own_log(ask())) if is_fresh else ask)
+        return await fallback.others.read(questions) if pages is None else pages
 
     async def claim(self, actor: AddressableReference) -> Life:
-        self._refuse_if_failed()
-        try:
-            return await super().claim(actor)
-        except OrbitError:
-            self._refuse_if_failed()
-            raise
+        return await self._only_here(super().claim, actor)
 
     async def answer(self, actor: AddressableReference, call: str) -> str | None:
-        self._refuse_if_failed()
-        return await super().answer(actor, call)
+        return await self._only_here(super().answer, actor, call)
 
     async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
-        self._refuse_if_failed()
-        return await super().recorded(actor)
+        return await self._only_here(super().recorded, actor)
+
+    async def _only_here(self, ask: Callable[..., Awaitable[_Answer]], *arguments: object) -> _Answer:
+        """Ask for what only a node that hosts actors needs. Outside consensus, send the caller to another node."""
+        try:
+            if not self._fallback.check():
+                return await ask(*arguments)
+        except OrbitError:
+            if not self._fallback.check():
+                raise
+        raise _moving()
 
     async def _decide(self, data: bytes) -> lite.RecordsReply:
         try:
@@ -272,10 +288,6 @@ class FallbackJournal(HoldingJournal):
         except StateUnknown as error:
             error.retryable |= self._fallback.is_on  # another node can tell
             raise
-
-    def _refuse_if_failed(self) -> None:
-        if self._fallback.check():
-            raise _moving()
 
 
 def _moving() -> StoreFailed:

@@ -1,7 +1,7 @@
 """Values as JSON, for the link between the shards of a node.
 
 Both ends run the same version, so the library's own dataclasses need no schema. Unlike pickle, unpacking makes
-only containers and the library's own dataclasses, enums and errors.
+only containers and the library's own dataclasses, named tuples, enums and errors.
 
 JSON's scalars stand for themselves. Any other value is an array that begins with the name of its type.
 """
@@ -26,6 +26,7 @@ __all__ = ["pack", "unpack"]
 
 _SCALARS: Final = frozenset({type(None), bool, int, float, str})
 _COLLECTIONS: Final = {kind.__name__: kind for kind in (list, tuple, set, frozenset)}
+_EMPTY: Final = {tuple: ["tuple"], dict: ["dict"]}
 _LIBRARY: Final = "orbit_lite."
 
 
@@ -34,6 +35,8 @@ def pack(value: Any) -> Any:
     kind: Any = type(value)
     if kind in _SCALARS:
         return value
+    if kind in _EMPTY and not value:  # for speed: most fields of a change are empty
+        return _EMPTY[kind]
     name, parts_of = _packer(kind)
     return [name, *[part if type(part) in _SCALARS else pack(part) for part in parts_of(value)]]
 
@@ -57,6 +60,8 @@ def _packer(kind: type) -> tuple[str, Callable[[Any], Any]]:
         name = f"{kind.__module__}:{kind.__name__}"
         if issubclass(kind, enum.Enum):
             return name, lambda member: (member.value,)
+        if issubclass(kind, tuple):
+            return name, iter
         if dataclasses.is_dataclass(kind):
             fields = _fields(kind)
             return name, attrgetter(*fields) if len(fields) > 1 else lambda value: [
@@ -79,7 +84,7 @@ def _maker(name: str) -> Callable[[list[Any]], Any]:
     module, _, attribute = name.partition(":")
     kind = getattr(import_module(module), attribute, None) if module.startswith(_LIBRARY) else None
     if isinstance(kind, type) and kind.__module__.startswith(_LIBRARY):
-        if issubclass(kind, enum.Enum):
+        if issubclass(kind, enum.Enum | tuple):
             return lambda parts: kind(*parts)
         if dataclasses.is_dataclass(kind):
             if not any(field.kw_only for field in dataclasses.fields(kind)):

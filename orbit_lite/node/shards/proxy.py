@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from time import monotonic
 from typing import Final
 
 from orbit_lite.actors._ownership import Ownership
 from orbit_lite.errors import OrbitError
-from orbit_lite.model import AddressableReference, Directory, NodeId, Outcome, Records, TransactionEnd
+from orbit_lite.model import AddressableReference, Directory, NodeId, Records, TransactionEnd
 from orbit_lite.model.shards import shard_of, split_shard
 from orbit_lite.node.shards.link import Link
 
@@ -54,8 +54,7 @@ class Proxy:
         directory, records = self._directory, self._records
         link.serve(self.locate, self.release, self.give_back, self.check_awaited)
         link.serve(directory.refresh, directory.resolve_node)
-        link.serve(records.claim, records.commit, records.begin, self.settle)
-        link.serve(records.recall, records.answer, records.recorded, self.check_life, self.watch, self.watch_only)
+        link.serve(records.commit, self.ask_records, self.check_life, self.watch, self.watch_only)
         link.before_flush = self._tell_state
         self._link, self._told = link, {}
         self.tick()
@@ -163,9 +162,9 @@ class Proxy:
         """Tell the shard what the lookups of such actors wait for."""
         self._tell("set_awaited", addressable_type, self._directory.awaited(addressable_type))
 
-    def settle(self, transaction: str, is_final: bool) -> Awaitable[Outcome]:
-        """See `Records.settle`."""
-        return self._records.settle(transaction, is_final=is_final)
+    def ask_records(self, name: str, arguments: Iterable[object], options: Mapping[str, object]) -> object:
+        """Begin a coroutine of `Records`."""
+        return getattr(self._records, name)(*arguments, **options)
 
     def check_life(self, actor: AddressableReference, epoch: int) -> None:
         """Tell the shard if this life of the actor has ended."""

@@ -8,22 +8,13 @@ lease ends, even if shard 0 is frozen.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import math
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from time import monotonic
-from typing import Final, cast
+from typing import Any, Final
 
-from orbit_lite.model import (
-    AddressableReference,
-    ChangeSet,
-    Life,
-    NodeId,
-    NodeInfo,
-    NodeView,
-    Outcome,
-    RecordedCall,
-    TransactionEnd,
-)
+from orbit_lite.model import AddressableReference, ChangeSet, NodeId, NodeInfo, NodeView, Records, TransactionEnd
 from orbit_lite.node.shards.link import Link
 from orbit_lite.raft.driver import unix_ms
 
@@ -194,20 +185,13 @@ class RemoteRecords:
     def commit(self, changes: ChangeSet) -> Awaitable[None]:
         return self._link.ask("commit", changes)
 
-    async def claim(self, actor: AddressableReference) -> Life:
-        return cast(Life, await self._link.ask("claim", actor))
+    def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
+        """Return any coroutine of `Records`. Shard 0 runs it, so a new one needs no code here."""
+        if not inspect.iscoroutinefunction(getattr(Records, name, None)):
+            raise AttributeError(name)
 
-    async def begin(self, transaction: str, first: int | None = None) -> Outcome | int:
-        return cast(Outcome | int, await self._link.ask("begin", transaction, first))
+        async def ask(*arguments: object, **options: object) -> Any:
+            return await self._link.ask("ask_records", name, arguments, options)
 
-    async def recall(self, transaction: str) -> Outcome | None:
-        return cast(Outcome | None, await self._link.ask("recall", transaction))
-
-    async def answer(self, actor: AddressableReference, call: str) -> str | None:
-        return cast(str | None, await self._link.ask("answer", actor, call))
-
-    async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
-        return cast(Sequence[RecordedCall], await self._link.ask("recorded", actor))
-
-    async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:
-        return cast(Outcome, await self._link.ask("settle", transaction, is_final))
+        setattr(self, name, ask)
+        return ask

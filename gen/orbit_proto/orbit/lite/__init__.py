@@ -1045,6 +1045,67 @@ class CheckIdRequest(orbit_lite.codec.Message):
 
 
 @dataclass(eq=False, repr=False)
+class StoreQuestions(orbit_lite.codec.Message):
+    questions: List["StoreQuestion"] = betterproto.message_field(1)
+
+
+@dataclass(eq=False, repr=False)
+class StoreQuestion(orbit_lite.codec.Message):
+    """
+    A question of model/_rows.py: the name of its class, and those of the other fields that the class has.
+    """
+
+    kind: str = betterproto.string_field(1)
+    actor: str = betterproto.string_field(2)
+    epoch: int = betterproto.uint64_field(3)
+    space: str = betterproto.string_field(4)
+    keys: List[bytes] = betterproto.bytes_field(5)
+    start: bytes = betterproto.bytes_field(6)
+    end: Optional[bytes] = betterproto.bytes_field(7, optional=True)
+    limit: int = betterproto.sint64_field(8)
+    is_reversed: bool = betterproto.bool_field(9)
+    actor_type: str = betterproto.string_field(10)
+    index: str = betterproto.string_field(11)
+    after: str = betterproto.string_field(12)
+    """Empty: from the start. An index has `after_key`, too."""
+
+    after_key: Optional[bytes] = betterproto.bytes_field(13, optional=True)
+    with_records: bool = betterproto.bool_field(14)
+    with_keys: bool = betterproto.bool_field(15)
+    lacking: List[str] = betterproto.string_field(16)
+    actors: List[str] = betterproto.string_field(17)
+
+
+@dataclass(eq=False, repr=False)
+class StorePages(orbit_lite.codec.Message):
+    pages: List["StorePage"] = betterproto.message_field(1)
+
+
+@dataclass(eq=False, repr=False)
+class StorePage(orbit_lite.codec.Message):
+    """A RowPage, which has a version, or an ActorPage."""
+
+    items: List["StoreItem"] = betterproto.message_field(1)
+    has_more: bool = betterproto.bool_field(2)
+    version: Optional[int] = betterproto.uint64_field(3, optional=True)
+    count: Optional[int] = betterproto.uint64_field(4, optional=True)
+
+
+@dataclass(eq=False, repr=False)
+class StoreItem(orbit_lite.codec.Message):
+    """
+    A row, or a saved actor with its state as the value. index_keys: as in a RecordChange.
+    """
+
+    key: bytes = betterproto.bytes_field(1)
+    value: Optional[bytes] = betterproto.bytes_field(2, optional=True)
+    actor: str = betterproto.string_field(3)
+    epoch: int = betterproto.uint64_field(4)
+    version: int = betterproto.uint64_field(5)
+    index_keys: bytes = betterproto.bytes_field(6)
+
+
+@dataclass(eq=False, repr=False)
 class LeaseQuestion(orbit_lite.codec.Message):
     """
     witness, founding: whom the caller expects at this address, and in which cluster. revision: of the suspicion.
@@ -2356,6 +2417,23 @@ class FallbackStub(orbit_lite.codec.ServiceStub):
             metadata=metadata,
         )
 
+    async def read(
+        self,
+        store_questions: "StoreQuestions",
+        *,
+        timeout: Optional[float] = None,
+        deadline: Optional["Deadline"] = None,
+        metadata: Optional["MetadataLike"] = None
+    ) -> "StorePages":
+        return await self._unary_unary(
+            "/orbit.lite.Fallback/Read",
+            store_questions,
+            StorePages,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+
 
 class LeasesStub(orbit_lite.codec.ServiceStub):
     async def renew(
@@ -3581,6 +3659,9 @@ class FallbackBase(ServiceBase):
     ) -> "TransactionOutcome":
         raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
 
+    async def read(self, store_questions: "StoreQuestions") -> "StorePages":
+        raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
+
     async def __rpc_find_home(
         self, stream: "grpclib.server.Stream[FindHomeRequest, ActorHome]"
     ) -> None:
@@ -3602,6 +3683,13 @@ class FallbackBase(ServiceBase):
         response = await self.check_id(request)
         await stream.send_message(response)
 
+    async def __rpc_read(
+        self, stream: "grpclib.server.Stream[StoreQuestions, StorePages]"
+    ) -> None:
+        request = await stream.recv_message()
+        response = await self.read(request)
+        await stream.send_message(response)
+
     def __mapping__(self) -> Dict[str, grpclib.const.Handler]:
         return {
             "/orbit.lite.Fallback/FindHome": grpclib.const.Handler(
@@ -3621,6 +3709,12 @@ class FallbackBase(ServiceBase):
                 grpclib.const.Cardinality.UNARY_UNARY,
                 CheckIdRequest,
                 TransactionOutcome,
+            ),
+            "/orbit.lite.Fallback/Read": grpclib.const.Handler(
+                self.__rpc_read,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                StoreQuestions,
+                StorePages,
             ),
         }
 
