@@ -21,7 +21,7 @@ from threading import RLock
 from typing import Final, TypeAlias
 
 from orbit_lite.model._limits import rows_problem
-from orbit_lite.model._rows import PAGE_ITEMS, RowPage, Space, SpaceChange
+from orbit_lite.model._rows import PAGE_ITEMS, RowPage, Space, SpaceChange, size_of
 
 __all__ = ["IN_STORE", "NO_CHANGES", "Changes", "Tally", "View", "WriteBuffer"]
 
@@ -38,10 +38,6 @@ class _InStore(Enum):
 
 
 IN_STORE: Final = _InStore.IN_STORE
-
-
-def _size_of(rows: Mapping[bytes, bytes | None]) -> int:
-    return sum(map(len, rows)) + sum(map(len, filter(None, rows.values())))
 
 
 class _Layer:
@@ -73,7 +69,7 @@ class _Layer:
         if change.floor > self.floor:
             self.floor, order = change.floor, self.order
             below = bisect_left(order, self.floor)
-            self.size -= _size_of({key: rows.pop(key) for key in order[:below]})
+            self.size -= size_of({key: rows.pop(key) for key in order[:below]})
             del order[:below]
         if change.header is not None:
             self.header = change.header
@@ -249,7 +245,7 @@ class WriteBuffer:
         rows = {} if change.is_cleared or space not in self._pending else self._pending[space].rows
         replaced = {key: rows[key] for key in change.rows if key in rows}
         count = sum([len(layer.rows) for layer in layers]) + len(change.rows) - len(replaced)
-        size = sum([layer.size for layer in layers]) + _size_of(change.rows) - _size_of(replaced)
+        size = sum([layer.size for layer in layers]) + size_of(change.rows) - size_of(replaced)
         return rows_problem(count * share, size * share)
 
     def write(self, space: str, change: SpaceChange) -> None:
@@ -298,7 +294,7 @@ class WriteBuffer:
         """Note that the kept changes are on their way to the log, as this version of the record."""
         with self.lock:
             changes = self.kept
-            size = sum([_size_of(change.rows) + _PER_ROW * (1 + len(change.rows)) for change in changes.values()])
+            size = sum([size_of(change.rows) + _PER_ROW * (1 + len(change.rows)) for change in changes.values()])
             self._in_flight.append((version, changes, size))
             self.bytes_in_flight += size
             for space, change in changes.items():

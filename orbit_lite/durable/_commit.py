@@ -12,7 +12,7 @@ from orbit_lite.errors import OrbitError, SerializationError
 from orbit_lite.model import Change, ChangeSet
 from orbit_lite.model._answers import Failure, failure_in
 from orbit_lite.model._limits import change_problem
-from orbit_lite.model._rows import IndexKey, SpaceChange
+from orbit_lite.model._rows import IndexKey, SpaceChange, size_of
 from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry.tracing import Moment
 from orbit_proto.orbit import lite
@@ -195,7 +195,7 @@ def _size(change: Change) -> int:
         _check(change)
         for name, space in change.spaces.items():
             size += _PER_CHANGE + 4 * len(name) + len(space.floor) + len(space.header or b"")
-            size += sum([_PER_ITEM + len(key) + len(value or b"") for key, value in space.rows.items()])
+            size += _PER_ITEM * len(space.rows) + size_of(space.rows)
         size += sum([_PER_ITEM + 4 * len(name) + len(key or b"") for name, key, _, _ in change.index_keys])
     if not change.repeated and not change.later and not change.cancelled:  # for speed
         for call, answer in change.answers.items():

@@ -8,7 +8,7 @@ more index, so a few look-ups tell whether any actor of a type lacks an index. R
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import lru_cache
 from heapq import merge
 from itertools import chain, filterfalse
@@ -62,16 +62,13 @@ class IndexEntries:
 
     def scan(self, index: str, start: Position, end: Position | None, is_reversed: bool = False) -> Iterator[Position]:
         """Return the entries with start <= entry < end. index: its stored name."""
-        layers = self._layers
-        sources: list[Iterator[Position]] = []
-        newer: list[Mapping[str, object]] = []
-        for layer in (layers.recent, layers.before):
-            _sort(layer)
-            if (entries := layer.sorted_entries.get(index)) is not None:
-                sources.append(layers.unchanged(entries.scan(start, end, is_reversed), 1, *newer))
-            newer.append(layer.index_keys)
-        written = layers.unchanged(layers.tables.scan_index(index, start, end, is_reversed), 1, *newer)
-        return iter(merge(*sources, written, reverse=is_reversed))
+        layers, bounds = self._layers, (start, end, is_reversed)
+        in_memory = layers.recent, layers.before
+        scans = [
+            *(_sorted(layer, index).scan(*bounds) for layer in in_memory),
+            layers.tables.scan_index(index, *bounds),
+        ]
+        return layers.merged(scans, [layer.index_keys for layer in in_memory], 1, is_reversed)
 
     def holders(self, index: str, key: bytes, after: str = "", is_reversed: bool = False) -> Iterator[str]:
         """Return the actors that have a key in an index, sorted. after: only those that follow this one."""
@@ -150,12 +147,11 @@ class IndexEntries:
         return [entry for entry in wanted if entry not in held]
 
 
-def _sort(layer: Recent) -> None:
-    """Bring the sorted entries of a layer up to date. A node that nobody queries never pays for it."""
+def _sorted(layer: Recent, wanted: str) -> SortedKeys[Position]:
+    """Return a layer's entries of an index, after bringing all of them up to date. Only scans pay for that."""
     for actor, earlier in layer.unsorted.items():
         entries = entries_of(actor, layer.index_keys[actor])
         for index, key in entries ^ entries_of(actor, earlier):
-            if index not in layer.sorted_entries:
-                layer.sorted_entries[index] = SortedKeys()
-            layer.sorted_entries[index].note((key, actor), (index, key) in entries)
+            layer.sorted_entries[index].update({(key, actor): actor if (index, key) in entries else None})
     layer.unsorted.clear()
+    return layer.sorted_entries.get(wanted) or SortedKeys()

@@ -6,8 +6,11 @@ The tables hold the state as of an earlier entry, so a look-up checks the newer 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from collections import defaultdict
 from collections.abc import Collection, Container, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from heapq import merge
+from itertools import repeat
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from orbit_proto.orbit import lite
@@ -46,22 +49,23 @@ class SortedKeys(Generic[_Key]):
 
     def __init__(self) -> None:
         self._keys: list[_Key] = []
-        self._changes: dict[_Key, bool] = {}
+        self._changes: dict[_Key, object] = {}
 
-    def note(self, key: _Key, is_present: bool) -> None:
-        """Add or remove a key."""
-        self._changes[key] = is_present
+    def update(self, changes: Mapping[_Key, object]) -> None:
+        """Add keys, and remove those whose value is None."""
+        self._changes.update(changes)
 
     def scan(self, start: _Key, end: _Key | None, is_reversed: bool) -> Iterator[_Key]:
         """Return the keys with start <= key < end. Nothing may change while they are read."""
         keys, changes = self._keys, self._changes
         if 32 * len(changes) > len(keys):
-            keys[:] = sorted([key for key in keys if key not in changes] + [key for key in changes if changes[key]])
+            added = [key for key, value in changes.items() if value is not None]
+            keys[:] = sorted([key for key in keys if key not in changes] + added)
         else:
-            for key, is_present in changes.items():
+            for key, value in changes.items():
                 if keys[(at := bisect_left(keys, key)) : at + 1] == [key]:
                     del keys[at]
-                if is_present:
+                if value is not None:
                     keys.insert(at, key)
         changes.clear()
         places = range(bisect_left(keys, start), len(keys) if end is None else bisect_left(keys, end))
@@ -97,8 +101,8 @@ class Recent:
     weight: int = 0
     #: For scans: the keys of `rows`, the entries of each index, and the `index_keys` that those entries reflect for the
     #: actors that have changed since the last scan.
-    sorted_rows: dict[bytes, SortedKeys[bytes]] = field(default_factory=dict)
-    sorted_entries: dict[str, SortedKeys[Position]] = field(default_factory=dict)
+    sorted_rows: dict[bytes, SortedKeys[bytes]] = field(default_factory=lambda: defaultdict(SortedKeys))
+    sorted_entries: dict[str, SortedKeys[Position]] = field(default_factory=lambda: defaultdict(SortedKeys))
     unsorted: dict[str, bytes | None] = field(default_factory=dict)
 
     def keep(self, actor: str, call: lite.RecordedCall) -> None:
@@ -181,12 +185,16 @@ class Layers:
                 return layer.records[actor]
         return self.tables.record(actor)
 
-    def unchanged(self, found: Iterable[_Found], field: int, *newer: Container[Any]) -> Iterator[_Found]:
-        """Yield what a scan has found in one layer, except where newer layers have changed this field's value."""
-        for one in found:
-            for changed in newer:
-                if one[field] in changed:
-                    self.skipped += 1
-                    break
+    def merged(
+        self, scans: Sequence[Iterable[_Found]], changed: Sequence[Container[Any]], field: int, is_reversed: bool
+    ) -> Iterator[_Found]:
+        """Merge the scans of `recent`, `before` and the tables, omitting what a newer layer has changed.
+
+        changed: for each of the first two, the values of the items' `field` that it has changed.
+        """
+        tagged = [zip(scan, repeat(depth)) for depth, scan in enumerate(scans)]
+        for found, depth in merge(*tagged, reverse=is_reversed):
+            if depth and (found[field] in changed[0] or (depth == 2 and found[field] in changed[1])):
+                self.skipped += 1
             else:
-                yield one
+                yield found

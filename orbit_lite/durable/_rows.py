@@ -10,13 +10,11 @@ import json
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import closing
 from hashlib import blake2b
-from heapq import merge
-from operator import itemgetter
 from typing import Final
 
 from orbit_lite.converters.records import spaces_from_proto
-from orbit_lite.durable._layers import OVERHEAD, Layers, SortedKeys, StoredSpace
-from orbit_lite.model._rows import SpaceChange
+from orbit_lite.durable._layers import OVERHEAD, Layers, StoredSpace
+from orbit_lite.model._rows import SpaceChange, size_of
 from orbit_proto.orbit import lite
 
 #: Stands for a space that does not exist.
@@ -72,15 +70,14 @@ class Rows:
     ) -> Generator[tuple[bytes, bytes | None], None, None]:
         """Yield the rows with start <= key < end. Close it at the end."""
         layers, bounds = self._layers, (max(start, space.floor), end, is_reversed)
-        sources: list[Iterator[tuple[bytes, bytes | None]]] = []
-        newer: list[Mapping[bytes, bytes | None]] = []
-        for layer in (layers.recent, layers.before):
-            if rows := layer.rows.get(space.id):
-                keys = layer.sorted_rows[space.id].scan(*bounds)
-                sources.append(layers.unchanged(_with_values(keys, rows), 0, *newer))
-                newer.append(rows)
+        in_memory = layers.recent, layers.before
+        changed = [layer.rows.get(space.id, {}) for layer in in_memory]
+        scans = [
+            _with_values(layer.sorted_rows[space.id].scan(*bounds) if rows else (), rows)
+            for layer, rows in zip(in_memory, changed, strict=True)
+        ]
         with closing(layers.tables.scan_rows(space.id, *bounds)) as written:
-            yield from merge(*sources, layers.unchanged(written, 0, *newer), key=itemgetter(0), reverse=is_reversed)
+            yield from layers.merged([*scans, written], changed, 0, is_reversed)
 
     def _changed(self, space_id: bytes) -> list[dict[bytes, bytes | None]]:
         """Return the changed rows of a space in each layer, the newest first."""
@@ -127,13 +124,11 @@ class Rows:
 
     def write(self, space_id: bytes, rows: Mapping[bytes, bytes | None]) -> None:
         """Write or delete rows, without counting them."""
-        recent = self._layers.recent
-        if rows and space_id not in recent.rows:
-            recent.rows[space_id], recent.sorted_rows[space_id] = {}, SortedKeys()
-        for key, value in rows.items():
-            recent.rows[space_id][key] = value
-            recent.sorted_rows[space_id].note(key, value is not None)
-            recent.weight += OVERHEAD + len(key) + len(value or b"")
+        if rows:
+            recent = self._layers.recent
+            recent.rows.setdefault(space_id, {}).update(rows)
+            recent.sorted_rows[space_id].update(rows)
+            recent.weight += OVERHEAD * len(rows) + size_of(rows)
 
     def _count(self, space_id: bytes, keys: Iterable[bytes]) -> int:
         """Return how many of these keys have a row."""

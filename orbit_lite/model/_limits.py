@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from orbit_lite.model._rows import size_of
 from orbit_lite.model.records import Change, ChangeSet
 
 #: Bytes of an actor's state. Each change writes all of it, and it must fit into an entry of every release's log.
@@ -91,7 +92,7 @@ def rows_in(changes: Iterable[Change]) -> tuple[int, int]:
     for change in changes:
         for space in change.spaces.values():
             count += len(space.rows)
-            size += sum(map(len, space.rows)) + sum(map(len, filter(None, space.rows.values())))
+            size += size_of(space.rows)
     return count, size
 
 

@@ -52,6 +52,11 @@ class SpaceChange:
     header: bytes | None = None
 
 
+def size_of(rows: Mapping[bytes, bytes | None]) -> int:
+    """Return the bytes of the keys and values of changed rows."""
+    return sum(map(len, rows)) + sum(map(len, filter(None, rows.values())))
+
+
 class IndexKey(NamedTuple):
     """An actor's place in an index of its type.
 

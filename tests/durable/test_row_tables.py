@@ -6,8 +6,11 @@ import threading
 from contextlib import closing
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from orbit_lite.durable import _machine
+from orbit_lite.durable._layers import SortedKeys
 from orbit_lite.model import AddressableReference, Change, ChangeSet, StringKey
 from orbit_lite.model._rows import GetRows, IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 from orbit_lite.raft import StoreCorrupt
@@ -88,6 +91,15 @@ def open_store(tmp_path):
         store.machine.close()
 
 
+@given(st.lists(st.dictionaries(st.integers(0, 200).map(key), st.sampled_from([b"", None]), max_size=5)))
+def test_recent_keys_stay_sorted_whether_few_or_many_change(steps):
+    keys, plain = SortedKeys(), {}
+    for changes in [{key(number): b"" for number in range(0, 200, 2)}, *steps]:
+        keys.update(changes)
+        plain |= changes
+        assert list(keys.scan(b"", None, False)) == sorted(one for one in plain if plain[one] is not None)
+
+
 # ---------------------------------------------------------------- costs
 
 
@@ -111,13 +123,20 @@ async def costs_of_rows(store, count):
 
 
 async def costs_of_indexes(store, count):
-    await store.save_actors(count, lambda number: [IndexKey("slug", key(number)), IndexKey("city", b"same")])
+    def keys_of(number):
+        return [IndexKey("slug", key(number)), IndexKey("city", b"same")]
+
+    await store.save_actors(count, keys_of)
     store.write_out()
+    await store.save_actors(count // 2, keys_of)  # these are in memory, too
     await store.claim(chat(1))
     taken = [IndexKey("slug", b"new", is_unique=True), IndexKey("city", b"same")]
     return {
-        "range": await store.steps(lambda: store.read(ScanIndex("Chat", "slug", key(40), key(50)))),
-        "cursor": await store.steps(lambda: store.read(ScanIndex("Chat", "city", after=(b"same", chat(5)), limit=5))),
+        "range": await store.steps(lambda: store.read(ScanIndex("Chat", "slug", key(60), key(70), with_records=False))),
+        "cursor": await store.steps(
+            lambda: store.read(ScanIndex("Chat", "city", after=(b"same", chat(5)), limit=5, with_records=False))
+        ),
+        "first": await store.steps(lambda: store.read(ScanIndex("Chat", "slug", limit=5))),
         "ready": await store.steps(lambda: store.read(ScanActors("Chat", ["slug"], limit=1))),
         "unique": await store.steps(lambda: store.change(keys=taken)),
     }

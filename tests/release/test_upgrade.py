@@ -6,6 +6,7 @@ Nodes and clients are processes. The released ones run the code from git's histo
 import asyncio
 import json
 import re
+import shutil
 import subprocess
 import time
 from collections import Counter
@@ -214,18 +215,16 @@ async def test_a_cluster_with_raft_and_certificates(commit, code_of, cluster):
         await restart(NEW)
         await cluster.ready("n1")
         assert await client.transact(add, 700_000) == [700_000] * 3
-        await restart(old)
-        await cluster.logged("'actors.v2', which this node does not have", "n1")
-        await restart(NEW)
-        await cluster.ready("n1")
         assert await diary.write("kept") == ["kept"]
         await restart(NEW)
-        await cluster.ready("n1")
+        await cluster.ready("n1")  # so its file has the row
         await restart(old)
-        process = cluster.nodes.pop("n1")
-        assert await asyncio.to_thread(process.wait, PATIENCE) != 0
+        assert await asyncio.to_thread(cluster.nodes.pop("n1").wait, PATIENCE) != 0
         assert "its format is 2, and this program knows up to 1" in cluster.log("n1")
-        serve(cluster, "n1", NEW, *options["n1"])
+        shutil.rmtree(cluster.folder / "n1.orbit" / "actors")  # the log keeps it out, too
+        serve(cluster, "n1", old, *options["n1"])
+        await cluster.logged("'actors.v2', which this node does not have", "n1")
+        await restart(NEW)
         await cluster.ready("n1")
         assert await diary.write() == ["kept"]
         assert await add(0) == [700_000] * 3
