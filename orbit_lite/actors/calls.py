@@ -22,7 +22,16 @@ from zlib import crc32
 from orbit_lite.actors._threads import Job, current_job
 from orbit_lite.actors.mailbox import Call
 from orbit_lite.durable import _host
-from orbit_lite.errors import CommitRefused, DrainingError, Executed, OrbitError, Status, TimeoutError, quote
+from orbit_lite.errors import (
+    CommitRefused,
+    DrainingError,
+    Executed,
+    OrbitError,
+    Status,
+    TimeoutError,
+    UniqueViolation,
+    quote,
+)
 from orbit_lite.model import AddressableReference, Attempt, Json, JsonText, NodeId
 from orbit_lite.model._limits import LONGEST_CALL_ID
 from orbit_lite.telemetry.tracing import step
@@ -180,6 +189,8 @@ class ActorCall(Call):
                 raise
             executed = Executed.MAYBE if stage is Stage.SAVING else Executed.NO
             problem = f"{quote(self.method)} on {quote(str(self.reference))} depends on a state that was not saved"
+            if isinstance(error, UniqueViolation):  # by a task: this call is not to blame
+                raise CommitRefused(f"{problem}: {error.message}", executed=executed, retryable=True) from error
             may_repeat = error.retryable or not isinstance(error, CommitRefused)
             raise type(error)(f"{problem}: {error.message}", executed=executed, retryable=may_repeat) from error
 

@@ -569,6 +569,8 @@ class Cell:
                 keys = around.queries.keys_of(actor_type.name, claimed[1].state)
                 self.durable = DurableTurn(self, actor_type.cls, *claimed, keys=keys, owner=around.caller)
                 hook.hold = partial(_hold, self.durable.turns)
+                if keys is not None:
+                    await self.durable.turns.saved()  # the defaults of a new state may violate a unique index
             if actor_type.activates:
                 async with asyncio.timeout(around.config.activation_timeout):
                     work = self.instance.on_activate()
@@ -622,7 +624,7 @@ class Cell:
 
     def _abandon(self, cause: BaseException) -> None:
         """Close the cell because its activation failed. The waiting calls fail, too."""
-        if isinstance(cause, ClusterError) and cause.retryable:
+        if isinstance(cause, UniqueViolation) or (isinstance(cause, ClusterError) and cause.retryable):
             self._close(cause)  # it may succeed later, or on another node
         else:
             self._close(method_failed(self.actor_type, self.reference, "on_activate", cause, "not activated: "))
@@ -636,6 +638,9 @@ class Cell:
                 refusal.executed = Executed.NO
             else:
                 refusal = type(error)(error.message, executed=Executed.NO, retryable=error.retryable)
+                if isinstance(error, UniqueViolation):
+                    refusal.metadata = error.particulars
+                    refusal.complete()
             call.take_turn(refusal)
         self._forget()
 

@@ -18,10 +18,11 @@ from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.config import Duration
 from orbit_lite.durable._declaring import check_collections, construct, declare_collections, empty_state
 from orbit_lite.durable._indexes import Indexes
-from orbit_lite.durable._prepared import PREPARE, prepare_method
+from orbit_lite.durable._operations import prepare_method
 from orbit_lite.durable._state import StateType, Upgrade, state_type
 from orbit_lite.errors import ConfigurationError, ParseError, Status, quote
 from orbit_lite.model import AddressableReference, Int32Key, Int64Key, KeyKind
+from orbit_lite.model.messages import PREPARE
 from orbit_lite.values._methods import Method, refusal
 
 __all__ = ["ActorOptions", "ActorRegistry", "ActorType", "Method", "actor", "actor_type_of", "refusal"]

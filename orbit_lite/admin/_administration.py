@@ -20,7 +20,7 @@ from orbit_lite.admin._node import Node
 from orbit_lite.admin._records import RecordsAdministration
 from orbit_lite.admin._reports import ActorListing, ActorReport, Announcement, NodeReport, NodeView, TransactionListing
 from orbit_lite.admin._service import AdminClient, DrainOutcome
-from orbit_lite.durable._prepared import held_state
+from orbit_lite.durable._prepared import committed_state
 from orbit_lite.durable._state import show_state
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeInfo, NodeStatus, Resolution, TransactionView
@@ -86,8 +86,7 @@ class Administration:
             views, silent = await self._ask_others(lambda node: node.view(reference, timeout=_PATIENCE))
             home, view = next(((home, view) for home, view in views if view is not None), ("", None))
         epoch, version, state = await self._records.record(reference) or (0, 0, None)
-        if (held := held_state(state)) is not None:
-            state = held.before
+        state = committed_state(state)
         actor_type = self._node.actors.registry.get(reference.addressable_type)
         return ActorReport(
             view=view,

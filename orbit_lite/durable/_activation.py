@@ -139,9 +139,7 @@ class DurableLife:
         if self.keys is not None:
             self.keys.accept(change.state)
         self._later, self._kept = self._later[self._kept :], 0
-        if change.state is None:
-            self.buffer.forget()
-        elif self.buffer.kept:
+        if change.state is not None and self.buffer.kept:
             self.buffer.accept(change.version)
         if change.repeated:
             self._repeated.update({call: (now, answer) for call, answer in change.repeated.items()})

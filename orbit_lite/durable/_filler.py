@@ -17,7 +17,7 @@ from typing import cast
 
 from orbit_lite.durable._indexes import Field, Indexes, shortened
 from orbit_lite.durable._keys import NONE, after
-from orbit_lite.durable._prepared import held_state
+from orbit_lite.durable._prepared import prepared_state
 from orbit_lite.errors import CommitRefused, OrbitError, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Records
 from orbit_lite.model._rows import ActorPage, IndexKey, SavedActor, ScanActors, ScanIndex
@@ -136,7 +136,7 @@ class Filler:
     def _keys(self, saved: SavedActor) -> tuple[list[IndexKey], str]:
         """Return the keys that a record has, and why it lacks others."""
         keys, problem = [], ""
-        prepared = held_state(saved.state)
+        prepared = prepared_state(saved.state)
         for field in self.lacked:
             try:
                 [key] = self.indexes.keys_in(saved.state if prepared is None else prepared.before, [field])

@@ -19,7 +19,6 @@ from uuid import UUID
 
 from orbit_lite.config import suggestion
 from orbit_lite.durable._keys import NONE, Keys, keys_of
-from orbit_lite.durable._prepared import Prepared, held_state
 from orbit_lite.durable._state import BadState, StateCodec, StateType
 from orbit_lite.errors import ConfigurationError, InvalidQuery, quote
 from orbit_lite.model._limits import LONGEST_INDEX_KEY
@@ -30,10 +29,8 @@ from orbit_lite.values._fields import annotations_of, fields_of, hint_of, is_rec
 from orbit_lite.values._messages import codec_of
 from orbit_lite.values._plain import Misfit
 
-__all__ = ["PREPARED", "WHOLE", "ActorKeys", "Field", "Indexed", "Indexes", "Unique", "shortened"]
+__all__ = ["WHOLE", "ActorKeys", "Field", "Indexed", "Indexes", "Unique", "shortened"]
 
-#: The index of the actors that have a prepared state. No field has such a name.
-PREPARED: Final = "prepared state"
 #: An index holds keys of up to this many bytes whole. Of a longer one, it holds that many and a digest.
 WHOLE: Final = LONGEST_INDEX_KEY - 32
 
@@ -213,18 +210,11 @@ class ActorKeys:
 
     def note(self, state: object, written: bytes) -> None:
         """Compute the keys of a state while it is an object. Raises BadState if a value has none."""
-        fields, record = self._indexes.fields, held_state(written)
-        if isinstance(state, Prepared) and record is not None:
-            state, written = state.state, record.after
+        fields = self._indexes.fields
         self._known = written, [IndexKey(field.index, shortened(field.key_in(state))) for field in fields]
 
     def of(self, written: bytes) -> Sequence[IndexKey]:
         """Return the keys for a change to this state. Only a value that the change takes is checked for uniqueness."""
-        if (prepared := held_state(written)) is not None:
-            reserved = [
-                IndexKey(key.name, key.key, is_reserved=True) for key in self.of(prepared.after) if key.is_unique
-            ]
-            return [*self.of(prepared.before), *reserved, IndexKey(PREPARED, b"")]
         keys = self._plain(written)
         if not self._indexes.has_unique:
             return keys

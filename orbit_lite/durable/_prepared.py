@@ -1,99 +1,140 @@
-"""How a durable actor takes part in a transaction whose coordinator is outside the cluster.
+"""Prepared state: how a durable actor waits for the outcome of a two-phase commit.
 
-All operations run as one call, `PREPARE`. It commits a record that holds two states: the one before and the one after.
-Nobody can begin a life of the actor on such a record, so the actor waits for the outcome, even on another node after a
-crash. Then one of the two states becomes the record.
+The actor runs all operations in one turn, and commits what they did in a form that has not taken effect yet:
+
+- its record holds the states before and after. Nobody can activate the actor on such a record, so it waits, even on
+  another node after a crash.
+- it keeps its index keys, and reserves the unique keys that it would gain.
+- the rest of the change, if there is any, lies in rows of a space of its own: rows, scheduled calls and index keys.
+
+The outcome needs neither the actor's class nor a check that could fail, so a prepared actor can always commit.
 """
 
 from __future__ import annotations
 
-import copy
 import json
 from base64 import b64decode, b64encode
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from orbit_lite.errors import InvocationFailed, Status, StorageError
-from orbit_lite.model import Json
-from orbit_lite.model.messages import PREPARE
-from orbit_lite.values._methods import Method, refusal
+from orbit_lite.errors import InvocationFailed, StorageError
+from orbit_lite.model import AddressableReference, Change, LaterCall, Life
+from orbit_lite.model._actor_text import actor_from_text, actor_to_text
+from orbit_lite.model._limits import LARGEST_ROW, LARGEST_STATE, change_problem
+from orbit_lite.model._rows import IndexKey, SpaceChange
 
-__all__ = ["PREPARE", "HeldState", "Prepared", "committed_state", "held_state", "prepare_method"]
+__all__ = ["PREPARED", "PreparedState", "aborted", "committed", "committed_state", "prepare", "prepared_state"]
 
-#: Prefix of a held actor's record. Neither JSON nor a protobuf message begins with it.
+#: The index of the actors that have a prepared state, and the space for the rest of their changes. No field or
+#: collection has such a name.
+PREPARED: Final = "prepared state"
+#: Begins the record of a prepared actor. Neither JSON nor a protobuf message begins with it.
 _MARK: Final = b"\x00"
 
 
 @dataclass(frozen=True, slots=True)
-class HeldState:
-    """transaction: the name under which the actor is held. before, after: its state without and with the operations."""
+class PreparedState:
+    """before, after: the state without and with the transaction. parts: how many rows have the rest of the change."""
 
     transaction: str
     before: bytes
     after: bytes
+    parts: int = 0
 
     def to_bytes(self) -> bytes:
-        """Return the record; `held_state` reads it."""
-        parts = [self.transaction, b64encode(self.before).decode(), b64encode(self.after).decode()]
-        return _MARK + json.dumps(parts).encode()
+        """Return the record; `prepared_state` reads it. Without parts, every release does."""
+        items = [self.transaction, _text(self.before), _text(self.after)]
+        return _MARK + json.dumps([*items, self.parts] if self.parts else items).encode()
 
 
-@dataclass(frozen=True, slots=True)
-class Prepared:
-    """What `PREPARE` leaves as the actor's state. It is written as a HeldState."""
-
-    transaction: str
-    state: object
-
-
-def held_state(record: bytes | None) -> HeldState | None:
+def prepared_state(record: bytes | None) -> PreparedState | None:
     """Return what a record holds for a transaction; None for the record of an actor that is free."""
     if record is None or not record.startswith(_MARK):
         return None
     try:
-        transaction, before, after = json.loads(record[len(_MARK) :])
-        return HeldState(transaction, b64decode(before, validate=True), b64decode(after, validate=True))
+        transaction, before, after, *parts = json.loads(record[len(_MARK) :])
+        return PreparedState(transaction, b64decode(before, validate=True), b64decode(after, validate=True), *parts)
     except (ValueError, TypeError) as error:
-        raise StorageError(f"the record of an actor that a transaction holds is damaged: {error}") from error
+        raise StorageError(f"the record of a prepared actor is damaged: {error}") from error
 
 
-def committed_state(record: bytes) -> bytes:
+def committed_state(record: bytes | None) -> bytes | None:
     """Return the state in a record, without the operations of a transaction that has prepared the actor."""
-    return record if (held := held_state(record)) is None else held.before
+    return record if (prepared := prepared_state(record)) is None else prepared.before
 
 
-def prepare_method(owner: str, methods: Mapping[str, Method]) -> Method:
-    """Return the method behind PREPARE. It takes the transaction's name and a list of [method, data]."""
+def prepare(change: Change, transaction: str, before: bytes, keys_before: Sequence[IndexKey]) -> Change:
+    """Return the change that prepares another one. Raises InvocationFailed if that is impossible."""
+    if change.state is None:
+        raise InvocationFailed.because("an operation of a two-phase commit cannot delete the state")
+    spaces, keys, parts = {}, [], []
+    if change.index_keys:
+        reserved = [IndexKey(key.name, key.key, is_reserved=True) for key in change.index_keys if key.is_unique]
+        kept = [IndexKey(key.name, key.key if change.read else None) for key in keys_before]
+        keys = [*kept, *reserved, IndexKey(PREPARED, b"")]
+    if change.spaces or change.later or change.cancelled or change.index_keys:
+        data = _pack(change)
+        parts = [data[start : start + LARGEST_ROW] for start in range(0, len(data), LARGEST_ROW)]
+        spaces = {PREPARED: SpaceChange({bytes([number]): part for number, part in enumerate(parts)})}
+    record = PreparedState(transaction, before, change.state, len(parts)).to_bytes()
+    if len(record) > LARGEST_STATE:
+        problem = f"the states before and after a two-phase commit would take {len(record):,} bytes together"
+        raise InvocationFailed.because(f"{problem}, which is past the limit of {LARGEST_STATE:,}")
+    prepared = replace(change, state=record, later=(), cancelled=(), spaces=spaces, index_keys=keys)
+    if problem := change_problem(change) or change_problem(prepared):
+        raise InvocationFailed.because(problem)
+    return prepared
 
-    async def prepare(instance: Any, transaction: str, operations: Sequence[tuple[str, Json]]) -> None:
-        for name, data in operations:
-            if (method := methods.get(name)) is None or method.gives_many:
-                raise refusal(name, owner, "no such method takes part in transactions", Status.UNIMPLEMENTED)
-            before = copy.deepcopy(instance.state) if method.is_read_only else None
-            await method.function(instance, *method.take(_arguments(method, data)))
-            if method.is_read_only and instance.state != before:
-                raise InvocationFailed.because("a read-only method has changed the state")
-        instance.state = Prepared(transaction, instance.state)
 
-    return Method(owner, PREPARE, prepare, "transaction, operations", 2, 2)
+def committed(actor: AddressableReference, claimed: Life, prepared: PreparedState, parts: Sequence[bytes]) -> Change:
+    """Return the change that gives a prepared actor what the operations did. parts: the rows of the space PREPARED."""
+    if len(parts) != prepared.parts:
+        raise StorageError(f"a prepared actor has {len(parts)} of the {prepared.parts} parts of its change")
+    change = Change(actor, claimed.epoch, claimed.version, claimed.version + 1, prepared.after)
+    return _unpack(b"".join(parts), change) if parts else change
 
 
-def _arguments(method: Method, data: Json) -> Sequence[Json]:
-    """Return the arguments for an operation's data: a list has them in order, an object by name."""
-    if data is None:
-        return ()
-    if isinstance(data, list):
-        return data
-    if not isinstance(data, dict):
-        return (data,)
-    given = dict(data)
-    arguments = []
-    for name, _ in method.takes:
-        if name not in given:
-            break
-        arguments.append(given.pop(name))
-    if given:
-        reason = f"takes ({method.parameters}), got {', '.join(sorted(data))}"
-        raise refusal(method.name, method.owner, reason, Status.INVALID_ARGUMENT)
-    return arguments
+def aborted(actor: AddressableReference, claimed: Life, prepared: PreparedState) -> Change:
+    """Return the change that leaves a prepared actor as it was before."""
+    change = Change(actor, claimed.epoch, claimed.version, claimed.version + 1)
+    if claimed.version == 1:  # it had no record
+        return change
+    spaces = {PREPARED: SpaceChange(is_cleared=True)} if prepared.parts else {}
+    keys = [IndexKey(key.name, key.key) for key in claimed.index_keys if not key.is_reserved and key.name != PREPARED]
+    return replace(change, state=prepared.before, spaces=spaces, index_keys=keys)
+
+
+def _pack(change: Change) -> bytes:
+    """Return a change's rows, scheduled calls and index keys as JSON. The store checks none of these keys again."""
+    spaces = [
+        [name, list(space.rows.items()), space.is_cleared, space.floor, space.header]
+        for name, space in change.spaces.items()
+    ]
+    later = [[c.name, actor_to_text(c.target), c.method, c.arguments, c.due, c.every] for c in change.later]
+    keys = [[key.name, key.key] for key in change.index_keys]
+    return json.dumps([spaces, later, change.cancelled, keys], default=_text).encode()
+
+
+def _unpack(data: bytes, change: Change) -> Change:
+    """Return the change with what `_pack` has written. It clears the space PREPARED."""
+    packed, calls, cancelled, keys = json.loads(data)
+    spaces = {
+        name: SpaceChange({_data(key): _data(value) for key, value in rows}, is_cleared, _data(floor), _data(header))
+        for name, rows, is_cleared, floor, header in packed
+    }
+    return replace(
+        change,
+        spaces={**spaces, PREPARED: SpaceChange(is_cleared=True)},
+        later=[LaterCall(name, actor_from_text(target), *rest) for name, target, *rest in calls],
+        cancelled=cancelled,
+        index_keys=[IndexKey(name, _data(key)) for name, key in keys],
+    )
+
+
+def _text(data: bytes) -> str:
+    return b64encode(data).decode()
+
+
+def _data(text: str | None) -> Any:
+    return None if text is None else b64decode(text, validate=True)

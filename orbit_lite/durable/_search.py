@@ -21,9 +21,9 @@ from itertools import accumulate
 from typing import Any, Final, NamedTuple, cast
 
 from orbit_lite.durable._find import COMPARISONS, Condition, Search, key_for
-from orbit_lite.durable._indexes import PREPARED, WHOLE, Field, Indexes, shortened
+from orbit_lite.durable._indexes import WHOLE, Field, Indexes, shortened
 from orbit_lite.durable._keys import AWARE, NAIVE, NONE, after
-from orbit_lite.durable._prepared import held_state
+from orbit_lite.durable._prepared import PREPARED, prepared_state
 from orbit_lite.durable._state import BadState
 from orbit_lite.errors import Executed, IndexNotReady, InvalidQuery, ParseError, TimeoutError, quote
 from orbit_lite.model import Records
@@ -240,7 +240,9 @@ class PageSearch:
             is_placed = walk.is_in_order and (self._is_stored_order(saved.key) or not saved.state)
             if is_placed:
                 walk.settled = stored
-            position = stored if is_exact and is_placed and not held_state(saved.state) else self._examine(walk, saved)
+            position = (
+                stored if is_exact and is_placed and not prepared_state(saved.state) else self._examine(walk, saved)
+            )
             if position is not None:
                 found.setdefault(stored[1], (stored if is_placed else position, saved))
         hits = [hit for hit in found.values() if self._from is None or self._precedes(self._from, hit[0])]
@@ -251,7 +253,7 @@ class PageSearch:
 
     def _examine(self, walk: _Walk, saved: SavedActor) -> _Position | None:
         """Return the position of an actor by its record; None if it does not match."""
-        if (prepared := held_state(saved.state)) is not None:
+        if (prepared := prepared_state(saved.state)) is not None:
             if self._match(saved, prepared.before) is None and self._match(saved, prepared.after) is None:
                 return None
             problem = f"{quote(str(saved.actor))} may match, and waits for a transaction from outside"

@@ -23,7 +23,6 @@ from dataclasses import dataclass, replace
 from types import CodeType
 from typing import Any, get_origin
 
-from orbit_lite.durable._prepared import HeldState, Prepared
 from orbit_lite.errors import ClusterError, ConfigurationError, SerializationError, quote
 from orbit_lite.fast import FAST
 from orbit_lite.model.json import parse_strictly, write_json
@@ -212,8 +211,6 @@ class StateCodec:
 
     def _write(self, state: Any, last: bytes | None) -> bytes:
         states, form = self._type, self._type.form
-        if type(state) is Prepared:
-            return HeldState(state.transaction, last or b"", self._write(state.state, last)).to_bytes()
         if not isinstance(form, Conversion):
             if not isinstance(state, states.cls):
                 raise BadState(f"{self._type.name} must be {states.cls.__name__}, not {shown(state)}")

@@ -13,16 +13,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import aclosing, closing
+from dataclasses import replace
 from typing import Any
 
 from orbit_lite.durable._host import Call, Host
 from orbit_lite.durable._indexes import ActorKeys
-from orbit_lite.durable._prepared import held_state
+from orbit_lite.durable._prepared import prepare
 from orbit_lite.durable._state import StateType
 from orbit_lite.durable._state_attribute import StateAttribute
 from orbit_lite.durable._turns import Turn, Turns, current_turn
 from orbit_lite.durable._working_state import WorkingState
-from orbit_lite.errors import Executed, IndexNotReady, InvocationFailed, OrbitError
+from orbit_lite.errors import Executed, IndexNotReady, InvocationFailed, OrbitError, UniqueViolation
 from orbit_lite.model import Change, ChangeSet, Life, Records
 from orbit_lite.model._answers import Failure, failure_in
 from orbit_lite.model.records import delivery_of
@@ -93,7 +94,7 @@ class DurableTurn:
                 current_turn.reset(token)  # before the commit, whose callbacks would keep the turn alive
             self._keep(turn, call, result)
             if has_waited := turns.undecided is not None:
-                await self._decision(call)
+                await self._decision(turn)
         except BaseException as error:
             if (aborted := self._fail(turn, error)) is not error:
                 raise aborted from error
@@ -112,6 +113,9 @@ class DurableTurn:
                 return await self.run(call, method, work)
         if (failure := failure_in(answer)) is None:
             return method.read_result(parse_result(answer))
+        if failure.violation:
+            index, actor, holder = failure.violation
+            raise UniqueViolation(failure.message, index=index, actor=actor, holder=holder)
         call.refused = error = InvocationFailed(failure.message)
         error.complete()
         error.raised = failure.raised
@@ -134,6 +138,11 @@ class DurableTurn:
             return
         if isinstance(error, InvocationFailed) and error is not call.refused:
             self.turns.commit(self._change(call, Failure(error.message, error.raised).to_answer()))
+        elif isinstance(error, UniqueViolation) and self._activation.answer(call.id) is None:
+            if not self._activation.version:
+                self._activation.keep(None)  # a refused actor gets no record, which queries would find
+            failure = Failure(error.message, violation=(error.index, error.actor, error.holder))
+            self.turns.commit(self._change(call, failure.to_answer()))
 
     async def _perform_many(
         self, call: Call, method: Method, values: AsyncGenerator[object, None]
@@ -159,9 +168,9 @@ class DurableTurn:
     async def _keep_so_far(self, turn: Turn, value: object) -> None:
         await self.turns.finish_transactions(turn)
         self._keep(turn, None, value)
-        await self._decision(turn.call)
+        await self._decision(turn)
 
-    async def _decision(self, call: Call) -> None:
+    async def _decision(self, turn: Turn) -> None:
         """Wait until the store has decided on the turn's unique keys. Raises its refusal."""
         try:
             if self.turns.undecided is not None:
@@ -169,7 +178,8 @@ class DurableTurn:
         except OrbitError as error:
             if isinstance(error, IndexNotReady):
                 error.executed = Executed.YES
-            call.refused = error
+            if turn.method is not None:  # a hook fails as if it had raised the error
+                turn.call.refused = error
             raise
 
     def _fail(self, turn: Turn, error: BaseException) -> BaseException:
@@ -215,7 +225,11 @@ class DurableTurn:
     def propose(self, turn: Turn, *, is_commit: bool) -> Change:
         """Return what the turn has done to the actor up to now, for its own transaction; see `Enlisted.written`."""
         call = turn.call
-        self._activation.keep(self._checked(turn))
+        state = self._checked(turn)
+        if turn.prepares and (state != self._activation.state or self._activation.has_recorded()):
+            turn.flaw = "an operation of a two-phase commit cannot save its actor in a transaction of its own"
+            raise InvocationFailed.because(turn.flaw)
+        self._activation.keep(state)
         if not call.id or not (is_commit or self._activation.has_changed):
             return self.tentative(has_returned=True)
         # From now on the call has taken effect, although its method has not ended.
@@ -241,9 +255,6 @@ class DurableTurn:
             if len(turns.running) == 1 and not turns.has_threads():  # else it may have seen another reader's change
                 return activation.state
         state = self._state.written()
-        if activation.has_recorded() and held_state(state) is not None:
-            problem = "operations of a transaction from outside the cluster cannot record calls or change collections"
-            raise InvocationFailed.because(problem)
         if turn.is_read_only and (state != activation.state or activation.has_recorded()):
             problem = "a read-only method has changed the state"
             if turns.has_tasks and turn.method is not None and turn.method.may_wait:
@@ -273,10 +284,26 @@ class DurableTurn:
             if has_changed:
                 _answer(turn, result)  # a result that cannot be sent undoes the call
             activation.keep(state)  # the transaction commits it
+        elif turn.prepares:
+            activation.keep(state)
+            self.turns.commit(self._prepared(turn, self._change(call, _answer(turn, result))), may_wait=True)
         elif has_changed or (call and call.id and (call.attempt or call.has_counted)):
             answer = _answer(turn, result)
             activation.keep(state)
             self.turns.commit(self._change(call, answer), may_wait=True)
+
+    def _prepared(self, turn: Turn, change: Change) -> Change:
+        """Return the change that prepares what the turn has done. Raises InvocationFailed, and drops that."""
+        activation, before = self._activation, self._activation.saved or b""
+        keys = activation.keys
+        change = replace(change, version=change.read + 1)  # also if the operations have only read
+        if keys is not None and change.state is not None:
+            change = replace(change, index_keys=keys.of(change.state))
+        try:
+            return prepare(change, turn.prepares, before, () if keys is None else keys.of(before))
+        except InvocationFailed:
+            activation.roll_back()
+            raise
 
     def _change(self, call: Call | None, answer: str) -> Change:
         """Return what the actor's calls did since the last change, with the answer of this one."""

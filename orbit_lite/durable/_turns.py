@@ -24,7 +24,7 @@ from weakref import ref
 
 from orbit_lite.durable._frozen import freeze, refuse_change
 from orbit_lite.durable._host import Call, Host
-from orbit_lite.durable._prepared import held_state
+from orbit_lite.durable._prepared import prepared_state
 from orbit_lite.durable._scope import current_scope, scope_of
 from orbit_lite.durable._working_state import Savepoint, WorkingState
 from orbit_lite.errors import CommitRefused, Executed, IndexNotReady, OrbitError, quote
@@ -47,7 +47,7 @@ class Turn:
 
     instance: the actor; None once the turn has ended. scope: the transaction in which the method was called. flaw: why
     the turn must fail although its method returns. aborted: the errors of its transactions that had to yield.
-    is_pure: it cannot have changed the state or started a task.
+    is_pure: it cannot have changed the state or started a task. prepares: the two-phase commit that it is for.
     """
 
     __slots__ = (
@@ -61,6 +61,7 @@ class Turn:
         "is_pure",
         "is_read_only",
         "method",
+        "prepares",
         "scope",
         "turns",
     )
@@ -73,7 +74,7 @@ class Turn:
         self.is_read_only = method is not None and method.is_read_only
         self.scope = current_scope.get()
         self.has_returned = self.has_failed = self.is_pure = False
-        self.flaw = ""
+        self.flaw = self.prepares = ""
         self.aborted: tuple[BaseException, ...] = ()
         turns.running.append(self)
         if turns.state.rows is not None:
@@ -197,7 +198,7 @@ class Turns:
         may_wait: the caller keeps the actor while the commit is `undecided`.
         """
         commit = asyncio.ensure_future(self.records.commit(ChangeSet((change,))), loop=self.host.loop)
-        if may_wait and _takes_unique_key(change):
+        if may_wait and change.index_keys and _takes_unique_key(change):
             self.undecided = commit = self.host.loop.create_task(self._once_ready(commit, change), context=Context())
             commit.add_done_callback(partial(self._decided, change))
         else:
@@ -223,8 +224,9 @@ class Turns:
 
     def _accept(self, change: Change) -> None:
         self.activation.accept(change, now=self.host.loop.time())
-        if change.state is None or held_state(change.state) is not None:
+        if change.state is None or prepared_state(change.state) is not None:
             self.state.clear()
+            self.activation.buffer.forget()
             self.is_alive = False
 
     def _committed(self, commit: asyncio.Future[None]) -> None:
@@ -448,4 +450,4 @@ class Turns:
 
 
 def _takes_unique_key(change: Change) -> bool:
-    return any(key.is_unique for key in getattr(change, "index_keys", ()))
+    return any(key.is_unique or key.is_reserved for key in change.index_keys)

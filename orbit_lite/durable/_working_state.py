@@ -12,7 +12,7 @@ from orbit_lite.durable._activation import DurableLife
 from orbit_lite.durable._buffer import Changes
 from orbit_lite.durable._frozen import thaw
 from orbit_lite.durable._host import Host
-from orbit_lite.durable._prepared import held_state
+from orbit_lite.durable._prepared import prepared_state
 from orbit_lite.durable._state import StateCodec, StateType
 from orbit_lite.durable._working_rows import WorkingRows
 from orbit_lite.errors import InvocationFailed, OrbitError
@@ -159,7 +159,7 @@ class WorkingState:
     def saved_copy(self) -> Any:
         """Return the last committed state as an object that belongs to nobody."""
         saved = self.life.saved
-        return self._type.new() if saved is None or held_state(saved) else self._type.load(saved)
+        return self._type.new() if saved is None or prepared_state(saved) else self._type.load(saved)
 
 
 @cache  # once for each process

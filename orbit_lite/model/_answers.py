@@ -2,28 +2,38 @@
 
 from __future__ import annotations
 
+import json
 from typing import Final, NamedTuple
 
 __all__ = ["Failure", "failure_in"]
 
 #: Begins the text of a failure, and no JSON text.
 _MARK: Final = "!"
+#: Begins the first line of a violation, and no `InvocationFailed.raised`.
+_UNIQUE: Final = "unique "
 
 
 class Failure(NamedTuple):
-    """The answer of a call that has failed. raised: see `InvocationFailed.raised`; it has no line break."""
+    """The answer of a call that has failed.
+
+    raised: as in InvocationFailed, on one line. violation: a UniqueViolation's index, actor and holder.
+    """
 
     message: str
     raised: str = ""
+    violation: tuple[str, ...] = ()
 
     def to_answer(self) -> str:
         """Return the text that is stored."""
-        return f"{_MARK}{self.raised}\n{self.message}"
+        kind = _UNIQUE + json.dumps(self.violation) if self.violation else self.raised
+        return f"{_MARK}{kind}\n{self.message}"
 
 
 def failure_in(answer: str) -> Failure | None:
     """Return the failure that a stored answer stands for; None: it is a result."""
     if not answer.startswith(_MARK):
         return None
-    raised, _, message = answer[len(_MARK) :].partition("\n")
-    return Failure(message, raised)
+    kind, _, message = answer[len(_MARK) :].partition("\n")
+    if kind.startswith(_UNIQUE):
+        return Failure(message, violation=tuple(json.loads(kind[len(_UNIQUE) :])))
+    return Failure(message, kind)

@@ -1,20 +1,22 @@
 """Actors that take part in transactions of coordinators outside the cluster.
 
-`HoldingJournal` blocks new lives of an actor while such a transaction holds the actor; see `actors.held`.
+`HoldingJournal` lets no actor be activated while it is prepared for such a transaction; see `durable._prepared`.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from typing import Any, cast
 
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.converters.records import actor_to_text
 from orbit_lite.durable._journal import Journal
-from orbit_lite.durable._prepared import PREPARE, held_state
-from orbit_lite.errors import CommitRefused, InvocationFailed
-from orbit_lite.model import AddressableReference, Change, ChangeSet, Json, Life, TransactionOperation
+from orbit_lite.durable._prepared import PREPARED, PreparedState, aborted, committed, prepared_state
+from orbit_lite.errors import CommitRefused, IndexNotReady, InvocationFailed, UniqueViolation
+from orbit_lite.model import AddressableReference, ChangeSet, Json, Life, TransactionOperation
+from orbit_lite.model._rows import RowPage, ScanRows
+from orbit_lite.model.messages import PREPARE
 
 __all__ = ["ActorResource", "HoldingJournal"]
 
@@ -23,7 +25,7 @@ _LOOK, _LONGEST_LOOK = 0.05, 1.0
 
 
 class HoldingJournal(Journal):
-    """is_in_doubt: returns whether the transaction of this name, by which an actor is held, is open in the log.
+    """is_in_doubt: returns whether the transaction of this name, by which an actor is prepared, is open in the log.
 
     catch_up: waits until this node has applied that log; None: a claim goes through the same log, and does so itself.
     """
@@ -45,15 +47,15 @@ class HoldingJournal(Journal):
         """See `Records.claim`. Wait while a transaction holds the actor."""
         while True:
             life = await super().claim(actor)
-            held = held_state(life.state)
-            if held is None:
+            prepared = prepared_state(life.state)
+            if prepared is None:
                 return life
             if self._catch_up is not None:
                 await self._catch_up()
-            if not self._is_in_doubt(held.transaction):
+            if not self._is_in_doubt(prepared.transaction):
                 # The call that holds the actor came after its transaction had ended, which therefore has aborted.
-                await self._replace(actor, life, held.before)
-            await self._wait(actor, life, held.transaction)
+                await self._end(actor, life, prepared, is_commit=False)
+            await self._wait(actor, life, prepared.transaction)
 
     async def _wait(self, actor: AddressableReference, life: Life, transaction: str) -> None:
         """Wait until the transaction has ended, or the actor's record has changed."""
@@ -70,20 +72,34 @@ class HoldingJournal(Journal):
         is_released = False
         while not is_released:
             life = await super().claim(actor)
-            held = held_state(life.state)
-            if held is None or held.transaction != transaction:
+            prepared = prepared_state(life.state)
+            if prepared is None or prepared.transaction != transaction:
                 return
-            state = held.after if is_commit else held.before
-            is_released = await self._replace(actor, life, state, transaction)
+            is_released = await self._end(actor, life, prepared, transaction, is_commit=is_commit)
 
-    async def _replace(self, actor: AddressableReference, life: Life, state: bytes, transaction: str = "") -> bool:
-        """Write an actor's record. Return False if another life was claimed meanwhile."""
-        change = Change(actor, life.epoch, life.version, life.version + 1, state)
+    async def _end(
+        self, actor: AddressableReference, life: Life, prepared: PreparedState, name: str = "", *, is_commit: bool
+    ) -> bool:
+        """Write the outcome for a prepared actor. Return False if somebody has claimed it meanwhile."""
         try:
-            await self.commit(ChangeSet([change], transaction, begun=self.index))
+            if is_commit:
+                change = committed(actor, life, prepared, await self._parts(actor, life) if prepared.parts else ())
+            else:
+                change = aborted(actor, life, prepared)
+            await self.commit(ChangeSet([change], name, begun=self.index))
         except CommitRefused:
             return False
         return True
+
+    async def _parts(self, actor: AddressableReference, life: Life) -> list[bytes]:
+        parts: list[bytes] = []
+        start = b""
+        while True:
+            [page] = cast("list[RowPage]", await self.read([ScanRows(actor, life.epoch, PREPARED, start)]))
+            parts += [part or b"" for _, part in page.rows]
+            if not page.has_more:
+                return parts
+            start = page.rows[-1][0] + b"\0"
 
 
 class ActorResource:
@@ -99,7 +115,7 @@ class ActorResource:
         steps: Json = [[operation.operation_type, operation.operation_data] for operation in operations]
         try:
             await self._caller.invoke(self._actor, PREPARE, [transaction, steps])
-        except InvocationFailed:
+        except (InvocationFailed, UniqueViolation, IndexNotReady):
             self._records.refused.add((self._actor, transaction))
             raise
 
@@ -111,5 +127,5 @@ class ActorResource:
         """Give the actor the state from before the operations."""
         if (self._actor, transaction) in self._records.refused:
             self._records.refused.remove((self._actor, transaction))
-            return  # releasing the actor would end its life
+            return  # releasing the actor would end its activation
         await self._records.release(self._actor, transaction, is_commit=False)

@@ -14,8 +14,8 @@ import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, TransactionAborted, actor, read_only
 from orbit_lite.durable._frozen import freeze, thaw
-from orbit_lite.durable._prepared import PREPARE
 from orbit_lite.errors import CommitRefused
+from orbit_lite.model.messages import PREPARE
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
 

@@ -1,14 +1,12 @@
 """Collections are part of the turn, whatever runs in it or beside it."""
 
 import asyncio
-import re
 from contextlib import suppress
 
 import pytest
 
 from orbit_lite import DurableDict, DurableList, InvocationFailed, actor, read_only
 from orbit_lite.durable import _access
-from orbit_lite.durable._prepared import PREPARE
 from orbit_lite.errors import CommitRefused, OverloadedError, StateUnavailable
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
 from orbit_lite.testing import MemoryCluster, virtual_time
@@ -317,13 +315,6 @@ async def test_a_method_cannot_mistake_a_failed_read_for_a_missing_row(chat):
         await chat.run(script)
     await chat.run(script)
     assert await chat.saved(lambda me: me.posts["ada"]) == 6
-
-
-@virtual_time
-async def test_an_operation_of_an_outside_coordinator_is_refused_if_it_changes_a_collection(chat):
-    with pytest.raises(InvocationFailed, match=re.escape("change collections")):
-        await chat.actor("Chat", "lobby").invoke(PREPARE, "tx", [["run", [chat.number(say(chat, "lost"))]]])
-    assert await chat.texts() == []
 
 
 # ------------------------------------------------------------ several nodes

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 
-from orbit_lite.actors import ActorContext, ActorRegistry, ActorSystem, actor
+from orbit_lite import DurableList, Unique, UniqueViolation, read_only
+from orbit_lite.actors import ActorAccess, ActorContext, ActorRegistry, ActorSystem, actor
 from orbit_lite.durable._rules import SPAN_MS
 from orbit_lite.errors import InvocationFailed, TimeoutError
 from orbit_lite.model import AddressableReference, Json, NodeId, TransactionOperation
@@ -27,11 +28,13 @@ def pytest_asyncio_loop_factories() -> dict[str, Any]:
 @dataclass
 class Balance:
     cents: int = 0
+    text: str = ""
 
 
 @actor("Account")
 class Account:
     state: Balance
+    notes: DurableList[str]
     context: ActorContext
 
     async def credit(self, cents: int, bonus: int = 0) -> int:
@@ -49,6 +52,41 @@ class Account:
 
     async def remind(self) -> None:
         self.context.later("credit", 1, after=60.0)
+
+    async def note(self, text: str, times: int = 1) -> None:
+        self.notes.append(text * times)
+
+    async def forget(self) -> None:
+        self.notes.drop_oldest(1)
+
+    async def all_notes(self) -> list[str]:
+        return [note[:3] for note in await self.notes[:]]
+
+    async def close(self) -> None:
+        del self.state
+
+    async def grow(self) -> None:
+        self.state.text = "x" * 900_000
+
+    async def pay(self) -> None:
+        await self.context.transact(self.debit, 1)
+
+    @read_only
+    async def peek(self) -> None:
+        self.notes.append("seen")
+
+
+@dataclass
+class Room:
+    slug: Annotated[str | None, Unique] = None
+
+
+@actor("Chat")
+class Chat:
+    state: Room
+
+    async def open(self, slug: str) -> None:
+        self.state.slug = slug
 
 
 class Everywhere:
@@ -70,7 +108,7 @@ class Everywhere:
         raise AttributeError(name)
 
 
-class Node:
+class Node(ActorAccess):
     """One node with durable actors. `restart` gives it new memory. in_doubt: transactions that are open in the log."""
 
     def __init__(self) -> None:
@@ -90,12 +128,21 @@ class Node:
         )
         registry = ActorRegistry()
         registry.register(Account)
+        registry.register(Chat)
         directory: Any = Everywhere()
         invoker: Any = None
         self.actors = ActorSystem(
             NodeId("n1"), registry=registry, invoker=invoker, directory=directory, records=self.journal
         )
         self.resource = ActorResource(ALICE, self.actors, self.journal)
+
+    def _way(self):
+        return self.actors
+
+    async def open_prepared(self, key, slug):
+        resource = ActorResource(chat := AddressableReference.of("Chat", key), self.actors, self.journal)
+        await resource.prepare("t1", [TransactionOperation("1", chat, "open", slug)])
+        return resource
 
     async def call(self, method: str, *args: Json, timeout: float = 1.0) -> Json:
         return await self.actors.invoke(ALICE, method, args, timeout=timeout)
@@ -160,14 +207,18 @@ async def test_an_operation_that_fails_refuses_all_and_the_actor_is_free(node: N
         (("$prepare", ["t2", []]), "no such method"),
         (("credit", {"dollars": 5}), r"takes \(cents, bonus=0\), got dollars"),
         (("credit", []), "takes 1 to 2 arguments"),
-        (("remind", None), "cannot record calls"),
+        (("close", None), "cannot delete the state"),
+        (("pay", None), "in a transaction of its own"),
+        (("peek", None), "read-only"),
+        (("grow", None), "before and after"),
     ],
 )
-async def test_an_operation_that_no_method_takes_is_refused(
+async def test_an_operation_that_cannot_be_prepared_is_refused_and_changes_nothing(
     node: Node, operation: tuple[str, Json], problem: str
 ) -> None:
     with pytest.raises(InvocationFailed, match=problem):
-        await node.prepare(operation)
+        await node.prepare(("credit", 5), ("note", "a"), operation)
+    assert [await node.call("get"), await node.call("all_notes")] == [0, []]
 
 
 @pytest.mark.parametrize(("is_commit", "cents"), [(True, 105), (False, 100)])
@@ -196,3 +247,44 @@ async def test_other_transactions_do_not_release_an_actor(node: Node) -> None:
     await node.resource.commit("t2")
     with pytest.raises(TimeoutError):
         await node.call("get")
+
+
+@pytest.mark.parametrize("outcome", ["commit", "abort", "forgotten"])
+async def test_rows_and_scheduled_calls_wait_for_the_outcome_through_a_restart(node, outcome):
+    await node.call("note", "old")
+    await node.prepare(("forget", None), *[("note", [letter, 700_000]) for letter in "abcd"], ("remind", None))
+    assert not await node.journal.recorded(ALICE)
+    await node.actors.close()
+    node.start()
+    if outcome == "forgotten":
+        node.in_doubt.clear()
+    else:
+        await getattr(node.resource, outcome)("t1")
+    assert await node.call("all_notes") == (["aaa", "bbb", "ccc", "ddd"] if outcome == "commit" else ["old"])
+    assert len(await node.journal.recorded(ALICE)) == (outcome == "commit")
+    assert list((await node.journal.claim(ALICE)).spaces) == ["notes"]
+
+
+async def test_without_rows_and_indexes_the_record_is_that_of_every_release(node):
+    await node.prepare(("credit", 5))
+    _, _, record = node.machine.ask(lambda state: state.record("Account:s:alice"))
+    assert record == b'\0["t1", "eyJjZW50cyI6MCwidGV4dCI6IiJ9", "eyJjZW50cyI6NSwidGV4dCI6IiJ9"]'
+
+
+@pytest.mark.parametrize("outcome", ["commit", "abort"])
+@pytest.mark.parametrize("old", ["old", None])
+async def test_a_prepared_actor_has_both_its_unique_values_until_the_outcome(node, outcome, old):
+    if old:
+        await node.actor(Chat, "a").open(old)
+    resource = await node.open_prepared("a", "new")
+    for slug in filter(None, (old, "new")):
+        with pytest.raises(UniqueViolation):
+            await node.actor(Chat, "b").open(slug)
+        with pytest.raises(UniqueViolation):
+            await node.open_prepared("c", slug)
+    await getattr(resource, outcome)("t1")
+    kept, free = ("new", "old") if outcome == "commit" else (old, "new")
+    assert [room.slug for _, room in await node.find(Chat)] == ([kept] if kept else [])
+    assert len((await node.journal.claim(AddressableReference.of("Chat", "a"))).index_keys) == bool(kept)
+    await node.actor(Chat, "b").open(free)
+    assert [key for key, _ in await node.find(Chat, slug=kept)] == (["a"] if kept else [])

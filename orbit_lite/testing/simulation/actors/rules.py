@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from math import inf
 
 from orbit_lite.durable._machine import ACTORS, RecordsMachine
-from orbit_lite.durable._prepared import held_state
+from orbit_lite.durable._prepared import prepared_state
 from orbit_lite.testing.simulation.actors.bank import ACCOUNTS, BOOK, Operation
 from orbit_lite.testing.simulation.world import Violation, World
 
@@ -46,7 +46,7 @@ class Witness:
         for name in ACCOUNTS:
             record = self.machine.state.record(f"{BOOK}:s:{name}")
             state = None if record is None else record[2]
-            if (held := held_state(state)) is not None:
+            if (held := prepared_state(state)) is not None:
                 state = held.before  # one entry may have both a change and the hold that follows it
             if state is not None and state != self._records[name]:
                 self._records[name] = state
