@@ -250,6 +250,6 @@ def _state_of(member: Member) -> tuple[object, ...]:
     """Return the state of a node's replica in a form that can be compared."""
     records: RecordsMachine = member.machines[ACTORS]
     recent = records.state.recent
-    rows = recent.records, recent.repeated, recent.results, recent.calls
+    rows = recent.records, recent.repeated, recent.results, recent.calls, recent.spaces, recent.rows, recent.index_keys
     decisions = b"".join(member.machines[DECISIONS].snapshot())
     return (records.state.head, *rows, b"".join(member.machines[LiteKind.DIRECTORY].snapshot()), decisions)

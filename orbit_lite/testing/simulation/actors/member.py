@@ -217,6 +217,7 @@ class Member(LocalNode):
         resources: Mapping[str, Resource],
         placement: Mapping[str, NodeId],
         partners: Iterable[NodeId] = (),
+        records: RecordsMachine | None = None,
     ) -> None:
         addresses = {partner: _url_of(partner) for partner in partners}
         config = NodeConfig(lease_duration=LEASE, announce_interval=LEASE / 2, placement=placement, partners=addresses)
@@ -224,7 +225,7 @@ class Member(LocalNode):
         self.state, self._url, self._port = NodeState.ACTIVE, _url_of(node_id), 1
         self.process = Process(network.world)
         self.serving: dict[Carried[Any, Any], None] = {}
-        raft = ReplicatedState(RecordsMachine())
+        raft = ReplicatedState(records or RecordsMachine())
         self.machines: Mapping[str, Any] = raft.machines
         self.replica = Replica(log, node_id, self.process, self.machines)
         self.replica.catch_up(replayed, log.term)

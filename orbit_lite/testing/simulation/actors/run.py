@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import cache
 
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import NodeId
@@ -66,14 +65,16 @@ class BankSimulation(ClusterSimulation):
 
     def _new_member(self, node_id: NodeId, *, incarnation: int, replayed: int) -> Member:
         log = self._logs[node_id]
-        is_ours = log is self._log
+        registry = ActorRegistry()
+        if is_ours := log is self._log:
+            registry.register(Account)
         return Member(
             node_id,
             self._network,
             log,
             incarnation=incarnation,
             replayed=replayed,
-            registry=_registry() if is_ours else ActorRegistry(),
+            registry=registry,
             resources={VAULT.addressable_type: self._vault} if is_ours else {TILL.addressable_type: self._till},
             placement={} if is_ours else {BOOK: self._random.choice(self._nodes)},
             partners=[other for other, theirs in self._logs.items() if theirs is not log],
@@ -111,11 +112,3 @@ class BankSimulation(ClusterSimulation):
 
     def _count_calls(self) -> int:
         return len(self._operations)
-
-
-@cache
-def _registry() -> ActorRegistry:
-    """Return the actors of all nodes. To inspect a class takes longer than a call."""
-    registry = ActorRegistry()
-    registry.register(Account)
-    return registry

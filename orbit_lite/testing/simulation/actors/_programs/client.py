@@ -18,6 +18,7 @@ from orbit_lite.client import _nodes as nodes
 from orbit_lite.client import _transactions
 from orbit_lite.converters.actors import read_call, write_result
 from orbit_lite.model import NodeId
+from orbit_lite.services._queries import QueriesService
 from orbit_lite.services.transactions.coordination import TransactionsService
 from orbit_lite.testing.simulation.actors.member import Member, call_actor, stream_actor
 from orbit_lite.testing.simulation.actors.network import Carried, Network
@@ -107,9 +108,14 @@ class _Line:
                 yield write_result(value)
 
     async def unary_unary(self, route: str, request: Any, _: type, *, timeout: float | None, **__: object) -> Any:
-        """Call a method of `orbit.lite.Transactions`."""
+        """Call a method of `orbit.lite.Transactions` or `orbit.lite.Queries`."""
+
+        def service(member: Member) -> object:
+            is_query = route.startswith("/orbit.lite.Queries/")
+            return QueriesService(member.system, lambda _: None) if is_query else self._clients.service(member)
+
         method = re.sub(r"\B(?=[A-Z])", "_", route.rpartition("/")[2]).lower()
-        return await self._call(lambda member: getattr(self._clients.service(member), method)(request), timeout)
+        return await self._call(lambda member: getattr(service(member), method)(request), timeout)
 
     @asynccontextmanager
     async def request(self, *_: object) -> AsyncIterator[_Attend]:

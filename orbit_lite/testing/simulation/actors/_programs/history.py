@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from orbit_lite.errors import InvocationFailed, TransactionAborted, TransactionInDoubt
+from orbit_lite.errors import InvocationFailed, TransactionAborted, TransactionInDoubt, UniqueViolation
 from orbit_lite.model import Outcome
+from orbit_lite.testing.simulation.actors._programs.model import Edit
 from orbit_lite.testing.simulation.actors._programs.oracle import Change, Unit, broken_rules
 from orbit_lite.testing.simulation.actors._programs.steps import KEYS, Step
 from orbit_lite.testing.simulation.world import World
@@ -83,6 +84,7 @@ class Turn:
     changes: list[Change] = field(default_factory=list)
     transacts: list[Transact] = field(default_factory=list)
     is_tainted: bool = False
+    has_slug: bool = False
     has_raised: bool = False
     is_over: bool = False
 
@@ -113,11 +115,16 @@ class Place:
 
 
 class History:
-    """is_calm: nothing fails but the programs. saved: the changes in the log."""
+    """is_calm: nothing fails but the programs. saved: the changes in the log. edits: those of changes, by number.
+
+    erasable: the keys of the actors that programs may erase, so that their changes need not stay.
+    """
 
     def __init__(self, world: World) -> None:
         self.is_calm = True
         self.saved: set[int] = set()
+        self.edits: dict[int, Edit] = {}
+        self.erasable: Collection[str] = ()
         self.calls: dict[int, Call] = {}
         self._world = world
         self.fail = world.fail
@@ -135,6 +142,13 @@ class History:
         unit = Unit(next(self._numbers), name, None if run is None else run.unit, veto)
         self._units[unit.number] = unit
         return unit
+
+    def compare(self, rule: str, read: str, found: object, possible: list[object]) -> None:
+        """Note the result of a read. possible: those of the model."""
+        self._note(read, f"gets {found}")
+        self._world.coverage[f"{rule} compared"] += 1
+        if found not in possible:
+            self.fail(rule, f"{read} gets {found}, and not {' or '.join(dict.fromkeys(map(str, possible)))}")
 
     # ------------------------------------------------------------ calls
 
@@ -159,6 +173,8 @@ class History:
             self._note(f"call #{call.number}", f"raises {type(error).__name__}: {error}")
             if isinstance(error, InvocationFailed) and call.turns:
                 self._failed(call.turns[-1], error)
+            if isinstance(error, UniqueViolation) and call.turns:
+                self._violated(call.turns[-1], error)
             is_free = self.is_calm and run is None and not (place.turn and place.turn.is_tainted)
             if isinstance(error, TransactionAborted) and is_free and not call.turns:
                 self.fail("ownership", f"call #{call.number} belongs to no transaction, and was refused: {error}")
@@ -187,6 +203,12 @@ class History:
         turn.unit.forbid("its caller was told that it failed")
         if self.is_calm and not (turn.has_raised or turn.transacts or turn.is_tainted):
             self.fail("blame", f"{turn.unit} did nothing wrong, and failed: {error}")
+
+    def _violated(self, turn: Turn, error: UniqueViolation) -> None:
+        self._world.coverage["slug refused"] += 1
+        (turn.leaving or turn.unit).forbid("its caller was told that its slug is taken")
+        if not (turn.has_slug or turn.has_raised or turn.transacts or turn.call.run):
+            self.fail("blame", f"{turn.unit} took no slug, and failed: {error}")
 
     def answered(self, call: Call, number: int, seen: list[int]) -> None:
         """Note a result: the number of the unit that gave it, and the changes that it saw."""
@@ -238,21 +260,26 @@ class History:
         turn.leaving = None
 
     @contextmanager
-    def changing(self, place: Place, number: int | None = None) -> Iterator[int]:
+    def changing(self, place: Place, number: int | None = None, edit: Edit | None = None) -> Iterator[int]:
         """Surround the line that changes a state, or schedules the call of this number. Yield the change's number."""
         turn = place.turn
         assert turn is not None  # noqa: S101  # only methods have such steps
-        number = number or next(self._numbers)
+        number, may_be_gone = number or next(self._numbers), edit is not None and turn.call.step.key in self.erasable
+        if edit is not None:
+            self.edits[number] = edit
+            turn.has_slug |= edit.kind == "slug"
         try:
             yield number
         except Exception as error:
             self._note(_name_of(place), f"may not make change #{number}: {type(error).__name__}: {error}")
             self._world.coverage["change refused"] += 1
-            if self.is_calm and not (turn.is_over or turn.transacts or turn.call.run or turn.call.step.is_read_only):
+            is_excused = turn.is_over or turn.transacts or turn.call.run or turn.call.step.is_read_only or may_be_gone
+            if self.is_calm and not (is_excused or isinstance(error, IndexError)):  # another task has emptied the list
                 self.fail("blame", f"{turn.unit} was running, and could not change its state: {error}")
             raise
-        self._note(_name_of(place), f"makes change #{number}")
-        self._changes.append(self._change(number, turn, place))
+        self._note(_name_of(place), f"makes change #{number} {edit or ''}")
+        self._changes.append(change := self._change(number, turn, place))
+        change.may_be_gone = may_be_gone
 
     def _change(self, number: int, turn: Turn, place: Place) -> Change:
         if turn.call.step.is_read_only:
@@ -264,6 +291,8 @@ class History:
         if turn.is_over:
             unit = self._unit(f"task that outlived {turn.unit}", veto=place.transaction()[1])
             unit.is_confirmed = self.is_calm and not turn.is_transacting
+            if turn.has_slug and turn.call.run is None:  # its turn may still wait for the slug, and be rolled back
+                unit.parent = turn.unit
             self._world.coverage["change after its method"] += 1
             return Change(number, [unit], [unit])
         change = Change(number, [turn.unit], [turn.unit, *filter(None, [turn.leaving])])

@@ -7,17 +7,19 @@ import types
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from contextlib import aclosing, nullcontext, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 from orbit_lite.actors import ActorAccess, ActorContext, actor, read_only
 from orbit_lite.errors import InternalError, OrbitError
+from orbit_lite.testing.simulation.actors._programs import contents, queries
+from orbit_lite.testing.simulation.actors._programs.contents import Changes, Contents, EarlierChanges
 from orbit_lite.testing.simulation.actors._programs.history import History, Place, Turn
-from orbit_lite.testing.simulation.actors._programs.steps import Step
+from orbit_lite.testing.simulation.actors._programs.model import Edit, Model, model_of
+from orbit_lite.testing.simulation.actors._programs.steps import PERFORMER, Step
 
-__all__ = ["ERRORS", "PERFORMER", "Interpreter", "Performer", "Stage"]
+__all__ = ["ERRORS", "EarlierPerformer", "Interpreter", "Performer", "Stage"]
 
-#: Type of the actors.
-PERFORMER = "Performer"
 #: Seconds for a call or a transaction: longer than a lease.
 _PATIENCE = 5.0
 
@@ -32,24 +34,17 @@ ERRORS = (Failure, TimeoutError, ExceptionGroup, asyncio.CancelledError)
 
 @dataclass(slots=True)
 class Stage:
-    """What all programs of a run share. tasks: those that they started, until they end."""
+    """What all programs of a run share. tasks: those that they started, until they end. moments: see `Saved`."""
 
     history: History
+    moments: list[dict[str, Changes]] = field(default_factory=list)
     tasks: dict[asyncio.Task[None], None] = field(default_factory=dict)
 
 
-@dataclass
-class Changes:
-    """The state of an actor: the numbers of its changes."""
-
-    numbers: list[int] = field(default_factory=list)
-
-
 @actor(PERFORMER)
-class Performer:
+class Performer(Contents):
     """Each method takes the number of a call, and runs that call's steps. A result is [unit, *changes in the state]."""
 
-    state: Changes
     context: ActorContext
 
     def __init__(self, stage: Stage) -> None:
@@ -91,7 +86,15 @@ class Performer:
 
     def _result(self, turn: Turn) -> list[int]:
         # A method that looks at its state in the middle of its own transaction sees what may be rolled back.
-        return [turn.unit.number, *(() if turn.is_transacting else self.state.numbers)]
+        is_blind = turn.is_transacting or turn.call.step.key in self._stage.history.erasable
+        return [turn.unit.number, *(() if is_blind else self.state.numbers)]
+
+
+@actor(PERFORMER)
+class EarlierPerformer(Performer):
+    """The class in a version of the program that has no indexes yet."""
+
+    state: EarlierChanges  # type: ignore[assignment]
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,13 +113,34 @@ class Interpreter:
 
     # ------------------------------------------------------------ actors
 
-    async def write(self, _: Step) -> None:
-        """Change the actor's state."""
+    async def write(self, step: Step) -> None:
+        """Change the actor's state, its collections, or both."""
+        history, turn, kind = self.stage.history, self.place.turn, step.variant
+        if kind == "slug" and turn is not None and turn.is_over:
+            kind = ""  # nobody would hear of its refusal
+        edit = Edit(kind, step.count, is_checked=not isinstance(self.performer, EarlierPerformer))
         try:
-            with self.stage.history.changing(self.place) as number:
-                self.performer.state.numbers.append(number)
+            with history.changing(self.place, edit=edit) as number:
+                await contents.edit(self.performer, number, kind, step.count)
         except Exception as error:
             raise Failure from error
+
+    async def look(self, step: Step) -> None:
+        """Read a collection, which must agree with the state that this task sees."""
+        history, turn = self.stage.history, self.place.turn
+
+        def check(found: object, read: Callable[[Model], object]) -> None:
+            if turn is not None and not turn.is_tainted and hasattr(self.performer, "state"):
+                numbers = self.performer.state.numbers
+                history.compare("contents", f"{step} after {numbers}", found, [read(model_of(numbers, history.edits))])
+
+        await contents.look(self.performer, step.variant, step.count, check)
+
+    async def find(self, step: Step) -> None:
+        """Run a query, which must return what was saved at one moment of it."""
+        moments, first = self.stage.moments, len(self.stage.moments) - 1
+        found, query = await queries.ask(partial(self.access.find, Performer), step.variant, step.count)
+        self.stage.history.compare("queries", str(step), found, [query(states) for states in moments[first:]])
 
     async def later(self, step: Step) -> None:
         """Schedule a call."""

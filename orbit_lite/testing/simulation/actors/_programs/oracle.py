@@ -53,11 +53,15 @@ class Unit:
 
 @dataclass(eq=False, slots=True)
 class Change:
-    """A change of a state, or a scheduled call. must: it is saved if one of these counts. may: and only then."""
+    """A change of a state, or a scheduled call. must: it is saved if one of these counts. may: and only then.
+
+    may_be_gone: a later change may erase it before it is saved.
+    """
 
     number: int
     must: list[Unit]
     may: list[Unit]
+    may_be_gone: bool = False
 
 
 def broken_rules(units: Iterable[Unit], changes: Iterable[Change], saved: Container[int]) -> Iterator[tuple[str, str]]:
@@ -86,5 +90,6 @@ def broken_rules(units: Iterable[Unit], changes: Iterable[Change], saved: Contai
                 ] is not run:
                     yield "once", f"both {holders[claim]} and {unit} have counted"
     for change in changes:
-        if change.number not in saved and (owners := [unit for unit in change.must if unit in counting]):
+        is_missing = change.number not in saved and not change.may_be_gone
+        if is_missing and (owners := [unit for unit in change.must if unit in counting]):
             yield "completeness", f"{owners[0]} has counted, but its change #{change.number} is not saved"

@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextvars
-import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from random import Random
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry
+from orbit_lite.actors.reference import _indexes_of
 from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.model import NodeId
+from orbit_lite.model._rows import Page, Question, RowPage
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
 from orbit_lite.testing.simulation.actors._programs.client import Clients, virtual_clock
 from orbit_lite.testing.simulation.actors._programs.history import History
-from orbit_lite.testing.simulation.actors._programs.interpreter import ERRORS, PERFORMER, Interpreter, Performer, Stage
+from orbit_lite.testing.simulation.actors._programs.interpreter import (
+    ERRORS,
+    EarlierPerformer,
+    Interpreter,
+    Performer,
+    Stage,
+)
+from orbit_lite.testing.simulation.actors._programs.saved import Saved
 from orbit_lite.testing.simulation.actors._programs.steps import KEYS, Step, draw_program, draw_weights
 from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.faults import Action, draw_weighted
@@ -28,6 +38,10 @@ PROGRAM_RULES = {
     "completeness": "a call or transaction that counts is saved whole, and so is a change that was not refused",
     "ownership": "the tasks of a function that has ended cannot call; those of a method that has returned can",
     "visibility": "nobody sees a change that is not saved",
+    "contents": "collections agree with the state, as they are saved and as each task reads them",
+    "indexes": "an index has the saved value of each actor that does not lack it, and in the end none does",
+    "queries": "a query returns what was saved at one moment while it ran",
+    "uniqueness": "no actor takes a unique value that another one has",
     "blame": "no call fails for what another one did",
     "release": "without faults, a transaction frees its actors as soon as it ends",
 }
@@ -39,15 +53,24 @@ PROGRAM_EFFECTS = (
     "change after its method",
     "change refused",
     "outcome beside its transaction",
+    "contents compared",
+    "queries compared",
+    "slug refused",
+    "index filled",
+    "actor erased",
 )
 #: Share of the runs with faults.
 _FAULTY = 0.4
+#: Share of those in which nodes run two versions of the program, of which the earlier has no indexes.
+_UPGRADES = 0.5
 #: Actions that are no faults.
 _HARMLESS = ("program", "moves")
 #: Programs of a run. They come in bursts, so that they meet each other.
 _PROGRAMS, _BURST = 60, 3
 #: Seconds in which a lock must end after its transaction. Nodes ask about a lock only later.
 _AT_ONCE = 0.06
+#: Mean seconds of a slow read: about those of a commit.
+_READ_TIME = 0.003
 
 
 def run_programs(
@@ -74,6 +97,26 @@ class _Node(ActorAccess):
         return self._member.system
 
 
+class _SlowRecords(RecordsMachine):
+    """Answers as a database does: entries are applied while a page is under way. Pages of rows are often short."""
+
+    def __init__(self, random: Random) -> None:
+        super().__init__()
+        self._random = random
+
+    async def pages(self, questions: Sequence[Question]) -> list[Page]:
+        pages, random = await super().pages(questions), self._random
+        if random.random() < 0.6:
+            await asyncio.sleep(random.expovariate(1 / _READ_TIME))
+        size = random.choice((1, 2, 100))
+        return [
+            replace(page, rows=page.rows[:size], has_more=True)
+            if isinstance(page, RowPage) and len(page.rows) > size
+            else page
+            for page in pages
+        ]
+
+
 class _ProgramSimulation(ClusterSimulation):
     """Programs are actions like the faults, so shrinking leaves out those that do not matter."""
 
@@ -84,21 +127,27 @@ class _ProgramSimulation(ClusterSimulation):
         self._history = History(self.world)
         self._history.is_calm = plan.calm and all(action.kind in _HARMLESS for action in plan.actions or ())
         self._stage = Stage(self._history)
-        self._registry = ActorRegistry()
-        self._registry.register(Performer, stage=self._stage)
         self._callers = self._clients = Clients(self._network)
         self._weights = draw_weights(self.world.stream("weights"))
-        self._records = RecordsMachine()
-        self._states: dict[str, list[int]] = {key: [] for key in KEYS}
+        self._history.erasable = KEYS[-1:] if "erase" in self._weights else ()
+        self._saved = Saved(self.world, self._history, _indexes_of(Performer).fields)
+        self._stage.moments = self._saved.moments
+        self._is_upgrade = not plan.calm and self.world.stream("upgrade").random() < _UPGRADES
+        self._is_earlier: dict[NodeId, bool] = {}
 
     def _new_member(self, node_id: NodeId, *, incarnation: int, replayed: int) -> Member:
+        share = 0.0 if self._is_healing else 0.3 if self.world.now else 0.8
+        is_earlier, registry = self._is_upgrade and self._random.random() < share, ActorRegistry()
+        registry.register(EarlierPerformer if is_earlier else Performer, stage=self._stage)
+        self._is_earlier[node_id] = is_earlier
         return Member(
             node_id,
             self._network,
             self._log,
             incarnation=incarnation,
             replayed=replayed,
-            registry=self._registry,
+            registry=registry,
+            records=_SlowRecords(self.world.stream(f"reads of {incarnation}")),
             resources={},
             placement={},
         )
@@ -114,6 +163,8 @@ class _ProgramSimulation(ClusterSimulation):
                 yield Action(time + spread * random.random(), "moves", (random.random(), 0.0, random.random() / 3))
         if not self.plan.calm:
             yield from draw_weighted(self.world.stream("faults"), FAULTS, (1.0, 2.0, 4.0), 1.0, TROUBLE)
+        if self._is_upgrade:
+            yield from (Action(random.uniform(2.0, TROUBLE), "kill", (random.random(), 0.0, 0.0)) for _ in range(5))
 
     def _act(self, action: Action) -> None:
         if action.kind != "program":
@@ -146,27 +197,20 @@ class _ProgramSimulation(ClusterSimulation):
                         self._history.fail("release", f"{key} is locked {seconds:.2f} s after its last transaction")
 
     def _witness_entry(self, index: int, machine: str, data: bytes) -> None:
-        if machine != ACTORS:
-            return
-        self._records.apply(index, data)
-        for key, before in self._states.items():
-            record = self._records.state.record(f"{PERFORMER}:s:{key}")
-            numbers = json.loads(record[2]).get("numbers", []) if record is not None and record[2] else []
-            if numbers[: len(before)] != before:
-                self._history.fail("durability", f"{key} had {before}, and has {numbers}")
-            if len(set(numbers)) < len(numbers):
-                self._history.fail("once", f"{key} has {numbers}")
-            if new := numbers[len(before) :]:
-                self.world.note("log", f"saves {new} of {key}")
-                self._history.saved.update(new)
-            self._states[key] = numbers
+        if machine == ACTORS:
+            self._saved.apply(index, data)
+
+    def _recover(self) -> None:
+        for member in self._hosts.values():
+            if self._is_earlier[member.node_id]:
+                self._kill(member, 0.0)
+        super()._recover()
 
     def _open_work(self) -> str:
         loops = [self._clients.process.loop, *(member.process.loop for member in self._hosts.values())]
         if tasks := [task for task in self._stage.tasks if task.get_loop() in loops]:
             return f"{len(tasks)} tasks of programs wait"
-        calls = self._records.due(10)
-        return f"{len(calls)} recorded calls are to be made: {calls[0]}" if calls else ""
+        return self._saved.open_work()
 
     def _check_results(self) -> None:
         self._history.check()

@@ -7,9 +7,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from random import Random
 
-__all__ = ["KEYS", "Step", "draw_program", "draw_weights"]
+from orbit_lite.testing.simulation.actors._programs.model import EDITS
 
-#: The keys of the actors.
+__all__ = ["KEYS", "PERFORMER", "Step", "draw_program", "draw_weights"]
+
+#: The type of the actors, and their keys. Only the last one is ever erased.
+PERFORMER = "Performer"
 KEYS = ("a", "b", "c", "d", "e")
 
 #: Kinds of steps, and how often each is drawn. `Interpreter` says what they do.
@@ -30,7 +33,11 @@ _KINDS = {
     "stream": 2,
     "later": 1,
     "outcome": 1,
+    "look": 3,
+    "find": 2,
 }
+_LOOKS = ("get", "contains", "length", "length", "item", "range", "range", "slice")
+_QUERIES = ("tag", "slug", "both", "count", "second page", "all")
 #: Every run has these. It leaves out some of the others, so that the rest meet more often.
 _BASIC = ("write", "call", "transact", "sleep")
 _IN_METHODS = ("forget", "transact", "sleep", "fail")
@@ -40,7 +47,10 @@ _SIZE = 16
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Step:
-    """One statement. body: the steps within it. key: the actor that it calls. id: its transaction's."""
+    """One statement. body: the steps within it. key: the actor that it calls. id: its transaction's.
+
+    variant: the kind of its edit, look or query, whose key is `count`.
+    """
 
     kind: str
     body: tuple[Step, ...] = ()
@@ -49,17 +59,19 @@ class Step:
     seconds: float = 0.0
     count: int = 0
     is_read_only: bool = False
+    variant: str = ""
 
     def __str__(self) -> str:
-        details = (self.key, self.id, self.seconds and f"{self.seconds:.4f} s", self.count)
+        details = (self.variant, self.key, self.id, self.seconds and f"{self.seconds:.4f} s", self.count)
         words = [self.kind, *(str(detail) for detail in details if detail), *["read-only"] * self.is_read_only]
         return " ".join(words) + (f" [{'; '.join(map(str, self.body))}]" if self.body else "")
 
 
 def draw_weights(random: Random) -> dict[str, float]:
-    """Return how often the programs of one run have each kind of step."""
-    kinds = [kind for kind in _KINDS if kind in _BASIC or random.random() < 0.7]
-    return {kind: _KINDS[kind] * random.uniform(0.5, 2.0) for kind in kinds}
+    """Return how often the programs of one run have each kind of step and of edit."""
+    weights = _KINDS | EDITS
+    kinds = [kind for kind in weights if kind in _BASIC or random.random() < (0.4 if kind == "erase" else 0.7)]
+    return {kind: weights[kind] * random.uniform(0.5, 2.0) for kind in kinds}
 
 
 def draw_program(random: Random, weights: Mapping[str, float], ids: tuple[str, ...]) -> Step:
@@ -95,7 +107,9 @@ class _Drawing:
 
     def _method(self, scope: _Scope, *, writes: float = 0.7) -> tuple[Step, ...]:
         """Return a method's body. Most begin with a change, which shows later whether the call has counted."""
-        steps = [Step("write")] if self._random.random() < writes else []
+        steps = [self._write(scope)] if self._random.random() < writes else []
+        if self._random.random() < 0.5 and "look" in self._weights:
+            steps.append(self._look())
         if self._left > 0:
             # Methods come late in a program, when few steps are left. These are the ones that matter most in them.
             kinds = [kind for kind in _IN_METHODS if kind in self._weights and self._random.random() < 0.25]
@@ -103,6 +117,14 @@ class _Drawing:
             steps += self.body(scope) if self._random.random() < 0.5 else ()
             steps += [Step("fail")] * ("fail" in kinds)
         return tuple(steps)
+
+    def _write(self, scope: _Scope) -> Step:
+        kinds = [kind for kind in EDITS if kind in self._weights and (kind != "erase" or scope.key == KEYS[-1])]
+        [kind] = self._random.choices([*kinds, ""], [*map(self._weights.__getitem__, kinds), 2])
+        return Step("write", variant=kind, count=self._random.randrange(4 if kind in ("tag", "slug") else 6))
+
+    def _look(self) -> Step:
+        return Step("look", variant=self._random.choice(_LOOKS), count=self._random.randrange(6))
 
     def _callee(self, scope: _Scope) -> _Scope:
         """Choose an actor to call. Methods mostly call later keys, since a cycle of calls may wait for its timeout."""
@@ -113,8 +135,8 @@ class _Drawing:
         return replace(scope, key=key, is_forgotten=False)
 
     def _kinds(self, scope: _Scope) -> Iterator[str]:
-        for kind in self._weights:
-            if kind in ("write", "later"):
+        for kind in filter(self._weights.__contains__, _KINDS):
+            if kind in ("write", "look", "later"):
                 fits = bool(scope.key)
             elif kind in ("call", "read", "stream"):
                 fits = scope.key != KEYS[-1] or scope.is_forgotten
@@ -135,6 +157,12 @@ class _Drawing:
         self._left -= 1
         step = Step(kind)
         match kind:
+            case "write":
+                step = self._write(scope)
+            case "look":
+                step = self._look()
+            case "find":
+                step = Step(kind, variant=random.choice(_QUERIES), count=random.randrange(4))
             case "sleep":
                 step = Step(kind, seconds=random.choice((0.0, 1.0, 1.0)) * self._seconds(), count=random.randint(0, 4))
             case "outcome":
@@ -160,7 +188,7 @@ class _Drawing:
         """Return a forgotten task's body. Many try to change the state several times, whatever the actor does then."""
         if scope.key and self._random.random() < 0.4:
             pauses = [Step("sleep", seconds=self._seconds()) for _ in range(4)]
-            return tuple(Step("catch", (pause, Step("write"))) for pause in pauses)
+            return tuple(Step("catch", (pause, self._write(scope), self._look())) for pause in pauses)
         pause = (Step("sleep", seconds=self._seconds()),) * (self._random.random() < 0.5)
         return pause + self.body(scope, self._random.choice(("call", "")))
 
@@ -168,7 +196,7 @@ class _Drawing:
         random = self._random
         name = random.choice(scope.ids) if scope.ids and random.random() < 0.4 else None
         inner = replace(scope, ids=tuple(other for other in scope.ids if other != name), is_transaction=True)
-        body = (Step("write"),) * (bool(scope.key) and random.random() < 0.6)
+        body: tuple[Step, ...] = (self._write(scope),) if scope.key and random.random() < 0.6 else ()
         body += self.body(inner, random.choice(("call", "call", "")))
         body += (Step("fail"),) * ("fail" in self._weights and random.random() < 0.2)
         step = Step("transact", body, id=name, seconds=self._seconds() if random.random() < 0.1 else 0.0)

@@ -1,0 +1,123 @@
+"""Changes and reads an actor's collections and indexed fields with the public API, beside the model."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Annotated, Any, TypeAlias
+
+from orbit_lite.durable._collections import DurableDict, DurableList
+from orbit_lite.durable._indexes import Indexed, Unique
+from orbit_lite.testing.simulation.actors._programs.model import Model
+
+__all__ = ["Changes", "Contents", "EarlierChanges", "edit", "look"]
+
+#: Gets a result as soon as it is there, and the same read of the model.
+_Check: TypeAlias = Callable[[object, Callable[[Model], object]], None]
+
+
+@dataclass
+class Changes:
+    """The state of an actor. numbers: those of its changes."""
+
+    numbers: list[int] = field(default_factory=list)
+    tag: Annotated[int, Indexed] = 0
+    slug: Annotated[int | None, Unique] = None
+
+
+@dataclass
+class EarlierChanges:
+    """The state in a version of the program that has no indexes yet."""
+
+    numbers: list[int] = field(default_factory=list)
+    tag: int = 0
+    slug: int | None = None
+
+
+class Contents:
+    """What an actor saves. notes: the numbers of the changes that leave the state alone."""
+
+    state: Changes
+    table: DurableDict[int, list[int]]
+    queue: DurableList[int]
+    notes: DurableList[int]
+
+
+async def edit(actor: Contents, number: int, kind: str, key: int) -> None:
+    """Make a change, of which `Model.apply` is the plain form. Nothing awaits between its edit and its number."""
+    value = None
+    match kind:
+        case "note":
+            actor.notes.append(number)
+            return
+        case "erase":
+            del actor.state
+            return
+        case "change in place":
+            value = await actor.table.get(key)
+        case "pop" if actor.queue:
+            await actor.queue.pop()
+        case _:
+            _edit_at_once(actor, number, kind, key)
+    actor.state.numbers.append(number)
+    if value is not None:
+        value.append(number)
+
+
+def _edit_at_once(actor: Contents, number: int, kind: str, key: int) -> None:
+    match kind:
+        case "put":
+            actor.table[key] = [number]
+        case "delete":
+            del actor.table[key]
+        case "clear dict":
+            actor.table.clear()
+        case "append":
+            actor.queue.append(number)
+        case "drop oldest":
+            actor.queue.drop_oldest(key % 3)
+        case "replace newest" if actor.queue:
+            actor.queue[-1] = number
+        case "clear list":
+            actor.queue.clear()
+        case "tag":
+            actor.state.tag = key
+        case "slug":
+            actor.state.slug = key or None
+
+
+async def look(actor: Contents, kind: str, key: int, check: _Check) -> None:
+    """Read a collection."""
+    is_reversed = key % 2 == 1
+    match kind:
+        case "get":
+            check(await actor.table.get(key), lambda model: model.table.get(key))
+        case "contains":
+            check(await actor.table.contains(key), lambda model: key in model.table)
+        case "length":
+            check(await actor.table.length(), lambda model: len(model.table))
+        case "item":
+            check(await actor.queue.get(key), lambda model: model.queue.get(key))
+            check(len(actor.queue), lambda model: len(model.queue))
+        case "range":
+            keys = range(key // 2, key // 2 + 5)
+            items = actor.table.items(start=keys.start, stop=keys.stop, reverse=is_reversed)
+            await _follow(items, keys[::-1] if is_reversed else keys, lambda model: model.table, check)
+        case "slice":
+            keys = range(key, actor.queue.positions.stop)
+            pairs = actor.queue.items(keys.start, keys.stop, reverse=is_reversed)
+            await _follow(pairs, keys[::-1] if is_reversed else keys, lambda model: model.queue, check)
+
+
+async def _follow(items: Any, keys: range, rows: Callable[[Model], Mapping[int, object]], check: _Check) -> None:
+    """Check that each item of a scan is the next one at that moment, while other tasks may run in between."""
+
+    def first(model: Model) -> object:
+        return next(((key, rows(model)[key]) for key in keys if key in rows(model)), None)
+
+    async for item in items:
+        check(item, first)
+        keys = keys[keys.index(item[0]) + 1 :] if item[0] in keys else keys
+        await asyncio.sleep(0)
+    check(None, first)

@@ -1,0 +1,85 @@
+"""The plain model of an actor's collections and indexed fields.
+
+A change appends its number to the actor's state, and makes one edit in the same step. So the numbers in a state say
+what its collections and fields must be, in whichever way changes were committed or rolled back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+__all__ = ["EDITS", "Edit", "Model", "model_of"]
+
+#: Kinds of edits, and how often each is drawn. Two append no number: a "note" is only a row, and "erase" ends it all.
+EDITS = {
+    "put": 6,
+    "delete": 3,
+    "change in place": 3,
+    "clear dict": 0.5,
+    "append": 5,
+    "drop oldest": 1.5,
+    "pop": 1,
+    "replace newest": 1,
+    "clear list": 0.5,
+    "tag": 3,
+    "slug": 3,
+    "note": 3,
+    "erase": 15,
+}
+
+
+class Edit(NamedTuple):
+    """key: a small number: a key of the dict, a count, or a field's value. is_checked: its class has the indexes."""
+
+    kind: str
+    key: int
+    is_checked: bool
+
+
+@dataclass(slots=True)
+class Model:
+    """table: the dict. queue: the list, by position. end: its next position. is_checked: see `Edit`, for the slug."""
+
+    table: dict[int, list[int]] = field(default_factory=dict)
+    queue: dict[int, int] = field(default_factory=dict)
+    end: int = 0
+    tag: int = 0
+    slug: int | None = None
+    is_checked: bool = False
+
+    def apply(self, number: int, edit: Edit) -> None:
+        """Make the edit of one change."""
+        match edit.kind:
+            case "put":
+                self.table[edit.key] = [number]
+            case "delete":
+                self.table.pop(edit.key, None)
+            case "change in place":
+                self.table.get(edit.key, []).append(number)
+            case "clear dict":
+                self.table.clear()
+            case "append":
+                self.queue[self.end] = number
+                self.end += 1
+            case "drop oldest":
+                self.queue = dict(list(self.queue.items())[edit.key % 3 :])
+            case "pop" if self.queue:
+                self.end, _ = self.queue.popitem()
+            case "replace newest" if self.queue:
+                self.queue[self.end - 1] = number
+            case "clear list":
+                self.queue, self.end = {}, 0
+            case "tag":
+                self.tag = edit.key
+            case "slug":
+                self.slug, self.is_checked = edit.key or None, edit.is_checked
+
+
+def model_of(numbers: Iterable[int], edits: Mapping[int, Edit]) -> Model:
+    """Return what an actor must have whose state has these numbers. edits: by number."""
+    model = Model()
+    for number in numbers:
+        model.apply(number, edits[number])
+    return model
