@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+import re
 import secrets
 
 from orbit_lite.actors.raised import registered_class, write_exception
 from orbit_lite.actors.registry import ActorType
+from orbit_lite.durable._declaring import Declarable
 from orbit_lite.durable._state import BadState
 from orbit_lite.errors import Executed, InvocationFailed, LeaseExpired, NetworkError, quote
 from orbit_lite.model import AddressableReference, NodeId
@@ -14,6 +16,8 @@ from orbit_lite.model import AddressableReference, NodeId
 __all__ = ["failure_kind", "lease_over", "method_failed"]
 
 _log = logging.getLogger("orbit_lite.actors")
+
+_NOT_AWAITABLE = re.compile(r"\b(int|NoneType)\b.* (in 'await' expression|be awaited)")
 
 
 def method_failed(
@@ -45,7 +49,13 @@ def method_failed(
         extra={"method": f"{name}.{method}", "code": InvocationFailed.orb_code},
     )
     problem = cause.message if isinstance(cause, BadState) else type(cause).__name__
+    if type(cause) is TypeError and _NOT_AWAITABLE.search(str(cause)) and _has_collections(actor_type.cls):
+        problem += "; changes of a collection, such as `append` and `clear`, need no `await`"
     return InvocationFailed.of(method, name, f"{doing}{problem} (reference {mark})")
+
+
+def _has_collections(cls: type) -> bool:
+    return any(isinstance(member, Declarable) for member in vars(cls).values())
 
 
 def lease_over(node_id: NodeId, reference: AddressableReference, method: str, executed: Executed) -> LeaseExpired:

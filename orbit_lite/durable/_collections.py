@@ -56,7 +56,7 @@ class Collection(Declarable):
             raise Misuse(f"`self.{own._name}` cannot be None: write `self.{own._name}.clear()`")
         if content := copy(content):
             own._replace(content)
-        elif not is_constructing.get() and (turns_of(instance) is not None or own._plain_rows() is not None):
+        elif turns_of(instance) is not None or own._plain_rows() is not None:  # else `__init__` runs
             own.clear()
 
     def _replace(self, content: Any) -> None:
@@ -69,7 +69,7 @@ class Collection(Declarable):
     def _access(self) -> Access:
         declared, instance = self._declared, self._instance
         if declared is None or instance is None:
-            example = f"`items: {type(self).__name__}[{'str, int' if self.kind == 'dict' else 'str'}]`"
+            example = f"`items: {type(self).__name__}[{'str, int' if self._kind == 'dict' else 'str'}]`"
             raise Misuse(
                 f"this collection belongs to no actor: declare it in the body of an @actor class, as {example}"
             )
@@ -116,7 +116,7 @@ class Collection(Declarable):
         raise Misuse(f"a {type(self).__name__} cannot do `{what}`: {instead}")
 
     @property
-    def orbit_advice(self) -> str:
+    def _orbit_advice(self) -> str:
         """What to write instead of returning or saving the collection; see `kind_of`."""
         return self._INSTEAD["copy"].format(f"self.{self._name}")
 
@@ -131,6 +131,11 @@ class Collection(Declarable):
                 self._refuse(name)
             raise AttributeError(f"a {type(self).__name__} has no attribute {name!r}", name=name, obj=self)
 
+        def __copy__(self, *_):
+            return self if self._instance is None else self._refuse("copy")
+
+        __deepcopy__ = __copy__
+
         def __iter__(self):
             self._refuse("for")
 
@@ -141,19 +146,31 @@ class Collection(Declarable):
             return self._refuse("==") if isinstance(other, list | dict) else NotImplemented
 
 
+class Bounds(TypedDict, Generic[_K], total=False):
+    """Which keys of a dict to read; see `DurableDict.items`."""
+
+    start: _K | None
+    stop: _K | None
+    prefix: str | bytes | tuple[Any, ...] | None
+    after: _K | None
+    reverse: bool
+    limit: int | None
+
+
 class DurableDict(Collection, Generic[_K, _V]):
     """A dict of any size that the cluster keeps for an actor, ordered by key. Declare it in the actor's class:
 
         posts: DurableDict[str, int]
 
     Changes are saved with the state that the method leaves, or not at all. Reads need `await`, and see those changes.
+    `d[key] = value`, `del d[key]` and `d.clear()` change it, and `await d[key]` reads a value or raises KeyError.
 
     Args:
         saved_as: the attribute's earlier name, as in `posts: DurableDict[str, int] = DurableDict(saved_as="counts")`.
         upgrades: functions that migrate older values, oldest first, as those of `@actor` do for the state.
     """
 
-    kind = "dict"
+    _kind = "dict"
     _INSTEAD: ClassVar[Mapping[str, str]] = {
         "for": "write `async for key in {0}`, or `async for key, value in {0}.items()`",
         "in": "write `await {0}.contains(key)`",
@@ -265,7 +282,15 @@ class DurableDict(Collection, Generic[_K, _V]):
         return Pending(self._name, "{}.length()", lambda: self._access().count())
 
     def items(self, **bounds: Unpack[Bounds[_K]]) -> Scan[tuple[_K, _V]]:
-        """Return keys and values in the order of the keys, for `async for` or `await`; see `Bounds`."""
+        """Return keys and values in the order of the keys, for `async for`, or as a list for `await`.
+
+        Args:
+            start, stop: only keys with start <= key < stop, also in reverse.
+            prefix: only texts or bytes that begin with this, or tuples that begin with these items.
+            after: only keys that come after this one in the order of reading, such as the last key of the last page.
+            reverse: the largest key first.
+            limit: at most this many.
+        """
         return self._scan(
             "items", lambda access, key, data: (access.declared.decode(key), access.load(key, data)), **bounds
         )
@@ -324,35 +349,18 @@ class DurableDict(Collection, Generic[_K, _V]):
             return self._instance is None or self._refuse("if")
 
 
-class Bounds(TypedDict, Generic[_K], total=False):
-    """Which keys of a dict to read. All that are given apply.
-
-    Attributes:
-        start, stop: only keys with start <= key < stop, also in reverse.
-        prefix: only texts or bytes that begin with this, or tuples that begin with these items.
-        after: only keys that come after this one in the order of reading. It is the last key of the previous page.
-        reverse: the largest key first.
-        limit: at most this many.
-    """
-
-    start: _K | None
-    stop: _K | None
-    prefix: str | bytes | tuple[Any, ...] | None
-    after: _K | None
-    reverse: bool
-    limit: int | None
-
-
 class DurableList(Collection, Generic[_V]):
     """A list of any size that the cluster keeps for an actor. Declare it in the actor's class:
 
         messages: DurableList[Message]
 
     It grows at its end, and an item keeps its position when older ones are dropped. A negative position counts from the
-    end. Changes, reads and options are as in `DurableDict`, but `len()` needs no `await`.
+    end. Changes, reads and options are as in `DurableDict`, but `len()` needs no `await`. `await items[position]` reads
+    an item or raises IndexError, `items[position] = value` replaces it, `del items[:-100]` keeps the newest 100, and
+    `items.clear()` begins anew at position 0.
     """
 
-    kind = "list"
+    _kind = "list"
     _INSTEAD: ClassVar[Mapping[str, str]] = {
         "for": "write `async for item in {0}`, or `await {0}[start:stop]` for a plain list",
         "[::step]": "write `{0}.items(reverse=True)`, or take every nth of `await {0}[start:stop]`",
@@ -419,7 +427,8 @@ class DurableList(Collection, Generic[_V]):
             positions = positions_in(header := b"" if is_new else access.admit())
             first, end = positions.start, positions.stop
             if rows := {key_of_position(position): value for position, value in enumerate(values, end)}:
-                access.put(rows, list_header(first, end + len(rows)), is_new=not header, floor=key_of_position(first))
+                floor = b"" if header else key_of_position(0)  # the store does not count a space with a floor
+                access.put(rows, list_header(first, end + len(rows)), is_new=not header, floor=floor)
         return end
 
     def __setitem__(self, position: int, value: _V) -> None:

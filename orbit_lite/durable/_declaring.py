@@ -27,13 +27,13 @@ is_constructing: ContextVar[bool] = ContextVar("orbit_lite.constructing", defaul
 
 
 class Declarable:
-    """The part of a collection that a class needs. kind: "dict" or "list".
+    """The part of a collection that a class needs. _kind: "dict" or "list".
 
     An object is one of three things: the options that a class body gives, the attribute that `@actor` puts into the
     class, or the collection that this attribute returns for an instance.
     """
 
-    kind: ClassVar[str]
+    _kind: ClassVar[str]
 
     def __init__(self, *, saved_as: str | None = None, upgrades: Sequence[Upgrade] = ()) -> None:
         if saved_as is not None and not str.isidentifier(saved_as):
@@ -130,7 +130,7 @@ def _declare(cls: type, name: str, kind: type[Declarable], default: Any, spaces:
     elif not (default is MISSING or default is slot or (isinstance(default, list | dict) and not default)):
         raise ConfigurationError(f"{cls.__name__}.{name}: a {kind.__name__} begins empty, so remove its default")
     saved_as, upgrades = attribute._options
-    attribute._declared = Declared(cls, name, saved_as or name, kind.kind, spaces, upgrades, hint, slot)
+    attribute._declared = Declared(cls, name, saved_as or name, kind._kind, spaces, upgrades, hint, slot)
     setattr(cls, name, attribute)
     return attribute._declared
 

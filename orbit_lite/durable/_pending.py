@@ -57,12 +57,12 @@ class Pending(Coroutine[Any, Any, _T]):
         return self._form.format(f"self.{self._name}")
 
     @property
-    def orbit_advice(self) -> str:
+    def _orbit_advice(self) -> str:
         """What to write instead; see `kind_of`."""
         return f"write `await {self._text}`"
 
     def _refuse(self, *_: object) -> NoReturn:
-        raise Misuse(f"`{self._text}` reads from the store: {self.orbit_advice}")
+        raise Misuse(f"`{self._text}` reads from the store: {self._orbit_advice}")
 
     def _refuse_update(self, _: object) -> NoReturn:
         row = f"self.{self._name}[key]"
@@ -109,6 +109,6 @@ class Scan(Pending[list[_T]]):
         return self._items()
 
     @property
-    def orbit_advice(self) -> str:
+    def _orbit_advice(self) -> str:
         """What to write instead; see `kind_of`."""
         return f"write `async for … in {self._text}`, or `await {self._text}` for a list"

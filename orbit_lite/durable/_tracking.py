@@ -41,7 +41,7 @@ _CONTAINERS = (list, dict, set, deque, bytearray, Mapping, StateCodec, Run)
 
 
 class Tracked:
-    """The value of a row. written: its bytes when it was last compared. may_be_in_state: nobody has looked yet."""
+    """The value of a row. written: its bytes when it was last compared. may_be_in_state: or a part of it."""
 
     __slots__ = ("codec", "declared", "key", "may_be_in_state", "value", "written")
 
@@ -113,12 +113,13 @@ class Live:
 class Kept:
     """The values that somebody may still use after their turn."""
 
-    __slots__ = ("_new", "_values", "_watched")
+    __slots__ = ("_added", "_new", "_values", "_watched")
 
     def __init__(self) -> None:
         self._values: dict[_Row, list[Tracked]] = {}  # in the order in which they are compared
         self._new: dict[_Row, None] = {}
         self._watched: list[_Row] = []
+        self._added = 0
 
     @property
     def has_new(self) -> bool:
@@ -128,13 +129,14 @@ class Kept:
     @property
     def is_crowded(self) -> bool:
         """Whether a task should not add more before a `sweep`."""
-        return len(self._new) > _WATCHED
+        return self._added > _WATCHED
 
     def add(self, values: Iterable[Tracked]) -> None:
         """Keep values whose turn has ended."""
         for tracked in values:
             self._values.setdefault(row := (tracked.declared.space, tracked.key), []).append(tracked)
             self._new[row] = None
+            self._added += 1
 
     def forget(self, space: str, change: SpaceChange) -> None:
         """Stop tracking the values that a change replaces or deletes."""
@@ -145,23 +147,24 @@ class Kept:
 
         It looks at the new values and some others in turn, so that its cost follows what the last turns have touched.
         """
-        if not self._values:
+        if not self._values and not self._new:
             return []
         rows = self._new | dict.fromkeys(islice(self._values, None if is_last else _WATCHED + len(self._new)))
         changed: list[Tracked] = []
-        in_state: dict[int, object] | None = None
+        in_state: set[int] | None = None
         seen = {frozenset[int]()}  # if many values share one part, one of them is enough to notice its change
         for row in rows:
             used = []
             for tracked in self._values.pop(row, ()):
-                if tracked.may_be_in_state and _used_parts(tracked):
-                    tracked.may_be_in_state = False
-                    in_state = _parts(state)[0] if in_state is None else in_state
-                    if not in_state.keys().isdisjoint(_parts(tracked.value)[0]):
+                parts = _used_parts(tracked)
+                if parts and tracked.may_be_in_state:
+                    in_state = set(_parts(state)[0]) if in_state is None else in_state
+                    tracked.may_be_in_state = not in_state.isdisjoint(_parts(tracked.value)[0])
+                    if tracked.may_be_in_state and (parts <= in_state or not _HAS_COUNTS):
                         continue
                 if tracked.take_change():
                     changed.append(tracked)
-                if (parts := _used_parts(tracked)) not in seen:
+                if parts not in seen:
                     seen.add(parts)
                     used.append(tracked)
             if used:
@@ -169,7 +172,7 @@ class Kept:
         if not _HAS_COUNTS:
             for row in [row for row in self._values if row not in self._new][: max(0, len(self._values) - _WATCHED)]:
                 del self._values[row]
-        self._new, self._watched = {}, [row for row in rows if row in self._values]
+        self._new, self._added, self._watched = {}, 0, [row for row in rows if row in self._values]
         return changed
 
     def changed(self) -> list[Tracked]:

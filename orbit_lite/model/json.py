@@ -77,7 +77,7 @@ def _refuse_value(value: object) -> NoReturn:
 def kind_of(value: Any) -> str:
     """Return the name of a value's class for an error, with what to write instead if the value knows that."""
     cls = type(value)
-    return f"{cls.__name__} ({value.orbit_advice})" if hasattr(cls, "orbit_advice") else cls.__name__
+    return f"{cls.__name__} ({value._orbit_advice})" if hasattr(cls, "_orbit_advice") else cls.__name__
 
 
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))

@@ -208,6 +208,6 @@ def _recursive(built: list[Converter], cls: type | None) -> Converter:
 
 def _unknown(annotation: Any) -> ConfigurationError:
     problem = f"no JSON stands for {name_of(annotation)}, so it can be no argument, result or field of a state"
-    if hasattr(get_origin(annotation) or annotation, "orbit_advice"):
+    if hasattr(get_origin(annotation) or annotation, "_orbit_advice"):
         problem += ": a collection is an attribute of the actor's class, beside `state`"
     return ConfigurationError(problem)

@@ -43,6 +43,7 @@ nav:
   - How-to guides:
       - Write actors:
           - Actors: guides/actors.md
+          - Collections: guides/collections.md
           - Find actors by their state: guides/queries.md
           - Test your actors: guides/testing.md
           - Databases and other clusters: guides/two-phase-commit.md

@@ -11,7 +11,7 @@ from decimal import Decimal
 from typing import assert_type
 from uuid import uuid4
 
-from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor, blocking
+from orbit_lite import ActorContext, DurableDict, DurableList, OrbitClient, OrbitNode, actor, blocking
 from orbit_lite.actors import ActorRef
 
 
@@ -50,3 +50,35 @@ async def calls(node: OrbitNode, client: OrbitClient, context: ActorContext) -> 
     node.actor(5)  # type: ignore[call-overload]
     context.later("debit", Decimal(5), to=context.actor(Account, "bob"), after=timedelta(days=1), every="90s")
     await client.transact(node.actor(Account, "alice", timeout="5s").debit, Decimal(5), "x", id=uuid4())
+
+
+@actor("Chat")
+class Chat:
+    messages: DurableList[Decimal]
+    posts: DurableDict[str, int] = DurableDict(saved_as="counts")
+
+    async def use(self) -> None:
+        self.posts["ada"] = await self.posts.get("ada", 0) + 1
+        assert_type(self.messages.append(Decimal(1)), int)
+        assert_type(await self.messages[-1], Decimal)
+        assert_type(await self.messages.slice(0, 50), list[Decimal])
+        assert_type(await self.messages[-10:], list[Decimal])
+        assert_type(await self.posts.get("ada"), int | None)
+        assert_type(await self.posts.pop("ada", None), int | None)
+        assert_type(await self.posts.items(prefix="a", limit=10), list[tuple[str, int]])
+        async for position, message in self.messages.items(reverse=True):
+            assert_type((position, message), tuple[int, Decimal])
+        async for key in self.posts:
+            assert_type(key, str)
+        self.messages.extend([Decimal(len(self.messages))])
+        self.messages, self.posts = [], {}
+
+        self.messages.append("text")  # type: ignore[arg-type]
+        self.posts[1] = 1  # type: ignore[index]
+        self.posts["ada"] += 1  # type: ignore[operator]
+        self.posts.get("ada")  # type: ignore[unused-coroutine]
+        await self.posts.keys(start=1)  # type: ignore[arg-type]
+        len(self.posts)  # type: ignore[arg-type]
+        _ = "ada" in self.posts  # type: ignore[operator]
+        for _ in self.messages:  # type: ignore[attr-defined]
+            pass

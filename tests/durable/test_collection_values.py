@@ -171,6 +171,18 @@ async def test_a_value_that_is_in_the_state_too_belongs_to_the_state_after_its_t
 
 
 @has_counts
+@virtual_time
+async def test_a_kept_value_that_only_shares_a_part_with_the_state_is_still_watched(chat):
+    def both(me):
+        me.state.last = chat.Message()
+        me.drafts["a"] = me.kept = chat.Message("old", me.state.last.tags)
+
+    await chat.run(both)
+    with pytest.raises(InvocationFailed, match=TOO_LATE):
+        await chat.run(lambda me: setattr(me.kept, "text", "new"))
+
+
+@has_counts
 @pytest.mark.usefixtures("little_room")
 @virtual_time
 async def test_a_scan_needs_memory_for_few_values_and_loses_no_change(chat):

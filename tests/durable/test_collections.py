@@ -12,8 +12,12 @@ from typing import Annotated, Final, Generic, TypeVar
 
 import pytest
 
-from orbit_lite import ConfigurationError, DurableDict, DurableList, InvocationFailed, actor, read_only
+from orbit_lite import ConfigurationError, DurableDict, DurableList, InvocationFailed, OrbitNode, actor, read_only
+from orbit_lite.cli.stores import backup
 from orbit_lite.errors import SerializationError
+from orbit_lite.model import NodeId
+from orbit_lite.raft import Configuration, Member
+from orbit_lite.storage import import_snapshot
 from orbit_lite.testing import MemoryNode, virtual_time
 
 T = TypeVar("T")
@@ -62,6 +66,19 @@ async def test_an_actor_with_only_collections_is_durable():
         assert await forum.say("bo", "again") == 0
 
 
+async def test_collections_are_on_disk_and_in_a_backup(tmp_path):
+    options = {"port": 0, "node_id": (name := NodeId("n1")), "actors": [Forum]}
+    async with OrbitNode(data_dir=tmp_path / "old", new_cluster=True, **options) as node:
+        await node.actor(Forum, "python").say("ada", "a")
+        await node.consensus.take_snapshot()
+        await node.actor(Forum, "python").say("bo", "b")
+    assert backup(tmp_path / "old", tmp_path / "backup", everything=False, as_json=True) == 0
+    import_snapshot(tmp_path / "backup", tmp_path / "new" / "raft", configuration=Configuration("new", (Member(name),)))
+    async with OrbitNode(data_dir=tmp_path / "new", cluster_id="new", raft=True, **options) as node:
+        assert await node.actor(Forum, "python").page(0) == [Post("ada", "a"), Post("bo", "b")]
+        assert await node.actor(Forum, "python").say("ada", "c") == 2
+
+
 async def test_an_instance_without_a_node_keeps_its_collections_in_memory():
     forum, other = Forum(), Forum()
     forum.posts = [Post("bo", "first")]
@@ -105,6 +122,7 @@ MISTAKES = {
     "self.messages[-1].text": "await self.messages[position]",
     "self.messages[::-1]": "self.messages.items(reverse=True)",
     "self.messages = self.messages[-10:]": "await self.messages.slice(start, stop)",
+    "import copy; copy.deepcopy(self.messages)": "await self.messages[:]",
     "self.messages + []": "await self.messages[:]",
     "self.messages.insert(0, Message())": "keep their positions",
     "del self.messages[0]": "drop_oldest(count)",
@@ -134,6 +152,15 @@ async def test_a_mistake_tells_the_caller_what_to_write_and_changes_nothing(chat
 async def test_a_result_that_was_not_awaited_tells_the_caller_what_to_write(chat):
     with pytest.raises(InvocationFailed, match=re.escape("write `await self.posts.get(key)`")):
         await chat.actor("Chat", "lobby").invoke("give", chat.number(lambda me: me.posts.get("a")))
+
+
+@virtual_time
+async def test_a_change_that_is_awaited_tells_the_caller_not_to(chat):
+    async def script(me):
+        await me.messages.append(chat.Message())
+
+    with pytest.raises(InvocationFailed, match="need no `await`"):
+        await chat.run(script)
 
 
 @virtual_time
