@@ -54,7 +54,7 @@ def _size(report: Report) -> tuple[int, int]:
 def _as_plan(found: Report, first: Report) -> Report:
     """Return the report with a plan of what it actually did. Its steps stay if the failure needs the end of all
     faults."""
-    steps = min(found.steps, found.plan.steps, first.plan.steps)
+    steps = min(found.steps + 1, found.plan.steps, first.plan.steps)
     return replace(found, plan=replace(found.plan, actions=found.actions, steps=steps))
 
 
