@@ -77,6 +77,8 @@ LEASE_EFFECTS = (
 _HARMLESS = ("leader changes", "voters change")
 #: Seconds: the first fault and the last.
 _BEGIN, _END = 2.0, 5.5
+#: After a slow write, Raft's election timeout grows by up to this many times its duration.
+_WRITES = 12
 #: Seconds until a stalled loop is reported, and between two reports.
 _FIRST_REPORT, _REPORT_INTERVAL = 1.0, 0.5
 
@@ -109,6 +111,7 @@ class _Schedule:
         self._traps: dict[tuple[str, str], tuple[float, Callable[[], None]]] = {}  # by node and event, with a delay
         self._is_intact = True  # no process or connection has failed yet
         self._is_healing = False
+        self._slowest = 0.0  # seconds of a write
         self._end = _END + 1.25 * FAILOVER
 
     def play(self) -> None:
@@ -130,7 +133,7 @@ class _Schedule:
         self._network.heal()
         for node in list(cluster.nodes.values()):
             self._revive(node)
-        cluster.await_answers(4 * cluster.lease_duration + 10 * FAILOVER)
+        cluster.await_answers(4 * cluster.lease_duration + 10 * FAILOVER + _WRITES * self._slowest)
 
     def _prepare(self, action: Action) -> None:
         """Strike now, or at the next step of a failover, where a fault does most harm."""
@@ -141,7 +144,9 @@ class _Schedule:
             self._strike(action, None)
 
     def _watch(self, node: Node, event: str) -> None:
-        if event == "lease lost" and self._is_intact:
+        # A last voter has only the lease in the log, and the shortest of those does not outlast an election.
+        may_lose = self._cluster.lease_duration == FAILOVER and self._world.coverage["voter removed"]
+        if event == "lease lost" and self._is_intact and not may_lose:
             self._world.fail("no false failover", f"{node.name} has lost its lease")
         if (node.name, event) in self._traps and not self._is_healing:
             self._world.after(*self._traps.pop((node.name, event)))
@@ -300,6 +305,7 @@ class _Schedule:
 
     def _slow_down(self, node: Node, step: str, by: float, seconds: float) -> None:
         setattr(node.log, step, by)
+        self._slowest = max(self._slowest, node.log.write_time)
         self._world.after(seconds, setattr, node.log, step, 0.0)
 
     # ------------------------------------------------------------ stalled loops
