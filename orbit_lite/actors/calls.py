@@ -179,9 +179,12 @@ class ActorCall(Call):
     async def wait_for(self, commit: asyncio.Future[None], stage: Stage) -> None:
         """Hold back the reply (SAVING) or the call itself (HELD) until a commit is durable. Raises OrbitError."""
         self.enter(stage)
+        done = commit.get_loop().create_future()
+        commit.add_done_callback(lambda _: done.done() or done.set_result(None))  # `shield` takes twice as long
         try:
             with step("commit"):
-                await asyncio.shield(commit)
+                await done
+                commit.result()
         except BaseException as error:
             if self.was_cut() and self.ending is not None:
                 raise self.ending from error

@@ -204,7 +204,7 @@ class DurableTurn:
                 await self.run(call, None, turns.host.instance.on_deactivate())
             if turns.is_alive and not activation.version:
                 # The record holds only a claim. Delete it, or every key ever requested would stay there.
-                self.turns.records.commit(ChangeSet((Change(activation.actor, activation.epoch, 0, 1),)))
+                turns.records.commit(ChangeSet((Change(activation.actor, activation.epoch, 0, 1),)))
         finally:
             if turns.last_commit is not None:
                 await asyncio.wait([turns.last_commit])

@@ -244,7 +244,9 @@ class Turns:
 
     def _decided(self, change: Change, commit: asyncio.Future[None]) -> None:
         self.undecided = None
-        if (error := commit.exception()) is None or isinstance(error, CommitRefused):
+        if commit.cancelled():  # the event loop ends
+            self.is_alive = False
+        elif (error := commit.exception()) is None or isinstance(error, CommitRefused):
             self.decide(None if error else change)
         else:
             self._committed(commit)

@@ -41,6 +41,15 @@ class Chat:
             await self.open(slug)
             yield slug
 
+    async def open_and_pay(self) -> AsyncIterator[int]:
+        async def pay():
+            self.state.posts += 10
+
+        self.state.slug = "free"
+        payment = asyncio.create_task(self.context.transact(pay, timeout=50))
+        yield 1
+        await payment
+
     async def open_and_tell(self, slug: str) -> None:
         await self.open(slug)
         self.tasks.append(asyncio.create_task(self.context.actor(Chat, "owner").say()))
@@ -94,6 +103,14 @@ async def test_a_stream_ends_at_the_value_that_is_taken():
         with pytest.raises(UniqueViolation):
             await anext(slugs)
         assert await node.chat.say() == [1, "free", "free"]
+
+
+@virtual_time
+async def test_a_transaction_of_a_streams_task_begins_after_the_decision():
+    async with Chats() as node:
+        assert [value async for value in node.chat.open_and_pay()] == [1]
+        await node.restart()
+        assert await node.chat.say() == [11, "free"]
 
 
 @virtual_time

@@ -91,10 +91,10 @@ async def transact_in(
 
 
 async def _enlist(cell: Cell, turn: Turn, run: LocalRun, *, is_task: bool) -> Enlistment | None:
-    """Enlist the actor once the turn's earlier transactions have ended. Return None if it cannot take part."""
+    """Enlist the actor once the turn's earlier commits are decided. Return None if it cannot take part."""
     turns = turn.turns
-    while turns.enlistment is not None and turns.enlistment.turn is turn and not turn.has_failed:
-        await turns.change()
+    while not turn.has_failed and (turns.undecided or (turns.enlistment and turns.enlistment.turn is turn)):
+        await (turns.change() if turns.undecided is None else asyncio.wait([turns.undecided]))
     if turn.has_failed or turn.flaw:
         raise TransactionAborted("the method that began the transaction has failed", retryable=False)
     mailbox = cell.mailbox

@@ -6,11 +6,11 @@ import asyncio
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 
-from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
+from orbit_lite import ActorContext, DurableList, OrbitClient, OrbitNode, TransactionAborted, Unique, actor
 from orbit_lite.actors import ActorAccess
 from orbit_lite.admin._administration import Administration
 from orbit_lite.errors import ConfigurationError, NetworkError, OrbitError
@@ -98,6 +98,38 @@ async def test_two_phase_commit_holds_and_releases_actors(database_url: str, tmp
         await node.actor(Purse, "alice").add(1)
         await node.two_phase.commit([TransactionOperation(str(one), one, "add", [5]) for one in (ALICE, BOB)])
         assert [await node.actor(Purse, key).add(0) for key in ("alice", "bob")] == [6, 5]
+
+
+@dataclass
+class Room:
+    slug: Annotated[str | None, Unique] = None
+
+
+@actor("Chat")
+class Chat:
+    state: Room
+    slugs: DurableList[str]
+
+    async def open(self, slug: str) -> None:
+        self.state.slug = slug
+        self.slugs.append(slug)
+
+    async def history(self) -> list[str]:
+        return await self.slugs[:]
+
+
+async def test_two_phase_commit_includes_rows_and_unique_values(database_url, tmp_path):
+    def commit(**slugs):
+        steps = [TransactionOperation(key, AddressableReference.of("Chat", key), "open", slugs[key]) for key in slugs]
+        return node.two_phase.commit(steps)
+
+    async with OrbitNode(port=0, state=database_url, data_dir=tmp_path, actors=[Chat]) as node:
+        await commit(a="one", b="two")
+        with pytest.raises(TransactionAborted, match="same slug"):
+            await commit(a="lost", c="two")
+        await commit(b="three")
+        assert [await node.actor(Chat, key).history() for key in "abc"] == [["one"], ["two", "three"], []]
+        assert [(key, room.slug) async for key, room in node.find(Chat)] == [("a", "one"), ("b", "three")]
 
 
 async def test_an_operator_frees_the_actors_of_a_transaction_that_hangs(
