@@ -255,7 +255,7 @@ class ActorRegistry:
         known = self._types.get(actor_type.name)
         if known is None:
             known = actor_type.registered(given)
-            indexes = known.state and Indexes(cls, known.state)
+            indexes = None if known.state is None else Indexes(cls, known.state)
             if self._on_register is not None:
                 self._on_register(cls, given)
             self._types[actor_type.name] = known

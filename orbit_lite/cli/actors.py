@@ -204,6 +204,9 @@ def _condition(text: str) -> Condition:
         problem = f"{quote(text)!r} is no condition: write a field, one of = < <= > >= ^= :=, and a value"
         raise click.UsageError(problem, click.get_current_context())
     field, sign, value = parts.groups()
+    if sign == "=" and value.startswith("="):
+        problem = f'write {field}=VALUE; for a text that begins with "=", write it as JSON after :='
+        raise click.UsageError(problem, click.get_current_context())
     return Condition(field, json=value) if sign == ":=" else Condition(field, _SIGNS[sign], text=value)
 
 

@@ -66,7 +66,7 @@ class Filler:
                 await self._report()
             except OrbitError as error:
                 pause = min(pause, 10 * _FIRST_PAUSE)
-                if self._filling:
+                if isinstance(error, CommitRefused):  # other errors pass by themselves
                     self._note(error.message)
             await asyncio.sleep(_FIRST_PAUSE if self.problem else _FIRST_PAUSE / 10)
             with suppress(TimeoutError):

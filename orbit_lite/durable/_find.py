@@ -183,7 +183,7 @@ class Query(Generic[_State]):
 
     def order_by(self, field: str, *, descending: bool = False) -> Self:
         """Sort by a field, with None before all other values. Without this, the order is arbitrary."""
-        if not isinstance(field, str) or not field or field.startswith("-"):
+        if type(field) is not str or field[:1] in ("", "-"):
             raise InvalidQuery("order_by takes the name of a field, as in order_by('total', descending=True)")
         if self._search.order_by:
             raise InvalidQuery("a query has one order; to sort by several values, index a tuple of them")
@@ -197,7 +197,7 @@ class Query(Generic[_State]):
 
     def after(self, cursor: str | None) -> Self:
         """Continue behind the `Results.cursor` of the same query, from any node or client; None = from the start."""
-        if not isinstance(cursor, str | None) or not (cursor or "").isascii():
+        if cursor is not None and not (isinstance(cursor, str) and cursor.isascii()):
             raise InvalidQuery("after takes the `cursor` of earlier results")
         return self._with(after=cursor or "")
 

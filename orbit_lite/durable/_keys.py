@@ -111,7 +111,7 @@ def value_of(key: bytes) -> Any:
     """Return the value of a key of any annotation: numbers are Decimals, and enums their values. Raises Misfit."""
     try:
         value, end = _read(key, 0)
-    except (ValueError, LookupError, ArithmeticError) as error:
+    except (ValueError, LookupError, ArithmeticError, RecursionError) as error:
         raise Misfit("is not a key") from error
     if end != len(key):
         raise Misfit("is not a key")
@@ -285,21 +285,23 @@ def _of_scalar(cls: type) -> Keys:
         return write(value)
 
     def make(value: Any) -> Any:
-        made = _as_number(value, base) if kinds == (_NUMBER,) and isinstance(value, Decimal) else value
+        made: Any = _as_number(value, base) if kinds == (_NUMBER,) and isinstance(value, Decimal) else value
         if type(made) is not base and not (base is float and type(made) is int):
             raise misfit(cls, value)
         if cls is base:
             return made
-        if base in (date, datetime):
-            return cls.fromisoformat(made.isoformat())  # type: ignore[attr-defined]
-        return cls(made.days, made.seconds, made.microseconds) if base is timedelta else cls(_argument(made))
+        return _as_subclass(made, cls)
 
     prefix = (lambda value: encode(value)[:-1]) if base in (str, bytes) else partial(_no_prefix, cls)
     return Keys(frozenset(kinds), encode, prefix, make)
 
 
-def _argument(value: Any) -> Any:
-    return value.hex if isinstance(value, UUID) else value
+def _as_subclass(value: Any, cls: Any) -> Any:
+    if isinstance(value, date):
+        return cls.fromisoformat(value.isoformat())
+    if isinstance(value, timedelta):
+        return cls(value.days, value.seconds, value.microseconds)
+    return cls(value.hex if isinstance(value, UUID) else value)
 
 
 def _as_number(value: Decimal, cls: type) -> Any:

@@ -20,6 +20,7 @@ from orbit_lite.errors import (
     IndexNotReady,
     InvalidQuery,
     SerializationError,
+    StateUnavailable,
     TimeoutError,
     quote,
 )
@@ -31,7 +32,7 @@ from orbit_lite.values._record import UPGRADES
 
 __all__ = ["Queries"]
 
-#: The part of its time for which a query waits for an index or a transaction, so that the caller learns the reason.
+#: The part of its time for which a query waits for an index, a transaction or a database. Then it says why.
 _PATIENCE = 0.8
 #: Seconds between two attempts meanwhile, at first and at most.
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
@@ -120,7 +121,7 @@ class Queries:
                     raise IndexNotReady(f"{error.message}, and has stopped at this: {problem}") from None
                 if loop.time() + pause >= deadline:
                     raise
-            except InDoubt:
+            except (InDoubt, StateUnavailable):
                 if loop.time() + pause >= deadline:
                     raise
             await asyncio.sleep(pause)

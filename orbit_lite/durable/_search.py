@@ -28,6 +28,7 @@ from orbit_lite.durable._state import BadState
 from orbit_lite.errors import Executed, IndexNotReady, InvalidQuery, ParseError, TimeoutError, quote
 from orbit_lite.model import Records
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
+from orbit_lite.model._limits import MOST_CONDITIONS
 from orbit_lite.model._rows import PAGE_BYTES, PAGE_ITEMS, ActorPage, SavedActor, ScanActors, ScanIndex
 from orbit_lite.model.json import parse_strictly
 from orbit_lite.values._base import ARGUMENT, Run, refused
@@ -105,6 +106,8 @@ class PageSearch:
         for plain in (field for field in self._fields if not (field.index or search.may_scan)):
             how = f"mark it as Annotated[…, Indexed], or ask for a scan of all saved actors of {search.actor_type}"
             raise InvalidQuery(f"{indexes.states.cls.__name__}.{plain.name} has no index: {how}")
+        self._by: Field | None
+        self._from: _Position | None
         self._by, self._from = self._read_cursor(search.after) if search.after else (self._order, None)
 
     async def run(self) -> tuple[Sequence[SavedActor], str]:
@@ -205,10 +208,9 @@ class PageSearch:
 
     def _question(self, walk: _Walk, size: int) -> ScanIndex | ScanActors:
         name, part = self._search.actor_type, walk.range
-        with_records = not (self._search.only_counts and self._needs_no_state(walk))
         last = None if walk.after is None else (walk.after[0], actor_from_text(walk.after[1]))
         if part is None:
-            return ScanActors(name, after=last and last[1], limit=size, with_records=with_records)
+            return ScanActors(name, after=last and last[1], limit=size)  # only its record shows that one is prepared
         start, end = part.start[:WHOLE], part.end if len(part.end) <= WHOLE else after(part.end[:WHOLE])
         is_reversed = self._search.is_descending and walk.is_in_order
         if part.is_point:
@@ -217,6 +219,7 @@ class PageSearch:
         elif walk.is_in_order and self._from is not None and not self._is_stored_order(self._from[0]):
             group = self._from[0][:WHOLE]
             start, end = (start, min(end, after(group))) if is_reversed else (max(start, group), end)
+        with_records = not (self._search.only_counts and self._needs_no_state(walk))
         return ScanIndex(name, part.field.index, start, end, last, size, is_reversed, with_records)
 
     def _needs_no_state(self, walk: _Walk) -> bool:
@@ -240,9 +243,8 @@ class PageSearch:
             is_placed = walk.is_in_order and (self._is_stored_order(saved.key) or not saved.state)
             if is_placed:
                 walk.settled = stored
-            position = (
-                stored if is_exact and is_placed and not prepared_state(saved.state) else self._examine(walk, saved)
-            )
+            is_match = is_exact and is_placed and prepared_state(saved.state) is None
+            position = stored if is_match else self._examine(walk, saved)
             if position is not None:
                 found.setdefault(stored[1], (stored if is_placed else position, saved))
         hits = [hit for hit in found.values() if self._from is None or self._precedes(self._from, hit[0])]
@@ -311,8 +313,10 @@ class PageSearch:
         raise InvalidQuery("the cursor is damaged, or belongs to another query")
 
 
-def _ranges(indexes: Indexes, conditions: Iterable[Condition]) -> list[_Range]:
+def _ranges(indexes: Indexes, conditions: Sequence[Condition]) -> list[_Range]:
     """Return one range for each field that has conditions."""
+    if len(conditions) > MOST_CONDITIONS:
+        raise InvalidQuery(f"{len(conditions):,} conditions are past the limit of {MOST_CONDITIONS:,}")
     ranges: dict[str, _Range] = {}
     for condition in conditions:
         field, comparison = indexes.field(condition.field), condition.comparison

@@ -42,6 +42,8 @@ LARGEST_ROWS: Final = 8 << 20
 LARGEST_IN_FLIGHT: Final = 64 << 20
 #: Bytes of an entry, for stores without `max_entry_bytes`. A call's result is kept for retries if it fits into one.
 LARGEST_ENTRY: Final = 3 << 19
+#: Conditions in a query. A node reads a page for each of them in one step of its event loop.
+MOST_CONDITIONS: Final = 32
 #: Seconds for which a node that drains keeps its streams open.
 STREAM_GRACE: Final = 2.0
 

@@ -60,7 +60,7 @@ class QueriesService(lite.QueriesBase):
         deadline = current_deadline()
         try:
             self._allow(question.actor_type)
-            return await self._finder._query(question, timeout=deadline and deadline.at - monotonic())
+            return await self._finder._query(question, timeout=None if deadline is None else deadline.at - monotonic())
         except OrbitError as error:
             error.executed = Executed.NO
             raise for_caller(error)  # noqa: B904  # it is the same error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -12,8 +13,24 @@ Orbit = Callable[..., Any]
 
 ACTORS = """
 from dataclasses import dataclass
+from typing import Annotated
 
-from orbit_lite import ActorContext, actor
+from orbit_lite import ActorContext, Indexed, Unique, actor
+
+
+@dataclass
+class Address:
+    code: Annotated[str | None, Unique] = None
+    floor: Annotated[int, Indexed] = 0
+    note: str = ""
+
+
+@actor("Flat")
+class Flat:
+    state: Address
+
+    async def put(self, address: Address) -> None:
+        self.state = address
 
 
 @dataclass
@@ -109,3 +126,26 @@ def test_transactions_are_listed(orbit: Orbit, bank: str) -> None:
 def test_wrong_use_says_what_is_missing(orbit: Orbit, arguments: list[str], message: str) -> None:
     told = orbit(*arguments)
     assert (told.status, message in told.err) == (2, True), told.err
+
+
+def test_find_takes_values_by_their_field_and_shows_states_whole(orbit: Orbit, bank: str) -> None:
+    note = "[bold]\x1b[2J\n" + "x" * 5000
+    for floor, code in enumerate(["123", "null", None]):
+        address = json.dumps({"code": code, "floor": floor, "note": note})
+        assert orbit("invoke", "-e", bank, "Flat", f"f{floor}", "put", address).status == 0
+
+    def find(*arguments: object) -> Any:
+        return orbit("actors", "find", "Flat", *arguments, "-e", bank)
+
+    for conditions, expected in {"code=123": [0], "code=null": [1], "code:=null": [2], "code^=1 floor<2": [0]}.items():
+        assert [one["state"]["floor"] for one in find(*conditions.split(), "--json").document["actors"]] == expected
+    first, more = find("--order-by", "floor", "--descending", "--limit", 1).out.splitlines()
+    assert json.loads(first.removeprefix("Flat:f2  ")) == {"code": None, "floor": 2, "note": note}
+    rest = find("--order-by", "floor", "--descending", "--after", more.split()[-1], "--json").document
+    assert ([one["key"] for one in rest["actors"]], rest["cursor"]) == (["f1", "f0"], None)
+    assert (find("floor>=1", "--count").out, find("note=", "--scan").out) == ("2\n", "no actor\n")
+    for mistake, problem in {"flor=1": "did you mean", "floor=x": "must be int", "note=": "no index"}.items():
+        assert problem in find(mistake).err
+    assert find("floor==1").status == find("floor").status == 2
+    assert orbit("actors", "indexes", "Flat", "-e", bank).out.split("\n")[1].split() == ["code", "yes", "yes"]
+    assert orbit("actors", "indexes", "Flat", "-e", bank, "--duplicates", "--json").document[0]["duplicates"] == []

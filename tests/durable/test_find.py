@@ -294,6 +294,7 @@ async def test_a_selective_condition_bounds_what_a_query_reads(orbit_node, monke
         (lambda node: node.find(Order).order_by("total").order_by("owner"), "one order"),
         (lambda node: node.find(Order).limit(-1), "whole number"),
         (lambda node: node.find(Order).after("nonsense"), "cursor"),
+        (lambda node: node.find("Order", **{f"n{number}": 0 for number in range(33)}), "limit of 32"),
         (lambda node: node.transact(node.find(Order).count), "transaction"),
     ],
 )

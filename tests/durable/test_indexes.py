@@ -9,6 +9,7 @@ from uuid import UUID
 import pytest
 
 from orbit_lite import (
+    AddressableReference,
     Executed,
     Indexed,
     IndexNotReady,
@@ -21,6 +22,9 @@ from orbit_lite import (
 )
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.durable import _filler, _search
+from orbit_lite.durable._prepared import PREPARED
+from orbit_lite.model import TransactionOperation
+from orbit_lite.model._rows import ScanIndex
 from orbit_lite.testing import MemoryCluster, virtual_time
 
 RUNS = []
@@ -128,6 +132,51 @@ async def test_a_value_is_free_after_a_change_or_a_deletion_and_a_transaction_ca
     await asyncio.gather(one.close(), two.open(None))
     await asyncio.gather(three.open(long + "a"), two.open(long + "b"))
     assert await slugs(orbit_node) == {"2": long + "b", "3": long + "a"}
+
+
+class Gate:
+    """A participant of transactions that votes when the test lets it."""
+
+    def __init__(self):
+        self.is_open = asyncio.Event()
+
+    async def prepare(self, transaction, operations):
+        await self.is_open.wait()
+
+    async def commit(self, transaction):
+        pass
+
+    abort = commit
+
+
+async def test_a_prepared_actor_reserves_its_value_and_queries_wait_for_its_outcome(tmp_path):
+    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Chat]) as node:
+        node.two_phase.add("gate", gate := Gate())
+        await asyncio.gather(node.actor(Chat, "a").open("old"), node.actor(Chat, "b").open("other"))
+        steps = [
+            (AddressableReference.of("Chat", "a"), "open", ["new"]),
+            (AddressableReference.of("gate"), "wait", None),
+        ]
+        outside = asyncio.create_task(node.two_phase.commit([TransactionOperation(step[1], *step) for step in steps]))
+        while not (await node._wiring.records.read([ScanIndex("Chat", PREPARED)]))[0].actors:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        for slug in ("old", "new"):
+            with pytest.raises(UniqueViolation):
+                await node.actor(Chat, "c").open(slug)
+            with pytest.raises(TimeoutError):
+                await node.find(Chat, slug=slug).timeout(0.05)
+        assert await node.find(Chat, slug="other").count() == 1
+        gate.is_open.set()
+        await outside
+        assert [key for key, _ in await node.find(Chat, slug="new")] == ["a"]
+        await node.actor(Chat, "c").open("old")
+
+        async def with_outside():
+            await node.actor(Chat, "c").open("new")
+            node.enlist(AddressableReference.of("gate"), "wait")
+
+        with pytest.raises(UniqueViolation):
+            await node.transact(with_outside)
 
 
 def test_one_of_many_claims_wins_while_a_simulated_node_dies():

@@ -21,7 +21,9 @@ from orbit_lite.errors import (
     DeadlockError,
     DrainingError,
     Executed,
+    IndexNotReady,
     InternalError,
+    InvalidQuery,
     InvocationFailed,
     IoError,
     LeaseExpired,
@@ -39,6 +41,7 @@ from orbit_lite.errors import (
     TimeoutError,
     TransactionAborted,
     TransactionInDoubt,
+    UniqueViolation,
     from_description,
     quote,
 )
@@ -71,6 +74,9 @@ MEANINGS: list[tuple[type[OrbitError], type, Status, Executed, bool, str]] = [
     (LoadShed, OverloadedError, Status.UNAVAILABLE, NO, True, "Cluster error: "),
     (StateUnavailable, ClusterError, Status.UNAVAILABLE, NO, True, "Cluster error: "),
     (CommitRefused, ClusterError, Status.ABORTED, NO, True, "Cluster error: "),
+    (UniqueViolation, CommitRefused, Status.ALREADY_EXISTS, NO, False, "Cluster error: "),
+    (IndexNotReady, CommitRefused, Status.FAILED_PRECONDITION, NO, True, "Cluster error: "),
+    (InvalidQuery, ParseError, Status.INVALID_ARGUMENT, NO, False, "Parse error: "),
     (StateUnknown, ClusterError, Status.UNAVAILABLE, MAYBE, False, "Cluster error: "),
     (TransactionAborted, ClusterError, Status.ABORTED, NO, False, "Cluster error: "),
     (TransactionInDoubt, ClusterError, Status.UNAVAILABLE, MAYBE, False, "Cluster error: "),
@@ -127,6 +133,7 @@ def test_an_error_is_retryable_only_where_a_retry_may_help() -> None:
         BreakerOpen,
         StateUnavailable,
         CommitRefused,
+        IndexNotReady,
         DeadlockError,
     }
 

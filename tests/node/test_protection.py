@@ -8,6 +8,7 @@ import ssl
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -208,6 +209,40 @@ async def test_rules_and_tokens_limit_clients(authority: Any, tmp_path: Path) ->
         async with OrbitClient(url, ssl=trusting, token="jihgfedcba9876543210") as client:
             with pytest.raises(AuthenticationError, match="audit may not call caller of Greeter"):
                 await client.actor(Greeter, "x").caller()
+
+
+@dataclass
+class Secret:
+    text: str = ""
+
+
+@actor("Safe")
+class Safe:
+    state: Secret
+
+    async def put(self, text: str) -> None:
+        self.state.text = text
+
+
+async def test_queries_need_a_rule_of_their_own(authority: Any, tmp_path: Path) -> None:
+    tokens = tmp_path / "tokens"
+    tokens.touch(0o600)
+    callers = {"shop": "client", "audit": "client", "admin": "operator"}
+    tokens.write_text("".join(f"{name} {role} {name * 5}\n" for name, role in callers.items()))
+    rules = [{"actor": "Safe", "names": ["shop"]}, {"actor": "Safe", "names": ["audit"], "find": True}]
+    protected = security(authority.issue(uri("node-1", "node")), tokens=tokens, allow=rules)
+    async with OrbitNode(port=0, node_id="node-1", actors=[Safe], security=protected) as node:
+        trusting = ssl.create_default_context(cafile=str(authority.roots))
+        url = f"https://localhost:{node.port}"
+        shop, audit, admin = (OrbitClient(url, ssl=trusting, token=name * 5) for name in callers)
+        async with shop, audit, admin:
+            await shop.actor(Safe, "x").put("gold")
+            assert await audit.find(Safe) == await admin.find(Safe) == [("x", Secret("gold"))]
+            for query in (shop.find(Safe), shop.find(Safe).count(), shop.indexes(Safe)):
+                with pytest.raises(AuthenticationError, match="shop may not query Safe"):
+                    await query
+            with pytest.raises(AuthenticationError, match="audit may not call put"):
+                await audit.actor(Safe, "x").put("lead")
 
 
 async def test_a_node_with_a_bad_certificate_does_not_start(authority: Any) -> None:

@@ -16,6 +16,7 @@ from itertools import cycle
 import pytest
 
 from orbit_lite import OrbitClient, OrbitError
+from orbit_lite.errors import CommitRefused, UniqueViolation
 from orbit_lite.rpc import Channel
 from orbit_lite.services import HealthClient, ServingStatus
 from releases import RELEASES, environment, python
@@ -228,6 +229,63 @@ async def test_a_cluster_with_raft_and_certificates(commit, code_of, cluster):
         await cluster.ready("n1")
         assert await diary.write() == ["kept"]
         assert await add(0) == [700_000] * 3
+
+
+ROOMS = """
+from dataclasses import dataclass
+from typing import Annotated
+
+import orbit_lite
+
+@dataclass
+class Room:
+    slug: Annotated[str | None, getattr(orbit_lite, "Unique", "not in this release")] = None
+
+@orbit_lite.actor("Chat")
+class Chat:
+    state: Room
+
+    async def open(self, slug: str) -> None:
+        self.state.slug = slug
+"""
+
+
+async def test_an_index_that_comes_with_the_upgrade_waits_for_all_members_and_loses_nothing(code_of, cluster):
+    (cluster.folder / "rooms.py").write_text(ROOMS)
+
+    async def start(name, code):
+        place = ("--new-cluster",) if name == "n1" else ("--join", f"127.0.0.1:{cluster.ports['n1']}")
+        serve(cluster, name, code, "--insecure", "--actors", "rooms", *place)
+        await cluster.ready(name)
+
+    for name in cluster.ports:
+        await start(name, code_of(RELEASES[1]))
+
+    async def all_vote():
+        return all(member["voter"] for member in (await cluster.command(NEW, "raft", "status"))["members"])
+
+    await cluster.until("all nodes vote", all_vote)
+    saved, refusals = {}, []
+    async with OrbitClient([*map(cluster.url, cluster.ports)], request_timeout=PATIENCE) as client:
+
+        async def open_room(key):
+            try:
+                await client.actor("Chat", key).invoke("open", key)
+                saved[key] = {"slug": key}
+            except CommitRefused as error:
+                refusals.append(error.message)
+
+        for name in cluster.ports:
+            await asyncio.gather(*(open_room(f"{name}/{number}") for number in range(20)))
+            await cluster.stop(name)
+            await start(name, NEW)
+            async with OrbitClient(cluster.url(name), request_timeout=PATIENCE) as upgraded:
+                assert dict(await upgraded.find("Chat", slug__startswith="n")) == saved
+        assert refusals
+        assert all("needs a newer release on all members" in refusal for refusal in refusals)
+        with pytest.raises(UniqueViolation):
+            await client.actor("Chat", "late").invoke("open", "n1/0")
+        assert [index.is_ready for index in await client.indexes("Chat")] == [True]
 
 
 @pytest.mark.parametrize("commit", RELEASES[1:])

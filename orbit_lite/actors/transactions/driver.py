@@ -446,12 +446,20 @@ class LocalRun:
         if commit is None:
             raise InternalError("somebody outside takes part, and nobody can tell them")
 
-        def own(marker: Change) -> Awaitable[None]:
-            return self._transactions.records.commit(replace(changes, changes=(*changes.changes, marker)))
+        violations: list[UniqueViolation] = []
+
+        async def own(marker: Change) -> None:
+            try:
+                await self._transactions.records.commit(replace(changes, changes=(*changes.changes, marker)))
+            except UniqueViolation as violation:
+                violations.append(violation)
+                raise
 
         try:
             await commit(self._outside, own)
         except TransactionAborted as error:
+            if violations:
+                raise violations[0] from None
             raise CommitRefused(error.message, retryable=error.retryable) from error
         except TransactionInDoubt as error:
             raise StateUnknown(error.message) from error
