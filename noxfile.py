@@ -32,6 +32,7 @@ FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 #: What can differ on PyPy: generated code, buffers, asyncio, weak references, SQLite; and a node, to see the whole run.
 PYPY = (
     "actors",
+    "durable/test_collection_values.py",
     "durable/test_large_states.py",
     "records",
     "codec",

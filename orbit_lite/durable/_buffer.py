@@ -321,7 +321,7 @@ class WriteBuffer:
         """Note that the record was deleted, with all its rows."""
         with self.lock:
             self.roll_back()
-            self._headers = {}
+            self._headers, self.tallies = {}, {}
 
 
 _EMPTY = View()

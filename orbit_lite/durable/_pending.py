@@ -6,7 +6,7 @@ wrong.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from orbit_lite.durable._declared import Misuse
@@ -96,7 +96,7 @@ for _name in _OPERATORS:
 class Scan(Pending[list[_T]]):
     """A range of a collection. `async for` reads it page by page, and `await` returns all of it as a list."""
 
-    __slots__ = ("_items",)
+    __slots__ = ("_begun", "_items")
 
     def __init__(self, name: str, form: str, items: Callable[[], AsyncIterator[_T]]) -> None:
         async def collect() -> list[_T]:
@@ -104,9 +104,14 @@ class Scan(Pending[list[_T]]):
 
         super().__init__(name, form, collect)
         self._items = items
+        self._begun: AsyncIterator[_T] | None = None
 
     def __aiter__(self) -> AsyncIterator[_T]:
-        return self._items()
+        return self._begun or self._items()
+
+    def __anext__(self) -> Awaitable[_T]:
+        self._begun = aiter(self)
+        return anext(self._begun)
 
     @property
     def _orbit_advice(self) -> str:

@@ -6,7 +6,7 @@ with the turn, so it is an error, unless the value is put in again. A value that
 state from then on, as it would after a new activation.
 
 Tracking ends when nobody else refers to the value or to a mutable part of it. Reference counts tell that. PyPy has
-none, so there a live value is tracked until its turn ends, and only the latest kept ones afterwards.
+none, so there a turn that may write tracks its values until it ends, and only the latest kept ones follow.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from orbit_lite.model._rows import SpaceChange
 from orbit_lite.values._base import Run
 from orbit_lite.values._fields import fields_of, is_record
 from orbit_lite.values._messages import codec_of
+from orbit_lite.values._snapshot import Snapshot, snapshot_of
 
 __all__ = ["Kept", "Live", "Tracked"]
 
@@ -81,29 +82,50 @@ class Tracked:
 class Live:
     """The values that turns in progress use, one for each row."""
 
-    __slots__ = ("_room", "values")
+    __slots__ = ("_has_new", "_room", "_snapshot", "values")
 
     def __init__(self) -> None:
         self.values: dict[_Row, Tracked] = {}
         self._room = _SWEEP_BYTES
+        self._has_new = False
+        self._snapshot: tuple[list[Any], Snapshot | None] | None = None
 
     def add(self, tracked: Tracked) -> None:
         """Track a value, if it can change or its successor must inherit fields that its class does not know."""
         if tracked.can_change or tracked.codec.has_unknown:
             self.values[tracked.declared.space, tracked.key] = tracked
             self._room -= len(tracked.written) + _PER_VALUE
+            self._has_new, self._snapshot = True, None
 
-    def make_room(self, save: Callable[[Tracked], None]) -> None:
-        """If enough values were added, `save` and drop those that nobody uses any more."""
+    def make_room(self, save: Callable[[Tracked], None], *, is_reading: bool = False) -> None:
+        """If enough values were added, `save` and drop those that nobody uses any more.
+
+        is_reading: no change would be saved anyway, so PyPy may drop values that are still used.
+        """
         if self._room < 0:
-            for row in [row for row, tracked in self.values.items() if not _used_parts(tracked)]:
-                save(self.values[row])
-                del self.values[row]
+            self._snapshot = None
+            for row in list(self.values):
+                if (is_reading and not _HAS_COUNTS) or not _used_parts(self.values[row]):
+                    save(self.values[row])
+                    del self.values[row]
             self._room = _SWEEP_BYTES + sum([len(each.written) + _PER_VALUE for each in self.values.values()])
 
-    def drop_unused(self) -> None:
-        """Drop the values that nobody uses any more. All must have been saved."""
-        self.values = {row: tracked for row, tracked in self.values.items() if _used_parts(tracked)}
+    def flush(self, save: Callable[[Tracked], None]) -> None:
+        """`save` all values that may have changed, and drop those that nobody uses any more."""
+        if self._snapshot is not None and (snapshot := self._snapshot[1]) and snapshot.matches(self._snapshot[0]):
+            return
+        if not self._has_new:  # as in a stream that yields what it has read: it flushes for each value
+            values = [tracked.value for tracked in self.values.values()]
+            self._snapshot = values, snapshot_of(values, sum([len(each.written) for each in self.values.values()]))
+        try:
+            for tracked in self.values.values():
+                save(tracked)
+        except BaseException:
+            self._snapshot = None
+            raise
+        if self._has_new:
+            self._has_new = False
+            self.values = {row: tracked for row, tracked in self.values.items() if _used_parts(tracked)}
 
     def forget(self, space: str, change: SpaceChange) -> None:
         """Stop tracking the values that a change replaces or deletes."""

@@ -42,7 +42,7 @@ class WorkingRows:
         self.reads = 0
         self._host = host
         self._state = state
-        self._live: dict[object, Live] = {None: Live()}
+        self._live: dict[object, Live] = {}
         self._kept = Kept()
         self._timer: asyncio.TimerHandle | None = None
 
@@ -57,7 +57,7 @@ class WorkingRows:
     def track(self, tracked: Tracked, reader: object) -> None:
         """Track a value for a turn. Raises OrbitError if an earlier one was changed and cannot be saved."""
         live = self.live(reader)
-        live.make_room(self._save if reader is None else _refuse_change)
+        live.make_room(self._save if reader is None else _refuse_change, is_reading=reader is not None)
         live.add(tracked)
 
     def keep(self, tracked: Tracked) -> None:
@@ -68,7 +68,7 @@ class WorkingRows:
 
     def encode(self, declared: Declared, key: bytes, value: Any) -> Tracked:
         """Return a value to put in, with its bytes. Raises BadState."""
-        earlier = self._live[None].values.get((declared.space, key))
+        earlier = self.live(None).values.get((declared.space, key))
         inherits = earlier is not None and earlier.codec.has_unknown
         tracked = Tracked(declared, key, value, earlier.codec if earlier and inherits else StateCodec(declared.values))
         tracked.written = tracked.dump()
@@ -76,13 +76,13 @@ class WorkingRows:
 
     def write(self, space: str, change: SpaceChange, values: Sequence[Tracked] = ()) -> None:
         """Make a change. values: those that it puts in. Raises InvocationFailed past the limits of a turn."""
-        self._live[None].make_room(self._save)
+        self.live(None).make_room(self._save)
         self._write(space, change)
         self._kept.forget(space, change)
         for live in self._live.values():
             live.forget(space, change)
         for tracked in values:
-            self._live[None].add(tracked)
+            self.live(None).add(tracked)
 
     def _write(self, space: str, change: SpaceChange) -> None:
         if self._host is not None and (problem := self.buffer.problem_with(space, change)):
@@ -105,12 +105,9 @@ class WorkingRows:
 
     def flush(self) -> None:
         """Write the values that were changed in place. Raises OrbitError if one cannot be saved."""
-        if (live := self._live[None]).values:
+        if (live := self._live.get(None)) is not None:
             with self.buffer.lock:
-                for tracked in live.values.values():
-                    self._save(tracked)
-                del tracked
-                live.drop_unused()
+                live.flush(self._save)
 
     def check(self, reader: object, *, has_returned: bool) -> None:
         """Raise OrbitError if a turn has made a change that would be lost."""
@@ -135,13 +132,10 @@ class WorkingRows:
             self._timer = self._host.loop.call_later(_SWEEP_PAUSE, self._after_pause, context=Context())
 
     def _retire(self, reader: object) -> None:
-        if reader in self._live and (values := self._live[reader].values.values()):
-            for tracked in values:
+        if (live := self._live.pop(reader, None)) is not None:
+            for tracked in live.values.values():
                 tracked.may_be_in_state = reader is None
-            self._kept.add(values)
-            self._live[reader] = Live()
-        if reader is not None:
-            self._live.pop(reader, None)
+            self._kept.add(live.values.values())
 
     def _after_pause(self) -> None:
         self._timer = None

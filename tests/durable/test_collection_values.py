@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import dataclasses
+import gc
 import re
 import sys
 import weakref
@@ -199,6 +200,23 @@ async def test_a_scan_needs_memory_for_few_values_and_loses_no_change(chat):
     assert await chat.run(script) < 12
     assert await chat.texts() == [str(number) for number in range(200)]
     assert (await chat.read(lambda me: me.messages[0])).tags == ["late"]
+
+
+@pytest.mark.usefixtures("little_room")
+@virtual_time
+async def test_a_read_only_scan_needs_memory_for_few_values_and_fails_if_it_changes_one(chat):
+    async def script(me, text):
+        seen = []
+        async for message in me.messages:
+            message.text = message.text if seen else text
+            seen.append(weakref.ref(message))
+        gc.collect()
+        return sum(each() is not None for each in seen)
+
+    await chat.run(lambda me: me.messages.extend(chat.Message() for _ in range(50)))
+    assert await chat.read(lambda me: script(me, "")) < 12
+    with pytest.raises(InvocationFailed, match="a read-only method has changed"):
+        await chat.read(lambda me: script(me, "changed"))
 
 
 @has_counts

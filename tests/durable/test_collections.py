@@ -196,6 +196,8 @@ async def test_reads_work_wherever_asyncio_takes_a_coroutine(chat):
     async def script(me):
         task = asyncio.create_task(me.posts.keys())
         assert "Task" in repr(task)
+        keys = me.posts.keys()
+        assert (await anext(keys), [key async for key in keys]) == ("a", ["b"])
         return await asyncio.gather(me.posts["a"], asyncio.wait_for(me.posts.length(), 1), task)
 
     await chat.run(lambda me: me.posts.update({"a": 1, "b": 2}))

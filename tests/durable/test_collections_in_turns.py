@@ -2,12 +2,15 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import dataclass
+from typing import Annotated
 
 import pytest
 
-from orbit_lite import DurableDict, DurableList, InvocationFailed, actor, read_only
+from orbit_lite import DurableDict, DurableList, InvocationFailed, Unique, actor, read_only
 from orbit_lite.durable import _access
-from orbit_lite.errors import CommitRefused, OverloadedError, StateUnavailable
+from orbit_lite.durable._tracking import Tracked
+from orbit_lite.errors import CommitRefused, OverloadedError, StateUnavailable, UniqueViolation
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
 from orbit_lite.testing import MemoryCluster, virtual_time
 
@@ -106,6 +109,44 @@ async def test_a_stream_scans_rows_that_it_changes_and_commits(chat):
 
     await chat.run(lambda me: me.posts.update(dict.fromkeys("abcz", 0)))
     assert [value async for value in chat.stream(script)] == [1, 1, 3]
+
+
+@virtual_time
+async def test_a_stream_converts_the_values_that_it_holds_only_if_one_has_changed(chat, monkeypatch):
+    async def script(me):
+        messages = await me.messages[:]
+        for position in range(100):
+            if position == 90:
+                messages[0].tags.append("x")
+            yield position
+        raise ValueError
+
+    await chat.run(lambda me: me.messages.extend(chat.Message() for _ in range(100)))
+    dump, dumps = Tracked.dump, []
+    monkeypatch.setattr(Tracked, "dump", lambda self: dumps.append(self.key) or dump(self))
+    with suppress(ValueError):
+        _ = [position async for position in chat.stream(script)]
+    assert len(dumps) < 1_000
+    assert (await chat.saved(lambda me: me.messages[0])).tags == ["x"]
+
+
+@dataclass
+class Named:
+    name: Annotated[str | None, Unique] = None
+
+
+@virtual_time
+async def test_a_call_that_violates_a_unique_index_changes_no_row(chat):
+    def claim(me):
+        me.state.name = "taken"
+        me.log.append("claimed")
+
+    await chat.deploy({"state": Named, "log": DurableList[str]})
+    await chat.actor("Chat", "other").invoke("run", chat.number(claim))
+    with pytest.raises(UniqueViolation):
+        await chat.run(claim)
+    assert await chat.run(lambda me: me.log.append("next")) == 0
+    assert await chat.saved(lambda me: me.log[:]) == ["next"]
 
 
 @virtual_time
@@ -209,6 +250,26 @@ async def test_a_leftover_task_reads_only_what_is_saved_while_a_call_has_changes
     await chat.run(slow)
     assert await task == (0, [("ada", 1)], 1, None)
     assert await chat.saved(lambda me: me.posts.keys()) == ["bo", "di"]
+
+
+@virtual_time
+async def test_a_task_of_an_earlier_activation_does_not_disturb_the_next_one(chat):
+    async def work(me):
+        with pytest.raises(CommitRefused):
+            await me.posts["ada"]
+        with pytest.raises(CommitRefused):
+            me.posts["ada"] = 0
+
+    async def slow(me):
+        me.posts["ada"] = 2
+        await asyncio.sleep(2)
+
+    await chat.run(lambda me: me.posts.update({"ada": 1}))
+    task = await leave(chat, work)
+    await chat.run(lambda me: me.context.deactivate())
+    await chat.run(slow)
+    await task
+    assert await chat.saved(lambda me: me.posts["ada"]) == 2
 
 
 # ------------------------------------------------------------ the store
