@@ -35,5 +35,5 @@ class Part:
     start: Callable[[], Awaitable[None] | None] | None = None
     drain: Callable[[float], Awaitable[Drained | None]] | None = None
     share: float = 1.0
-    close: Callable[[], Awaitable[None] | None] | None = None
+    close: Callable[[], Awaitable[object] | None] | None = None
     samples: Callable[[], Iterable[Sample]] | None = None

@@ -22,7 +22,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 
 from orbit_lite.admin._reports import Announcement
 from orbit_lite.admin._service import AdminClient
-from orbit_lite.background import spawn
+from orbit_lite.background import Tasks
 from orbit_lite.directory import MemberTable, Observation
 from orbit_lite.errors import ClusterError, OrbitError, OverloadedError, quote
 from orbit_lite.model import NodeId, NodeInfo, NodeStatus
@@ -65,7 +65,7 @@ class Announcer:
         pool: ConnectionPool,
         *,
         interval: float,
-        changed: Callable[[NodeInfo], None] = lambda _: None,
+        changed: Callable[[NodeInfo], object] = lambda _: None,
         gone: Callable[[NodeId], None] = lambda _: None,
     ) -> None:
         self._describe = describe
@@ -76,6 +76,7 @@ class Announcer:
         self._gone = gone
         self._peers: dict[str, _Peer] = {}
         self._checks: dict[str, _Checks] = {}  # by the caller's host
+        self._tasks = Tasks()
         self._is_closed = False
 
     # ------------------------------------------------------------ peers
@@ -101,7 +102,7 @@ class Announcer:
             known.is_seed = known.is_seed or is_seed
             return
         peer = self._peers[endpoint] = _Peer(endpoint, is_seed=is_seed)
-        peer.task = spawn(self._run(peer), f"announce {endpoint}")
+        self._tasks.spawn(self._run(peer), f"announce {endpoint}")
 
     def _learn(self, infos: Iterable[NodeInfo]) -> None:
         """Add the addresses of nodes that a peer knows. Trust nothing else: each node describes itself."""
@@ -133,11 +134,8 @@ class Announcer:
     async def close(self) -> None:
         """Stop announcing and wait until every task has ended."""
         self._is_closed = True
-        tasks = [peer.task for peer in self._peers.values() if peer.task is not None]
         self._peers.clear()
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tasks.cancel()
 
     @property
     def refusal(self) -> str:
@@ -180,7 +178,7 @@ class Announcer:
         if peer.node_id is not None:
             self._gone(peer.node_id)
         await self._pool.forget(peer.endpoint)
-        self._peers.pop(peer.endpoint, None)  # the last step: until then `close` waits for this task
+        self._peers.pop(peer.endpoint, None)
 
     async def _announce(self, peer: _Peer) -> bool:
         """Announce once. Return whether the peer answered."""
@@ -310,14 +308,13 @@ class _Peer:
     node_id: the node that answered there last; failures: failed attempts since then. refusal: why it refuses us.
     """
 
-    __slots__ = ("endpoint", "failures", "has_news", "is_seed", "is_told", "node_id", "refusal", "task")
+    __slots__ = ("endpoint", "failures", "has_news", "is_seed", "is_told", "node_id", "refusal")
 
     def __init__(self, endpoint: str, *, is_seed: bool) -> None:
         self.endpoint = endpoint
         self.is_seed = is_seed
         self.is_told = asyncio.Event()
         self.has_news = asyncio.Event()
-        self.task: asyncio.Task[None] | None = None
         self.node_id: NodeId | None = None
         self.failures = 0
         self.refusal = ""

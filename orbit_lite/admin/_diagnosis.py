@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from orbit_lite.converters.presence import build, each, fields, texts
 from orbit_lite.errors import ParseError, quote
@@ -100,6 +100,9 @@ class Examination:
     stalls: tuple[Stall, ...] = ()
 
 
+_Value = TypeVar("_Value", Contact, Examination, Stall)
+
+
 class Diagnosable(Protocol):
     """The node behind the service."""
 
@@ -132,13 +135,12 @@ class DiagnosisService(lite.DiagnosisBase):
     async def examine(self, examine_request: lite.ExamineRequest) -> lite.ExamineResponse:
         """Return the node's description and measurements."""
         found = await self._node.examine(thoroughly=examine_request.thoroughly)
-        values = {name: getattr(found, name) for name in found.__slots__}
-        values["problems"] = list(found.problems)
-        for kind in ("contacts", "etcd"):
-            values[kind] = [
-                lite.Contact(**{name: getattr(one, name) for name in one.__slots__}) for one in values[kind]
-            ]
-        values["stalls"] = [_stall_to_proto(stall) for stall in found.stalls]
+        values = _values(found) | {
+            "problems": list(found.problems),
+            "contacts": [lite.Contact(**_values(one)) for one in found.contacts],
+            "etcd": [lite.Contact(**_values(one)) for one in found.etcd],
+            "stalls": [lite.Stall(**_values(one)) for one in found.stalls],
+        }
         return build(lite.ExamineResponse, **values)
 
     async def note_stall(self, stall: lite.Stall) -> lite.NoteStallResponse:
@@ -169,21 +171,14 @@ class DiagnosisClient:
     async def examine(self, *, thoroughly: bool = True, timeout: float | None = None) -> Examination:
         """Return what the node says about itself. Text is safe for a terminal."""
         answer = await self._stub.examine(lite.ExamineRequest(thoroughly), timeout=timeout)
-        return Examination(
-            node_id=quote(answer.node_id),
-            cluster_id=quote(answer.cluster_id),
-            version=quote(answer.version),
-            now=answer.now,
-            problems=tuple(quote(problem, 500) for problem in texts(fields(answer), "problems")),
-            loop_lag=answer.loop_lag,
-            sync=answer.sync,
-            free_bytes=answer.free_bytes,
-            data_dir=quote(answer.data_dir),
-            election_timeout=answer.election_timeout,
-            certificate_expires_in=answer.certificate_expires_in,
-            contacts=each(fields(answer), "contacts", _contact),
-            etcd=each(fields(answer), "etcd", _contact),
-            stalls=each(fields(answer), "stalls", _stall),
+        state = fields(answer)
+        return _read(
+            Examination,
+            answer,
+            problems=tuple(quote(problem, 500) for problem in texts(state, "problems")),
+            contacts=each(state, "contacts", _contact),
+            etcd=each(state, "etcd", _contact),
+            stalls=each(state, "stalls", _stall),
         )
 
     async def events(self, *, timeout: float | None = None) -> tuple[str, tuple[Event, ...]]:
@@ -194,7 +189,7 @@ class DiagnosisClient:
 
 async def send_stall(channel: Any, stall: Stall) -> None:
     """Report a stall to the node behind `channel`. Raises OrbitError."""
-    await lite.DiagnosisStub(channel).note_stall(_stall_to_proto(stall))
+    await lite.DiagnosisStub(channel).note_stall(lite.Stall(**_values(stall)))
 
 
 async def judge_attempt(channel: Any, life: str, mark: str, *, timeout: float) -> bool | None:
@@ -203,35 +198,25 @@ async def judge_attempt(channel: Any, life: str, mark: str, *, timeout: float) -
     return answer.is_guilty
 
 
-def _stall_to_proto(stall: Stall) -> lite.Stall:
-    return lite.Stall(**{name: getattr(stall, name) for name in stall.__slots__})
+def _values(value: Any) -> dict[str, Any]:
+    return {name: getattr(value, name) for name in value.__slots__}
+
+
+def _read(kind: type[_Value], proto: object, **given: Any) -> _Value:
+    """Return the value with the message's fields, besides those that are given. Its text is safe for a terminal."""
+    found: dict[str, Any] = {name: getattr(proto, name) for name in kind.__slots__}
+    found |= {name: quote(text) for name, text in found.items() if isinstance(text, str)}
+    return kind(**found | given)
 
 
 def _stall(proto: lite.Stall) -> Stall:
     if not (math.isfinite(proto.at) and math.isfinite(proto.seconds)):
         raise ParseError("the times of a stall must be finite")
-    return Stall(
-        node_id=quote(proto.node_id),
-        at=proto.at,
-        seconds=proto.seconds,
-        method=quote(proto.method),
-        actor=quote(proto.actor),
-        stack=quote(proto.stack, 1000),
-        has_ended=proto.has_ended,
-    )
+    return _read(Stall, proto, stack=quote(proto.stack, 1000))
 
 
 def _contact(proto: lite.Contact) -> Contact:
-    return Contact(
-        node_id=quote(proto.node_id),
-        address=quote(proto.address),
-        error=quote(proto.error, 500),
-        orb_code=quote(proto.orb_code),
-        answers=quote(proto.answers),
-        round_trip=proto.round_trip,
-        clock_offset=proto.clock_offset,
-        version=quote(proto.version),
-    )
+    return _read(Contact, proto, error=quote(proto.error, 500))
 
 
 def _event(proto: lite.Event) -> Event:

@@ -9,6 +9,8 @@ import statistics
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import orbit_lite
@@ -61,13 +63,9 @@ class Examiner:
         """Return a description of the node. Concurrent callers share one set of measurements."""
         if not thoroughly:
             return self._examination()
-        if self._measuring is None:
-            self._measuring = asyncio.get_running_loop().create_task(self._measure(), name="examination")
-            self._measuring.add_done_callback(self._measured)
+        if self._measuring is None or self._measuring.done():
+            self._measuring = asyncio.create_task(self._measure(), name="examination")
         return await asyncio.shield(self._measuring)
-
-    def _measured(self, _: asyncio.Task[Examination]) -> None:
-        self._measuring = None
 
     async def close(self) -> None:
         """Stop measuring and recording events."""
@@ -121,12 +119,8 @@ class Examiner:
             return Contact(node_id=name, address="", error="the cluster knows no address of it")
         channel = self._node.pool.channel(address, retry=False)
         try:
-            return await self._compare_clocks(DiagnosisClient(channel), name, address)
-        except Unimplemented:
-            pass
-        except OrbitError as error:
-            return Contact(node_id=name, address=address, error=error.message, orb_code=error.orb_code)
-        try:
+            with suppress(Unimplemented):  # the first release has no Diagnosis
+                return await self._compare_clocks(DiagnosisClient(channel), name, address)
             report = await AdminClient(channel).status(timeout=_PATIENCE)
         except Unimplemented:  # an Orbit-RS node
             return Contact(node_id=name, address=address)
@@ -135,22 +129,14 @@ class Examiner:
         return Contact(node_id=name, address=address, answers=str(report.node.id), version=report.version)
 
     async def _compare_clocks(self, peer: DiagnosisClient, name: str, address: str) -> Contact:
-        best: Contact | None = None
+        contacts = []
         for _ in range(_CALLS):
             began, asked = time.perf_counter(), time.time()
             found = await peer.examine(thoroughly=False, timeout=_PATIENCE)
             took = time.perf_counter() - began
-            if best is None or took < best.round_trip:
-                best = Contact(
-                    node_id=name,
-                    address=address,
-                    answers=found.node_id,
-                    round_trip=took,
-                    clock_offset=found.now - asked - took / 2,
-                    version=found.version,
-                )
-        assert best is not None  # noqa: S101  # for mypy
-        return best
+            contact = Contact(node_id=name, address=address, answers=found.node_id, version=found.version)
+            contacts.append(replace(contact, round_trip=took, clock_offset=found.now - asked - took / 2))
+        return min(contacts, key=lambda contact: contact.round_trip)
 
 
 async def _loop_lag() -> float:

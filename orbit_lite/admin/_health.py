@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Iterable
 
 from orbit_lite.admin._readiness import Facts, Verdict, judge
-from orbit_lite.background import report_failure
+from orbit_lite.background import Tasks
 from orbit_lite.services.health import HealthState, ServingStatus
 
 __all__ = ["LIVENESS", "READINESS", "NodeHealth"]
@@ -33,7 +33,8 @@ class NodeHealth:
         self._services: tuple[str, ...] = ("", READINESS)
         self._told: Verdict | None = None
         self._was_ready = False
-        self._task: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
+        self.close = self._tasks.cancel
         state.refresh = self.refresh
         self.refresh()
 
@@ -42,8 +43,7 @@ class NodeHealth:
         self._services = ("", READINESS, *services)
         self._told = None
         self.refresh()
-        self._task = asyncio.get_running_loop().create_task(self._look(), name="health")
-        self._task.add_done_callback(report_failure)
+        self._tasks.spawn(self._look(), "health")
 
     def verdict(self) -> Verdict:
         """Return whether the node is ready and live now, and why not."""
@@ -59,7 +59,7 @@ class NodeHealth:
         for service in self._services:
             self._state.set(service, ServingStatus.SERVING if verdict.is_ready else ServingStatus.NOT_SERVING)
         self._state.set(LIVENESS, ServingStatus.SERVING if verdict.is_live else ServingStatus.NOT_SERVING)
-        if self._task is None:
+        if not self._tasks.running:
             return
         if verdict.is_ready:
             self._was_ready = True
@@ -77,10 +77,3 @@ class NodeHealth:
         while True:
             await asyncio.sleep(self._interval)
             self.refresh()
-
-    async def close(self) -> None:
-        """Stop updating."""
-        task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)

@@ -49,7 +49,9 @@ class Rebalancer:
         self._is_due = asyncio.Event()
         self._tasks = Tasks()
         service = RebalancingService(self.rebalance, allow_remote=config.allow_remote_drain)
-        self.part = Part("rebalancing", services=[service], start=self._start, close=self._close, samples=self._samples)
+        self.part = Part(
+            "rebalancing", services=[service], start=self._start, close=self._tasks.cancel, samples=self._samples
+        )
 
     async def rebalance(
         self, rate: float, include: Collection[str] = (), *, settling: float = 0.0
@@ -135,9 +137,6 @@ class Rebalancer:
             except OrbitError as error:
                 _log.debug("rebalancing is put off: %s", error)
                 self._is_due.set()
-
-    async def _close(self) -> None:
-        await self._tasks.cancel()
 
     def _samples(self) -> Iterator[Sample]:
         yield Sample("orbit_actor_moves_total", self._moved)

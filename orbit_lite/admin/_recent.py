@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 
 from orbit_lite.admin._chronicle import Chronicle, Standing
-from orbit_lite.background import report_failure
+from orbit_lite.background import Tasks
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.activity import Activity
 
@@ -33,7 +33,8 @@ class Recent:
         self._samples = samples
         self._standing = standing
         self._delays: deque[float] = deque([0.0] * _LATE_IN_A_ROW, maxlen=_LATE_IN_A_ROW)
-        self._task: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
+        self.close = self._tasks.cancel
 
     @property
     def lag(self) -> float:
@@ -51,8 +52,7 @@ class Recent:
 
     def start(self) -> None:
         """Start sampling."""
-        self._task = asyncio.get_running_loop().create_task(self._look(), name="recent activity")
-        self._task.add_done_callback(report_failure)
+        self._tasks.spawn(self._look(), "recent activity")
 
     async def _look(self) -> None:
         loop = asyncio.get_running_loop()
@@ -64,10 +64,3 @@ class Recent:
             due = loop.time() + wait
             await asyncio.sleep(wait)
             self._delays.append(max(0.0, loop.time() - due))
-
-    async def close(self) -> None:
-        """Stop sampling."""
-        task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)

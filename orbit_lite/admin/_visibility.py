@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import platform
 import time
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -16,7 +16,6 @@ from orbit_lite.admin._activity import ActivityService, NodeActivity
 from orbit_lite.admin._chronicle import Standing
 from orbit_lite.admin._node import Node
 from orbit_lite.admin._overview import ClusterState, WatchedMember, short_name, state_of
-from orbit_lite.admin._readiness import Verdict
 from orbit_lite.admin._recent import Recent
 from orbit_lite.admin._records import RecordsAdministration
 from orbit_lite.admin._stalls import Stalls
@@ -26,7 +25,6 @@ from orbit_lite.admin._web.port import AdminPort
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import Endpoint
 from orbit_lite.rpc.server._binding import is_wildcard, listen, listen_near
-from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.recorder import Recorder
 
 __all__ = ["Visibility"]
@@ -45,7 +43,7 @@ class Visibility:
     """What one node shows. Implements `Subject`."""
 
     def __init__(self, node: Node, records: RecordsAdministration, recorder: Recorder, stalls: Stalls) -> None:
-        self.recent = Recent(node.actor_samples, self._standing)
+        recent = self.recent = Recent(node.actor_samples, self._standing)
         #: URL of the admin page; empty: there is none.
         self.url = ""
         self._node = node
@@ -53,20 +51,16 @@ class Visibility:
         self._recorder = recorder
         self._stalls = stalls
         self._watch = ClusterWatch(node.directory, node.pool, self.activity, self._state)
+        self.look, self.readiness, self.samples = self._watch.look, node.readiness, node.samples
+        self.warnings = node.protection.warnings
         self._port_number = 0
         self._server: AdminPort | None = None
-
-    @property
-    def port(self) -> Part:
-        """The part that serves the admin port. It starts early and closes late, so that probes see both."""
-        return Part("admin port", start=self._open, close=self._close)
-
-    @property
-    def past(self) -> Part:
-        """The part that records history once the node has joined its cluster."""
-        recent = self.recent
-        services = [ActivityService(self)]
-        return Part("activity", services=services, start=recent.start, close=recent.close, samples=recent.samples)
+        #: It starts early and closes late, so that probes see both.
+        self.port = Part("admin port", start=self._open, close=self._close)
+        #: It records history once the node has joined its cluster.
+        self.past = Part(
+            "activity", services=[ActivityService(self)], start=recent.start, close=recent.close, samples=recent.samples
+        )
 
     async def _open(self) -> None:
         """Open the admin port, if one is configured. Raises IoError."""
@@ -110,18 +104,6 @@ class Visibility:
             "cluster": self._node.config.cluster_id,
         }
 
-    def readiness(self) -> Verdict:
-        """See `Subject`."""
-        return self._node.readiness()
-
-    def warnings(self) -> tuple[str, ...]:
-        """See `Subject`."""
-        return self._node.protection.warnings()
-
-    def samples(self) -> Iterator[Sample]:
-        """See `Subject`."""
-        return self._node.samples()
-
     async def act(self, token: str, request: Mapping[str, str]) -> str:
         """See `Subject`."""
         return await perform(self._node, self._records, self._node.protection.operator(token), request)
@@ -137,10 +119,6 @@ class Visibility:
             yield state.encode()
 
     # ------------------------------------------------------------ for the admin service
-
-    async def look(self, after: int = 0) -> tuple[int, str]:
-        """Return a snapshot of the whole cluster; see `ClusterWatch.look`."""
-        return await self._watch.look(after)
 
     def activity(self, after: int) -> NodeActivity:
         """Return what this node did since this second of Unix time."""

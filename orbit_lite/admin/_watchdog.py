@@ -88,11 +88,7 @@ class Watchdog:
         self._base: CodeType | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = threading.Event()
-
-    @property
-    def part(self) -> Part:
-        """The part that runs the thread."""
-        return Part("watchdog", start=self._start, close=self._close)
+        self.part = Part("watchdog", start=self._start, close=self._close)
 
     def _start(self) -> None:
         if self._config.shard_carrier == "interpreter" and self._config.shards != 1:

@@ -12,7 +12,7 @@ from importlib.util import find_spec
 from typing import Generic, TypeVar
 
 from orbit_lite.actors import ActorSystem
-from orbit_lite.admin._readiness import Facts
+from orbit_lite.admin._readiness import ConsensusFacts, Facts
 from orbit_lite.admin._records import RecordsAdministration
 from orbit_lite.durable._deliveries import Deliveries
 from orbit_lite.durable._machine import ACTORS
@@ -27,7 +27,6 @@ from orbit_lite.node.cluster.replicated import ReplicatedMembership
 from orbit_lite.node.cluster.storage import Memory, MemoryStorage, RaftStorage
 from orbit_lite.node.hosting import Hosting
 from orbit_lite.node.parts import Part, Parts
-from orbit_lite.raft import RaftConsensus
 from orbit_lite.services import GrpcTransactionMessageSender
 from orbit_lite.services._fallback import FallbackService
 from orbit_lite.two_phase._cluster import connect_two_phase
@@ -73,19 +72,19 @@ class Wiring(Generic[_Hosting]):
         self.foundation = [*([] if raft is None else [raft.part]), *membership.foundation, storage.part]
         if raft is not None and fallback is not None:
             self.foundation.append(fallback.part(FallbackService(raft.consensus, directory, records, ACTORS)))
-        self._two_phase: TwoPhaseCommit | None = None
+        self.two_phase: TwoPhaseCommit | None = None
         if raft is not None and isinstance(records, HoldingJournal):
             sender = sender or GrpcTransactionMessageSender(
                 node.node_id, directory, node.config.transport, pool=node.pool
             )
-            driver = self._two_phase = connect_two_phase(
+            driver = self.two_phase = connect_two_phase(
                 node.actors, records, directory, raft.consensus, raft.decisions, sender=sender, is_member=raft.is_member
             )
             self.foundation.append(
                 Part("two-phase commit", start=driver.start, close=driver.close, samples=driver.samples)
             )
         #: The parts that run actors, and after them those that give them work: these drain first.
-        self.work = [*self.hosting.parts, self._deliver(node.actors), *membership.presence]
+        self.work = [*self.hosting.parts, self._deliver(node.actors), membership.presence]
 
     def _deliver(self, actors: ActorSystem) -> Part:
         storage = self.storage
@@ -104,30 +103,11 @@ class Wiring(Generic[_Hosting]):
         return Parts(*self.foundation, *self.work)
 
     @property
-    def consensus(self) -> RaftConsensus:
-        """The replicated log. Raises ConfigurationError when there is none."""
-        if self.raft is None:
-            raise ConfigurationError("this node takes no part in consensus: it needs raft=True")
-        return self.raft.consensus
-
-    @property
-    def two_phase(self) -> TwoPhaseCommit:
-        """Transactions with participants outside the log. Raises ConfigurationError when there is none."""
-        if self._two_phase is None:
-            raise ConfigurationError("a two-phase commit needs a log: start the node with data_dir")
-        return self._two_phase
-
-    @property
     def is_stranded(self) -> bool:
         """Whether the node has failed, was removed, or has had no majority for so long that it runs no actors."""
-        if not isinstance(self.raft, NodeConsensus):
-            return False
-        facts = self.raft.standing()
-        return (
-            bool(facts.failure)
-            or not facts.is_member
-            or (not facts.has_leader and self.membership.directory.permit() is None)
-        )
+        facts = ConsensusFacts() if self.raft is None else self.raft.standing()
+        has_no_majority = not facts.has_leader and self.membership.directory.permit() is None
+        return bool(facts.failure) or not facts.is_member or has_no_majority
 
     def is_cut_off(self) -> bool:
         """Return whether the node has lost its lease, and cannot serve through other members either."""
@@ -135,7 +115,7 @@ class Wiring(Generic[_Hosting]):
 
     def facts(self, *, is_starting: bool, is_stopping: bool) -> Facts:
         """Return what the node knows about itself, together with its state in the cluster."""
-        consensus = self.raft.standing() if isinstance(self.raft, NodeConsensus) else None
+        consensus = None if self.raft is None else self.raft.standing()
         if consensus is not None and consensus.is_member and self._fallback is not None and self._fallback.is_on:
             consensus = replace(consensus, failure=consensus.failure or "it was removed, and added again while it ran")
         facts = Facts(

@@ -142,7 +142,6 @@ class GrpcHosting(Hosting):
         self.actors._is_cut_off = is_cut_off
         self._pool = pool
         self._protection = protection
-        self._guard = protection.guard
         self._server: Server | None = None
         allow, transactions = protection.allow, self.actors.transactions
         self.actors._queries.forward = partial(ask_host, directory.members, pool)
@@ -157,6 +156,11 @@ class GrpcHosting(Hosting):
         if count > 1 and shard == node_of(shard):
             relayed = [Relaying(service, shard, routes, pool) for service in relayed]
         shards = ShardsService(shard, self.ports, routes.is_gone, is_cut_off)
+        #: The parts that must start before the server.
+        self.foundation = [
+            Part("protection", start=protection.start, close=protection.close, samples=protection.samples),
+            Part("connections", start=pool.start_background_tasks, close=pool.close, samples=pool.samples),
+        ]
         self.parts = [
             Part("peers", start=routes.start, close=self._close_peers),
             *self.parts,
@@ -165,7 +169,7 @@ class GrpcHosting(Hosting):
                 services=[self._calls, self._connections, *relayed, shards, queries],
                 drain=self.drain_calls,
                 share=0.7,
-                close=self._close_calls,
+                close=partial(self._connections.drain, 0.0),
                 samples=self._count_calls,
             ),
         ]
@@ -192,8 +196,8 @@ class GrpcHosting(Hosting):
 
         Other clusters may take part in transactions. Clients and Orbit-RS nodes name none, and are served.
         """
-        if self._guard is not None:
-            self._guard(call)
+        if (guard := self._protection.guard) is not None:
+            guard(call)
         theirs = call.metadata.get(CLUSTER_METADATA)
         if theirs is not None and theirs != self._config.cluster_id and not call.method.path.startswith(_FOR_ALL):
             raise ClusterError(f"this is cluster {self._config.cluster_id!r}, not {quote(str(theirs))!r}")
@@ -219,9 +223,6 @@ class GrpcHosting(Hosting):
             return await self._server.drain(limit)
         finally:
             timer.cancel()
-
-    async def _close_calls(self) -> None:
-        await self._connections.drain(0.0)
 
     async def _close_peers(self) -> None:
         await self.routes.close()

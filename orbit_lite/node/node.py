@@ -28,7 +28,6 @@ from orbit_lite.admin._containment import Containment
 from orbit_lite.admin._diagnosis import DiagnosisService
 from orbit_lite.admin._examiner import Examiner
 from orbit_lite.admin._health import NodeHealth
-from orbit_lite.admin._process import process_samples
 from orbit_lite.admin._readiness import Facts, Verdict
 from orbit_lite.admin._rebalancer import Rebalancer
 from orbit_lite.admin._reports import Announcement
@@ -46,7 +45,7 @@ from orbit_lite.node.cluster.certification import Certification
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
 from orbit_lite.node.parts import DrainReport, Part, Parts
-from orbit_lite.node.process import shard_count
+from orbit_lite.node.process import process_samples, shard_count
 from orbit_lite.node.settings.loading import Reload, reloadable
 from orbit_lite.node.settings.modules import load_actors
 from orbit_lite.node.settings.naming import identified, with_raft
@@ -58,6 +57,7 @@ from orbit_lite.raft._first_release import is_shared_with_first_release
 from orbit_lite.rpc import DrainResult, Endpoint, Server
 from orbit_lite.rpc.server._binding import listen
 from orbit_lite.security.bearer import Authenticate
+from orbit_lite.security.registrar import INVITED
 from orbit_lite.services import (
     GrpcHealthService,
     GrpcTransactionMessageSender,
@@ -101,6 +101,7 @@ class OrbitNode(LocalNode, ActorAccess):
     peers: PeerStreams
     sender: GrpcTransactionMessageSender
     transactions: OrbitTransactionService
+    supervisor: Supervisor | None = None
     server: Server | None = None
     _probes: Server | None = None
     _wiring: Wiring[GrpcHosting]
@@ -130,7 +131,10 @@ class OrbitNode(LocalNode, ActorAccess):
         self.certificates = Certificates(config, node_id)
         #: The number of event loops that run the node's actors, and the object that runs all but this one.
         self.shards = shard_count(config.shards)
-        self.supervisor = self._make_supervisor(config, authenticate) if self.shards > 1 else None
+        if self.shards > 1:
+            from orbit_lite.node.shards.supervisor import Supervisor  # noqa: PLC0415  (most nodes need none)
+
+            self.supervisor = Supervisor(self.shards, config, self.certificates, authenticate)
         registry = ActorRegistry(None if self.supervisor is None else self.supervisor.register)
         for cls in actors:
             registry.register(cls)
@@ -140,11 +144,6 @@ class OrbitNode(LocalNode, ActorAccess):
         super().__init__(node_id, config, registry, make_pool(config, self.protection), incarnation)
         self._wire(machines or {})
         self._parts = self._list_parts()
-
-    def _make_supervisor(self, config: NodeConfig, authenticate: Authenticate | None) -> Supervisor:
-        from orbit_lite.node.shards.supervisor import Supervisor  # noqa: PLC0415  (most nodes need none)
-
-        return Supervisor(self.shards, config, self.certificates, authenticate)
 
     def _wire(self, machines: StateMachines) -> None:
         """Connect the node's actors to its log and to gRPC."""
@@ -170,7 +169,7 @@ class OrbitNode(LocalNode, ActorAccess):
             self.node_id, key_kinds=self.registry.key_kind, admit=protection.admit
         )
         if raft is not None:
-            self.transactions.set_default_handler(wiring.two_phase, remembers=True)
+            self.transactions.set_default_handler(self.two_phase, remembers=True)
             if is_shared_with_first_release(raft.store):
                 self.incarnation >>= 10  # as that release counts: else the cluster would refuse it after a rollback
         if self.certificates.has_authority:
@@ -210,13 +209,7 @@ class OrbitNode(LocalNode, ActorAccess):
                 close=examiner.close,
                 samples=examiner.stalls.samples,
             ),
-            Part("protection", start=protection.start, close=protection.close, samples=protection.samples),
-            Part(
-                "connections",
-                start=self.pool.start_background_tasks,
-                close=self.pool.close,
-                samples=self.pool.samples,
-            ),
+            *self._hosting.foundation,
             self._visibility.port,
             Part("transactions", services=[self.transactions], close=self.sender.close),
             *(() if self.supervisor is None else (self.supervisor.part,)),
@@ -271,11 +264,15 @@ class OrbitNode(LocalNode, ActorAccess):
     @property
     def consensus(self) -> RaftConsensus:
         """The replicated log. Raises ConfigurationError for a node without `raft=True`."""
-        return self._wiring.consensus
+        if self._wiring.raft is None:
+            raise ConfigurationError("this node takes no part in consensus: it needs raft=True")
+        return self._wiring.raft.consensus
 
     @property
     def two_phase(self) -> TwoPhaseCommit:
         """Transactions with databases, Orbit-RS and other clusters. Raises ConfigurationError without consensus."""
+        if self._wiring.two_phase is None:
+            raise ConfigurationError("a two-phase commit needs a log: start the node with data_dir")
         return self._wiring.two_phase
 
     def enlist(self, target: AddressableReference, operation: str, data: Json = None) -> None:
@@ -310,7 +307,7 @@ class OrbitNode(LocalNode, ActorAccess):
         seconds = seconds_of(seconds, "seconds")
         if self._certification is None:
             raise ConfigurationError("this cluster has no certificates: join by the address of a node alone")
-        token = await self._certification.invite(role, seconds, once=once)
+        token = await self._certification.registrar.invite(INVITED[role], seconds, once=once)
         return f"{token.text}@{self._url.partition('://')[2]}"
 
     async def wait_for_members(self, count: int, timeout: Duration = 30.0) -> None:

@@ -102,7 +102,7 @@ class Parts:
                     steps.push_async_callback(_do, part.close)
 
 
-async def _do(work: Callable[[], Awaitable[None] | None]) -> None:
+async def _do(work: Callable[[], Awaitable[object] | None]) -> None:
     result = work()
     if inspect.isawaitable(result):
         await result

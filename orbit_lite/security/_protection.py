@@ -7,7 +7,7 @@ import time
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Protocol
 
-from orbit_lite.background import report_failure
+from orbit_lite.background import Tasks
 from orbit_lite.errors import AuthenticationError, ConfigurationError
 from orbit_lite.model import Identity, NodeId, TransactionMessage
 from orbit_lite.rpc import ConnectionPool, Peer, Server, ServerCall, ServerConfig
@@ -70,7 +70,8 @@ class Protection:
         self.credentials: ClusterCredentials | None = None
         self._guard: Guard | None = None
         self._tokens: TokenFile | None = None
-        self._watching: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
+        self.close = self._tasks.cancel
         self._certificates = certificates
         self._patience = patience
         self._authorities = frozenset[object]()
@@ -133,8 +134,7 @@ class Protection:
                     "of its own"
                 )
             self._authorities = self.credentials.authorities
-            self._watching = asyncio.create_task(self._watch(), name="watch certificates")
-            self._watching.add_done_callback(report_failure)
+            self._tasks.spawn(self._watch(), "watch certificates")
 
     async def _watch(self) -> None:
         while True:
@@ -199,12 +199,6 @@ class Protection:
         """
         if self._server is not None and gone:
             self._server.drop(lambda peer: (peer.certificate or {}).get("issuer") in gone, self._patience)
-
-    async def close(self) -> None:
-        """Stop watching."""
-        if self._watching is not None:
-            self._watching.cancel()
-            await asyncio.wait([self._watching])
 
     def warnings(self) -> tuple[str, ...]:
         """Return a warning if the renewal of the certificate is overdue."""

@@ -13,20 +13,17 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Sequence
-from functools import partial
+from collections.abc import AsyncGenerator, Coroutine, Iterable
+from functools import partial, partialmethod
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, cast
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
-from orbit_lite.durable._find import ListIndexes, Search
 from orbit_lite.durable._machine import RecordsMachine
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import (
-    AddressableReference,
     Json,
     NodeId,
-    Outcome,
 )
 from orbit_lite.node import NodeConfig, NodeState
 from orbit_lite.node._local import LocalNode
@@ -51,31 +48,16 @@ class _Caller:
     def __init__(self, node: MemoryNode) -> None:
         self._node = node
 
-    async def invoke(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
-    ) -> Json:
-        return await self._node.system.invoke(reference, method, args, timeout=timeout)
+    def stream(self, *call: Any, **options: Any) -> AsyncGenerator[Json, None]:
+        return self._node.system.stream(*call, **options)
 
-    def stream(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
-    ) -> AsyncGenerator[Json, None]:
-        return self._node.system.stream(reference, method, args, timeout=timeout)
+    async def _forward(self, name: str, /, *call: Any, **options: Any) -> Any:
+        return await getattr(self._node.system, name)(*call, **options)
 
-    async def run_transaction(
-        self,
-        function: Callable[..., Awaitable[_Result]],
-        args: Sequence[object],
-        *,
-        id: str | None = None,
-        timeout: float | None = None,
-    ) -> _Result:
-        return await self._node.system.run_transaction(function, args, id=id, timeout=timeout)
-
-    async def outcome(self, id: str) -> Outcome:
-        return await self._node.system.outcome(id)
-
-    async def _query(self, question: Search | ListIndexes, *, timeout: float | None = None) -> Any:
-        return await self._node.system._query(question, timeout=timeout)
+    invoke = partialmethod(_forward, "invoke")
+    run_transaction = partialmethod(_forward, "run_transaction")
+    outcome = partialmethod(_forward, "outcome")
+    _query = partialmethod(_forward, "_query")
 
 
 class MemoryNode(ActorAccess):
@@ -103,7 +85,7 @@ class MemoryNode(ActorAccess):
         return cls
 
     def _way(self) -> ActorCaller:
-        return self._caller
+        return cast(ActorCaller, self._caller)
 
     @property
     def system(self) -> ActorSystem:

@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.admin._process import process_samples
-from orbit_lite.node.process import shard_count
+from orbit_lite.node.process import process_samples, shard_count
 
 
 def test_a_process_tells_versions_cpu_time_and_memory() -> None:

@@ -9,16 +9,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 
 from orbit_lite.admin._announcer import Announcer
-from orbit_lite.admin._diagnosis import Contact
 from orbit_lite.admin._readiness import Facts
 from orbit_lite.admin._reports import Announcement
+from orbit_lite.background import Tasks
 from orbit_lite.directory import AnnouncedDirectory, Placement
-from orbit_lite.model import NodeId, NodeInfo
+from orbit_lite.model import NodeId
 from orbit_lite.node._local import LocalNode
+from orbit_lite.node.cluster.ports import Membership
 from orbit_lite.node.parts import Part
 
 __all__ = ["AnnouncedMembership"]
@@ -34,10 +35,11 @@ _MOVE = 1.0
 _LEAVE = 0.5
 
 
-class AnnouncedMembership:
+class AnnouncedMembership(Membership):
     """See `Membership`."""
 
-    agrees_on_homes = has_lost_lease = False
+    agrees_on_homes = False
+    directory: AnnouncedDirectory
 
     def __init__(self, node: LocalNode) -> None:
         config = node.config
@@ -47,30 +49,24 @@ class AnnouncedMembership:
             placement=Placement(config.placement),
             seeds=config.seed_nodes,
         )
-        self.foundation = ()
-        self.presence = (Part("announcements", start=self._join, drain=self._retreat, share=0.2, close=self._leave),)
         self._node = node
         self._announcer = Announcer(
             node.announcement,
             self.directory.table,
             node.pool,
             interval=config.announce_interval,
-            changed=self._make_way,
-            gone=self._forget,
+            changed=lambda other: self._moves.spawn(self._make_way(), f"make way for {other.id}"),
+            gone=lambda node_id: node.peers.forget(node_id),  # noqa: PLW0108  (`peers` comes later)
         )
-        self._moves: set[asyncio.Task[int]] = set()
+        self._moves = Tasks()
+
+    @property
+    def presence(self) -> Part:
+        return Part("announcements", start=self._join, drain=self._retreat, share=0.2, close=self._leave)
 
     def facts(self, facts: Facts) -> Facts:
         """See `Membership`."""
         return replace(facts, refusal=self._announcer.refusal)
-
-    async def examine(self) -> Sequence[Contact]:
-        """See `Membership`. This directory has no servers."""
-        return ()
-
-    def stuck_contacts(self) -> Sequence[str]:
-        """See `Membership`. This directory takes no reports."""
-        return ()
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
         """Replace the nodes that the configuration names, and announce this node to them."""
@@ -111,32 +107,17 @@ class AnnouncedMembership:
             self._describe()
             await self._announcer.announce_now(_FAREWELL)
         await self._announcer.close()
-        for move in self._moves:
-            move.cancel()
-        await asyncio.gather(*self._moves, return_exceptions=True)
+        await self._moves.cancel()
 
     # ------------------------------------------------------------ other nodes
 
     async def take_in(self, announcement: Announcement, *, host: str) -> None:
         """Admit a node that announces itself, and stop the actors that now belong to it. See `Announcer.hear`."""
         await self._announcer.hear(announcement, host=host)
-        if self._moves:
-            await asyncio.wait(self._moves, timeout=_MOVE)
+        if self._moves.running:
+            await asyncio.wait(list(self._moves.running), timeout=_MOVE)
 
-    def _forget(self, node_id: NodeId) -> None:
-        self._node.peers.forget(node_id)
-
-    def _make_way(self, node: NodeInfo) -> None:
-        """Stop the actors that belong to other nodes, now that this node has joined or changed its types."""
-        move = asyncio.get_running_loop().create_task(self._node.actors.move_out(), name=f"make way for {node.id}")
-        self._moves.add(move)
-        move.add_done_callback(self._moved)
-
-    def _moved(self, move: asyncio.Task[int]) -> None:
-        self._moves.discard(move)
-        if move.cancelled():
-            return
-        if (error := move.exception()) is not None:
-            _log.error("%s failed", move.get_name(), exc_info=error)
-        elif count := move.result():
+    async def _make_way(self) -> None:
+        """Stop the actors that belong to other nodes, now that one has joined or changed its types."""
+        if count := await self._node.actors.move_out():
             _log.info("%d actors ended here, because their place is on another node now", count)

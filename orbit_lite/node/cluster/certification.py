@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from orbit_lite._part import Part
-from orbit_lite.model import NodeId
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.certificates import Certificates
 from orbit_lite.raft import RaftConsensus
-from orbit_lite.security import JoinToken
 from orbit_lite.security.enrolment import EnrolmentService
-from orbit_lite.security.registrar import INVITED, Registrar
+from orbit_lite.security.registrar import Registrar
 from orbit_lite.security.upkeep import Upkeep
 
 __all__ = ["Certification"]
@@ -34,7 +32,7 @@ class Certification:
             cluster_file=certificates.file,
             life=node.config.certificate_life,
             endpoints=self._endpoints,
-            is_member=self._is_member,
+            is_member=lambda node_id: consensus.core.configuration.member(node_id) is not None,
         )
         self._upkeep = Upkeep(
             certificates.file,
@@ -57,14 +55,7 @@ class Certification:
         self.registrar.open()
         self._upkeep.start()
 
-    async def invite(self, role: str, seconds: float, *, once: bool) -> JoinToken:
-        """Return a token that lets others join, once the cluster has a leader. Raises OrbitError."""
-        return await self.registrar.invite(INVITED[role], seconds, once=once)
-
     def _endpoints(self) -> list[str]:
         """Return the URLs of all members, this one's first."""
         members = self._consensus.core.configuration.members if self._consensus.is_running else ()
         return list(dict.fromkeys([self._node.info.url, *(member.address for member in members if member.address)]))
-
-    def _is_member(self, node_id: NodeId) -> bool:
-        return self._consensus.core.configuration.member(node_id) is not None

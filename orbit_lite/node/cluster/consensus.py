@@ -61,6 +61,10 @@ class ReplicatedState:
         """Return whether a node belongs to this cluster, or once did."""
         return node_id in self.directory.nodes or node_id in self.consensus.get_cluster_nodes()
 
+    def standing(self) -> ConsensusFacts:
+        """Return the node's state in the consensus."""
+        return ConsensusFacts()
+
 
 class NodeConsensus(ReplicatedState):
     """Runs Raft on one node. `part` starts and stops it."""
@@ -160,7 +164,6 @@ class NodeConsensus(ReplicatedState):
             _log.warning("%s is removed, but its certificate still counts: `orbit-lite cert revoke`: %s", name, error)
 
     def standing(self) -> ConsensusFacts:
-        """Return the node's state in the consensus."""
         consensus = self.consensus
         if not consensus.is_running and consensus.failure is None:
             return ConsensusFacts(has_leader=False)  # it has not started, or has stopped

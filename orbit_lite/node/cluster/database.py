@@ -13,12 +13,11 @@ from orbit_lite.durable._postgres.database import Database
 from orbit_lite.durable._postgres.moving import move_records, open_store
 from orbit_lite.durable._postgres.store import PostgresStore
 from orbit_lite.durable._postgres.upkeep import Upkeep
-from orbit_lite.durable._store import Store
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
 from orbit_lite.model._limits import LARGEST_ENTRY
 from orbit_lite.node._local import ROWS_TAG, LocalNode
 from orbit_lite.node.cluster.consensus import ReplicatedState
-from orbit_lite.node.cluster.ports import Membership
+from orbit_lite.node.cluster.ports import Membership, Storage
 from orbit_lite.node.cluster.schema_lease import SchemaLease
 from orbit_lite.node.parts import Part
 from orbit_lite.raft import MachineMissing
@@ -33,7 +32,7 @@ _RETRY = 0.5
 _POLL = 1.0
 
 
-class PostgresStorage:
+class PostgresStorage(Storage):
     """See `Storage`. Every node writes its own entries, and delivers a share of the recorded calls."""
 
     def __init__(self, node: LocalNode, raft: ReplicatedState | None, membership: Membership, url: str) -> None:
@@ -60,7 +59,7 @@ class PostgresStorage:
             is_in_doubt=(lambda _: True) if raft is None else raft.decisions.is_in_doubt,
             catch_up=None if raft is None else raft.consensus.read,
         )
-        self.store: Store = store
+        self.store = store
         self.poll_interval = _POLL
         self.part = Part("records", start=self._start, drain=records.drain, close=self._close, samples=store.samples)
 
@@ -73,10 +72,6 @@ class PostgresStorage:
     def problem(self) -> str:
         """See `Storage`."""
         return self._store.problem
-
-    def leads(self) -> bool:
-        """See `Storage`."""
-        return not self.problem
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
         """See `Log`. Refuse if two nodes may run an actor: one of them would answer from stale state."""

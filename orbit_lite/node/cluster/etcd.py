@@ -22,6 +22,7 @@ from orbit_lite.etcd import Etcd
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster.consensus import ReplicatedState
+from orbit_lite.node.cluster.ports import Membership
 from orbit_lite.node.cluster.replicated import DIRECTORY_TAG, directories_of
 from orbit_lite.node.cluster.storage import NO_STORAGE
 from orbit_lite.node.parts import Part
@@ -38,10 +39,10 @@ _RETRY = 0.2
 _MOST_CONTACTS = 16
 
 
-class EtcdMembership:
+class EtcdMembership(Membership):
     """See `Membership`; also the `Host` of its directory. identity: returns `Storage.identity`."""
 
-    agrees_on_homes = True
+    directory: EtcdDirectory
 
     def __init__(
         self, node: LocalNode, raft: ReplicatedState | None, url: str, identity: Callable[[], str | None]
@@ -77,7 +78,6 @@ class EtcdMembership:
                 samples=directory.samples,
             ),
         )
-        self.presence = (Part("announcements", drain=self._retreat),)
 
     # ------------------------------------------------------------ Membership
 
@@ -135,10 +135,6 @@ class EtcdMembership:
         self.directory.start()
         if self._claim is not None:
             self.directory.spawn(self._claim.take(), "replace the directory of Raft")
-
-    async def _retreat(self, _: float) -> None:
-        """Tell the cluster to place no more actors here, and to give this node's partitions to others."""
-        self.tell()
 
     async def _leave(self, _: float) -> None:
         await self.directory.leave()

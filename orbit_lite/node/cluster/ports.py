@@ -19,24 +19,24 @@ __all__ = ["Membership", "Storage"]
 class Membership(Protocol):
     """A kind of directory, with the parts that keep it up to date."""
 
-    @property
-    def foundation(self) -> Sequence[Part]:
-        """Parts that start before the node's actors, and stop after them."""
+    directory: Directory
+    #: Parts that start before the node's actors, and stop after them.
+    foundation: Sequence[Part] = ()
+    #: Whether an actor never runs on two nodes, not even for a moment.
+    agrees_on_homes: bool = True
 
     @property
-    def presence(self) -> Sequence[Part]:
-        """Parts that start when the node serves, and drain before any work ends."""
+    def presence(self) -> Part:
+        """The part that drains before any work ends: the cluster then places no more actors here."""
+        return Part("announcements", drain=self._retreat)
 
-    @property
-    def directory(self) -> Directory: ...
-
-    @property
-    def agrees_on_homes(self) -> bool:
-        """Whether an actor never runs on two nodes, not even for a moment."""
+    async def _retreat(self, limit: float) -> None:
+        self.tell()
 
     @property
     def has_lost_lease(self) -> bool:
         """Whether the node had a lease, and tries to get it back."""
+        return False
 
     def facts(self, facts: Facts) -> Facts:
         """Return the facts, with what the directory knows about the node's readiness."""
@@ -49,9 +49,11 @@ class Membership(Protocol):
 
     async def examine(self) -> Sequence[Contact]:
         """Return how this node reaches the servers that keep the directory."""
+        return ()
 
     def stuck_contacts(self) -> Sequence[str]:
         """Return the URLs that take this node's report of a stuck loop. Any thread may call this."""
+        return ()
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
         """Replace the nodes that the configuration names."""
@@ -62,19 +64,20 @@ class Storage(Protocol):
 
     store: Store
     part: Part
-    #: Most seconds between two looks for due calls.
-    poll_interval: float
-
-    @property
-    def records(self) -> Journal: ...
+    records: Journal
+    #: Most seconds between two looks for due calls: somebody may have set the clock.
+    poll_interval: float = 60.0
 
     @property
     def identity(self) -> str | None:
         """Distinguishes these records from other clusters'. Empty: not known yet. None: they are not durable."""
+        return None
 
     @property
     def problem(self) -> str:
         """Why the node cannot use the records; empty: it can."""
+        return ""
 
     def leads(self) -> bool:
         """Return whether this node does the records' background work now, such as scheduled calls."""
+        return not self.problem

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import replace
 
-from orbit_lite.admin._diagnosis import Contact
 from orbit_lite.admin._readiness import Facts
 from orbit_lite.admin._reports import Announcement
 from orbit_lite.directory import DirectoryMachine, NodeChange, Placement, ReplicatedDirectory
@@ -15,6 +15,7 @@ from orbit_lite.errors import ClusterError, ConfigurationError
 from orbit_lite.model import NodeId, NodeStatus
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster.consensus import ReplicatedState
+from orbit_lite.node.cluster.ports import Membership
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import failover_of
 from orbit_lite.services.callers import check_name, check_node
@@ -36,10 +37,10 @@ def directories_of(machine: DirectoryMachine) -> list[tuple[NodeId, str | None]]
     return [(info.id, info.capabilities.tags.get(DIRECTORY_TAG)) for info in running]
 
 
-class ReplicatedMembership:
+class ReplicatedMembership(Membership):
     """See `Membership`."""
 
-    agrees_on_homes = True
+    directory: ReplicatedDirectory
 
     def __init__(self, node: LocalNode, raft: ReplicatedState) -> None:
         config, failover = node.config, failover_of(node.config)
@@ -48,8 +49,7 @@ class ReplicatedMembership:
         self._machine = raft.directory
         self._consensus = raft.consensus
         self._addresses = dict[NodeId, str] if raft.transport is None else raft.transport.addresses
-        self._homes: HomeWatch | None = None
-        self._witnesses = Witnesses(node.pool, raft.consensus, self._addresses, timeout=failover)
+        witnesses = Witnesses(node.pool, raft.consensus, self._addresses, timeout=failover)
         has_heartbeats = raft.transport is not None  # else leases are entries of the log
         self.directory = ReplicatedDirectory(
             raft.consensus,
@@ -60,14 +60,16 @@ class ReplicatedMembership:
             seeds={**config.partners, **config.seed_nodes},
             expected_nodes=config.expected_nodes,
             grace=failover * GRACE,
-            witnesses=self._witnesses.ask if has_heartbeats else None,
+            witnesses=witnesses.ask if has_heartbeats else None,
             failover_timeout=failover,
         )
         services = [LeasesService(self.directory, raft.consensus, check_node, check_name)]
+        self._closing = AsyncExitStack()
+        self._closing.callback(witnesses.close)
+        self._closing.push_async_callback(self.directory.stop)
         self.foundation = (
-            Part("directory", services=services, start=self._start, drain=self._leave, close=self._close),
+            Part("directory", services=services, start=self._start, drain=self._leave, close=self._closing.aclose),
         )
-        self.presence = (Part("announcements", drain=self._retreat),)
 
     def facts(self, facts: Facts) -> Facts:
         """See `Membership`."""
@@ -85,10 +87,6 @@ class ReplicatedMembership:
         """See `Membership`: the other voters."""
         voters = self._consensus.core.configuration.voters if self._consensus.is_running else ()
         return [address for node_id, address in self._addresses().items() if node_id in voters]
-
-    async def examine(self) -> Sequence[Contact]:
-        """See `Membership`. This directory has no servers."""
-        return ()
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
         """Replace the seeds, whose addresses are used for nodes that do not register."""
@@ -119,22 +117,9 @@ class ReplicatedMembership:
     async def _start(self) -> None:
         self._machine.listen(self._check_directory)
         await self.directory.start(self._node.info, incarnation=self._node.incarnation)
-        self._homes = HomeWatch(self.directory, self._node.actors, self._node.peers.forget)
-        self._homes.start()
-
-    async def _retreat(self, _: float) -> None:
-        """Tell the cluster to place no more actors here. Local ones keep their homes until their calls are done."""
-        self.tell()
+        homes = HomeWatch(self.directory, self._node.actors, self._node.peers.forget)
+        homes.start()
+        self._closing.push_async_callback(homes.close)
 
     async def _leave(self, _: float) -> None:
         await self.directory.leave()
-
-    async def _close(self) -> None:
-        try:
-            if self._homes is not None:
-                await self._homes.close()
-        finally:
-            try:
-                await self.directory.stop()
-            finally:
-                self._witnesses.close()

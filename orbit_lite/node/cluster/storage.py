@@ -13,13 +13,13 @@ from typing import cast
 from orbit_lite.durable._journal import MOVED, Journal
 from orbit_lite.durable._lone import LoneLog
 from orbit_lite.durable._machine import RecordsMachine
-from orbit_lite.durable._store import Store
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory
 from orbit_lite.model._limits import LARGEST_ENTRY
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster._fallback import Fallback, FallbackJournal
 from orbit_lite.node.cluster.consensus import NodeConsensus, ReplicatedState
+from orbit_lite.node.cluster.ports import Storage
 from orbit_lite.node.parts import Part
 from orbit_lite.raft.driver import unix_ms
 from orbit_lite.two_phase._holds import HoldingJournal
@@ -28,8 +28,6 @@ __all__ = ["NO_STORAGE", "Memory", "MemoryStorage", "RaftStorage"]
 
 _log = logging.getLogger("orbit_lite.node")
 
-#: Seconds between two looks for due calls without news: somebody may have set the clock.
-_POLL = 60.0
 NO_STORAGE = (
     "etcd keeps only the directory, and this node has no place for states and transactions. Give all nodes "
     "--state postgresql://…, or start the first one with --new-cluster and the others with --join"
@@ -44,18 +42,15 @@ class Memory:
     now: Callable[[], int]
 
 
-class MemoryStorage:
+class MemoryStorage(Storage):
     """See `Storage`. The records live as long as this node or `memory`, and only as long as the node is alone."""
-
-    identity, problem = None, ""
 
     def __init__(self, node: LocalNode, directory: Directory, memory: Memory | None) -> None:
         self._directory = directory
         self._is_refused = node.config.directory is not None
         self._is_own = memory is None
-        machine = self._machine = RecordsMachine() if memory is None else memory.machine
-        self.store: Store = machine
-        self.poll_interval = _POLL if memory is None else math.inf
+        machine = self.store = self._machine = RecordsMachine() if memory is None else memory.machine
+        self.poll_interval = self.poll_interval if memory is None else math.inf
         self.records = Journal(
             LoneLog(machine, self._check_alone),
             machine,
@@ -65,10 +60,6 @@ class MemoryStorage:
             max_bytes=LARGEST_ENTRY,
         )
         self.part = Part("records", drain=self.records.drain, close=self._close)
-
-    def leads(self) -> bool:
-        """See `Storage`."""
-        return True
 
     def _check_alone(self) -> None:
         """Raise ConfigurationError if the node knows others: each would have records of its own."""
@@ -88,14 +79,12 @@ class MemoryStorage:
             self._machine.close()
 
 
-class RaftStorage:
+class RaftStorage(Storage):
     """See `Storage`. Each member has all records, and the leader does the background work."""
-
-    poll_interval = _POLL
 
     def __init__(self, node: LocalNode, raft: ReplicatedState, fallback: Fallback | None) -> None:
         self._raft = raft
-        self.store: Store = raft.records
+        self.store = raft.records
         journal: Callable[..., HoldingJournal] = partial(HoldingJournal, raft.consensus, raft.records)
         if fallback is not None:
             journal = partial(FallbackJournal, cast(NodeConsensus, raft), fallback)
@@ -111,15 +100,12 @@ class RaftStorage:
 
     @property
     def identity(self) -> str:
-        """See `Storage`."""
         consensus = self._raft.consensus
         return f"raft {consensus.founding}" if consensus.applied_index else ""
 
     @property
     def problem(self) -> str:
-        """See `Storage`."""
         return MOVED if self._raft.records.state.head.moved_to else ""
 
     def leads(self) -> bool:
-        """See `Storage`."""
         return self._raft.consensus.is_leader() and not self.problem

@@ -20,7 +20,6 @@ from typing import Final, cast
 from orbit_lite import __version__
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.admin._diagnosis import send_stall
-from orbit_lite.admin._process import process_samples
 from orbit_lite.admin._watchdog import Watchdog
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId, TransactionView
@@ -28,6 +27,7 @@ from orbit_lite.model.shards import node_of
 from orbit_lite.node.cluster.replicated import GRACE
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
 from orbit_lite.node.parts import Part, Parts
+from orbit_lite.node.process import process_samples
 from orbit_lite.node.settings.node_config import NodeConfig, failover_of
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.logs import Forwarder, set_levels
@@ -122,8 +122,7 @@ class Shard:
             make_pool=lambda: make_pool(config, protection),
         )
         self._parts = Parts(
-            Part("protection", start=protection.start, close=protection.close, samples=protection.samples),
-            Part("connections", start=pool.start_background_tasks, close=pool.close, samples=pool.samples),
+            *hosting.foundation,
             Part("server", close=self._close_server),
             watchdog.part,
             *hosting.parts,

@@ -31,8 +31,7 @@ class Group:
 
     def member(self, name: str) -> Journal:
         node: Any = SimpleNamespace(node_id=name, incarnation=1, config=NodeConfig())
-        healthy: Any = SimpleNamespace(is_on=False, waiting=set(), check=lambda: False)
-        return RaftStorage(node, self.raft, healthy).records
+        return RaftStorage(node, self.raft, None).records
 
 
 async def commit(member: Journal, name: str) -> None:

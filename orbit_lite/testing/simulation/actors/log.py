@@ -9,18 +9,20 @@ from __future__ import annotations
 
 import asyncio
 import builtins
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from math import inf
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from orbit_lite.durable._machine import ACTORS
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import NotLeader, ProposalLost
-from orbit_lite.testing.simulation.actors.network import Network
+from orbit_lite.testing.simulation.actors.network import Network, fail, succeed
 from orbit_lite.testing.simulation.process import Process
 
 __all__ = ["Log", "Replica"]
+
+_Result = TypeVar("_Result")
 
 COMMITTED = 2  # kind of step
 
@@ -54,7 +56,7 @@ class Proposal:
     def fail(self, error: OrbitError) -> None:
         """Tell the author that there is no result."""
         if self.answer is not None:
-            self.replica.process.post(_fail, self.answer, error)
+            self.replica.process.post(fail, self.answer, error)
 
 
 class Log:
@@ -188,9 +190,9 @@ class Log:
     def read(self, replica: Replica, answer: asyncio.Future[int]) -> None:
         """Answer with the index up to which the replica must apply the log before it reads."""
         if self.leader_for(replica.node_id) is None:
-            replica.process.post(_fail, answer, NotLeader("nobody leads the cluster"))
+            replica.process.post(fail, answer, NotLeader("nobody leads the cluster"))
         else:
-            replica.process.post(_succeed, answer, len(self.entries))
+            replica.process.post(succeed, answer, len(self.entries))
 
 
 class Replica:
@@ -220,49 +222,31 @@ class Replica:
             result = self.machines[machine].apply(self.applied, data)
             if (answer := self.waiting.pop(self.applied, None)) is not None:
                 is_lost = machine == ACTORS and self._log.trouble and self.applied % 50 == 0
-                _succeed(answer, b"" if is_lost else result)
+                succeed(answer, b"" if is_lost else result)
         for wanted, reader in self._readers:
             if wanted <= self.applied:
-                _succeed(reader, None)
+                succeed(reader, None)
         self._readers = [waits for waits in self._readers if waits[0] > self.applied]
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = 30.0) -> bytes:
         """See `RaftConsensus.propose`."""
-        loop = asyncio.get_running_loop()
-        deadline = inf if timeout is None else loop.time() + timeout
-        while True:
-            answer: asyncio.Future[bytes] = loop.create_future()
+
+        def attempt(answer: asyncio.Future[bytes]) -> Awaitable[bytes]:
             self._log.propose(Proposal(self, machine, data, answer))
-            try:
-                async with asyncio.timeout_at(deadline):
-                    return await answer
-            except NotLeader:
-                if loop.time() + _PAUSE >= deadline:
-                    raise
-            except builtins.TimeoutError as error:
-                raise ProposalLost("the entry was not committed in time", retryable=False) from error
-            await asyncio.sleep(_PAUSE)
+            return answer
+
+        return await _retry(attempt, timeout, ProposalLost("the entry was not committed in time", retryable=False))
 
     async def read(self, timeout: float | None = 30.0) -> None:
         """See `RaftConsensus.read`."""
-        loop = asyncio.get_running_loop()
-        deadline = inf if timeout is None else loop.time() + timeout
-        while True:
-            answer: asyncio.Future[int] = loop.create_future()
+
+        async def attempt(answer: asyncio.Future[int]) -> None:
             self._log.world.after(2 * self._log.network.latency(), self._log.read, self, answer)
-            try:
-                async with asyncio.timeout_at(deadline):
-                    if (index := await answer) > self.applied:
-                        reader: asyncio.Future[None] = loop.create_future()
-                        self._readers.append((index, reader))
-                        await reader
-                    return
-            except NotLeader:
-                if loop.time() + _PAUSE >= deadline:
-                    raise
-            except builtins.TimeoutError as error:
-                raise NotLeader("no leader was confirmed in time") from error
-            await asyncio.sleep(_PAUSE)
+            if (index := await answer) > self.applied:
+                self._readers.append((index, reader := answer.get_loop().create_future()))
+                await reader
+
+        await _retry(attempt, timeout, NotLeader("no leader was confirmed in time"))
 
     def is_leader(self) -> bool:
         """See `RaftConsensus.is_leader`."""
@@ -285,12 +269,19 @@ class Replica:
         return self.term
 
 
-def _succeed(answer: asyncio.Future[Any], result: object) -> None:
-    if not answer.done():
-        answer.set_result(result)
-
-
-def _fail(answer: asyncio.Future[Any], error: OrbitError) -> None:
-    if not answer.done():
-        answer.set_exception(error)
-        answer.exception()
+async def _retry(
+    attempt: Callable[[asyncio.Future[Any]], Awaitable[_Result]], timeout: float | None, late: OrbitError
+) -> _Result:
+    """Give an attempt a new future until it finds a leader. Raise `late` if one outlasts the timeout."""
+    loop = asyncio.get_running_loop()
+    deadline = inf if timeout is None else loop.time() + timeout
+    while True:
+        try:
+            async with asyncio.timeout_at(deadline):
+                return await attempt(loop.create_future())
+        except NotLeader:
+            if loop.time() + _PAUSE >= deadline:
+                raise
+        except builtins.TimeoutError as error:
+            raise late from error
+        await asyncio.sleep(_PAUSE)

@@ -37,6 +37,7 @@ from orbit_lite.services.actors.service import for_caller
 from orbit_lite.testing.simulation.actors.log import Log, Replica
 from orbit_lite.testing.simulation.actors.network import Carried, Host, Network
 from orbit_lite.testing.simulation.process import Process
+from orbit_lite.two_phase._driver import TwoPhaseCommit
 from orbit_lite.two_phase._ports import Resource
 
 __all__ = ["Member", "call_actor", "stream_actor"]
@@ -91,6 +92,12 @@ class Calls:
     async def _ask(self, node_id: NodeId, work: Callable[[Member], Awaitable[_Result]], timeout: float) -> _Result:
         return await self._network.call(self._member, node_id, work, timeout=timeout)
 
+    async def _ask_briefly(self, node_id: NodeId, answer: Callable[[Member], _Result]) -> _Result:
+        async def work(member: Member) -> _Result:
+            return answer(member)
+
+        return await self._ask(node_id, work, _PATIENCE)
+
     async def invoke(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None
     ) -> JsonText:
@@ -134,27 +141,17 @@ class Calls:
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
         """See OtherCoordinators."""
-
-        async def answer(member: Member) -> State | None:
-            return member.system.transactions.answer(attempt, wound=wound)
-
-        return await self._ask(attempt.coordinator, answer, _PATIENCE)
+        return await self._ask_briefly(
+            attempt.coordinator, lambda one: one.system.transactions.answer(attempt, wound=wound)
+        )
 
     async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
         """See OtherCoordinators."""
-
-        async def release(member: Member) -> bool:
-            return member.system.transactions.release(attempt)
-
-        return await self._ask(home, release, _PATIENCE)
+        return await self._ask_briefly(home, lambda member: member.system.transactions.release(attempt))
 
     async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
         """See OtherCoordinators."""
-
-        async def finish(member: Member) -> None:
-            member.system.transactions.finish(attempt, changes)
-
-        await self._ask(home, finish, _PATIENCE)
+        await self._ask_briefly(home, lambda member: member.system.transactions.finish(attempt, changes))
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
         """See OtherTrails."""
@@ -187,11 +184,7 @@ class Calls:
 
     async def ask_verdict(self, node_id: NodeId, life: str, mark: str) -> bool | None:
         """See `Probation`."""
-
-        async def judge(member: Member) -> bool | None:
-            return member.wiring.hosting.probation.verdict(life, mark)
-
-        return await self._ask(node_id, judge, _PATIENCE)
+        return await self._ask_briefly(node_id, lambda member: member.wiring.hosting.probation.verdict(life, mark))
 
     def forget(self, node_id: NodeId) -> None:
         """See Peers. Calls to a dead node fail by themselves."""
@@ -249,7 +242,7 @@ class Member(LocalNode):
         calls = self.calls
         host = partial(Hosting, peers=calls, coordinators=calls, ask_verdict=calls.ask_verdict)
         self.wiring = Wiring(self, host, raft, sender=calls)
-        self.directory, self.two_phase = self.wiring.homes, self.wiring.two_phase
+        self.directory, self.two_phase = self.wiring.homes, cast(TwoPhaseCommit, self.wiring.two_phase)
         for name, resource in resources.items():
             self.two_phase.add(name, resource)
         await self.wiring.parts.start()

@@ -20,7 +20,7 @@ from orbit_lite.rpc.wire.errors import DeadlineExceeded, rpc_error
 from orbit_lite.testing.simulation.process import Process
 from orbit_lite.testing.simulation.world import World
 
-__all__ = ["Host", "Network"]
+__all__ = ["Host", "Network", "fail", "succeed"]
 
 _Host = TypeVar("_Host", bound="Host")
 _Result = TypeVar("_Result")
@@ -29,6 +29,19 @@ CARRIED = 1  # kind of step
 
 #: Seconds until a caller notices that the other side does not answer any more: between these two.
 _SILENCE = 0.5, 3.0
+
+
+def succeed(answer: asyncio.Future[Any], result: object) -> None:
+    """Give a result to whoever still waits."""
+    if not answer.done():
+        answer.set_result(result)
+
+
+def fail(answer: asyncio.Future[Any], error: OrbitError) -> None:
+    """Give an error to whoever still waits."""
+    if not answer.done():
+        answer.set_exception(error)
+        answer.exception()
 
 
 class Host(Protocol):
@@ -158,9 +171,9 @@ class Carried(Generic[_Host, _Result]):
             reply = status_of(error)
             failure = rpc_error(reply.status, reply.message, details=reply.details, metadata=reply.metadata)
             failure.at(peer=str(self._target))
-            self._reply(self._fail, failure)
+            self._reply(fail, failure)
         else:
-            self._reply(self._succeed, result)
+            self._reply(succeed, result)
         finally:
             host.serving.pop(self, None)
 
@@ -169,21 +182,12 @@ class Carried(Generic[_Host, _Result]):
         if network.loses(self._target, self._source.node_id):
             self._fail_later(ConnectionLost(f"{self._target} went away before its answer came"))
         else:
-            network.world.after(network.latency(), self._source.process.post, tell, what)
-
-    def _succeed(self, result: _Result) -> None:
-        if not self.answer.done():
-            self.answer.set_result(result)
-
-    def _fail(self, error: OrbitError) -> None:
-        if not self.answer.done():
-            self.answer.set_exception(error)
-            self.answer.exception()
+            network.world.after(network.latency(), self._source.process.post, tell, self.answer, what)
 
     def _fail_later(self, error: OrbitError, delay: float | None = None) -> None:
         network = self._network
         delay = network.silence() if delay is None else delay
-        network.world.after(delay, self._source.process.post, self._fail, error)
+        network.world.after(delay, self._source.process.post, fail, self.answer, error)
 
     def lose(self) -> None:
         """Tell the caller that the host has died."""
