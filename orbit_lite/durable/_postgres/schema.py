@@ -272,11 +272,10 @@ def _text(verb: str, table: Table) -> str:
     columns, target = ", ".join(names), f"$schema.{table.name}"
     arrays = ", ".join(f":{verb}_{table.name}_{name}::{table.columns[name]}[]" for name in names)
     given, if_accepted = f"unnest({arrays}) AS given ({columns})", "EXISTS (SELECT 1 FROM accepted)"
-    if verb == "check":  # all nodes lock in the same order
-        # The join implies the condition. Without it, a plan for a tiny table reads all rows when the table has grown.
-        wanted = f"kept.id = ANY(:check_{table.name}_id::{table.columns['id']}[])"
-        join = f"{given} JOIN {target} AS kept USING ({columns})"
-        return f"SELECT 1 FROM {join} WHERE {wanted} ORDER BY given.id FOR UPDATE OF kept"
+    if verb == "check":  # the rows are sorted, so all nodes lock in the same order
+        # No join: its plan for a tiny table compares each given row with each stored one.
+        is_same = " AND ".join(f"{name} = given.{name}" for name in names)
+        return f"SELECT 1 FROM {given}, LATERAL (SELECT 1 FROM {target} WHERE {is_same} FOR UPDATE) AS kept"
     if verb == "delete":
         return f"DELETE FROM {target} WHERE id = ANY({arrays}) AND {if_accepted}"
     insert = f"INSERT INTO {target} ({columns}) SELECT * FROM {given} WHERE {if_accepted}"
