@@ -299,6 +299,17 @@ async def test_a_cluster_on_etcd_and_postgresql(commit, code_of, etcd_url, datab
     cluster.start_clients(old, "releases.bank")
     await roll(cluster, old, options, has_raft=False)
 
+    # Rows need a new schema. It waits for the last old member, and ends the way back.
+    async with OrbitClient(cluster.url("n2"), request_timeout=PATIENCE) as client:
+        diary = client.actor(Diary, 1)
+        with pytest.raises(OrbitError, match=r"collection .* needs a newer release on all members: .*default:n1"):
+            await diary.write("refused")
+        await cluster.stop("n1")
+        assert await diary.write("kept") == ["kept"]
+        serve(cluster, "n1", old, *options["n1"])
+        assert await asyncio.to_thread(cluster.nodes.pop("n1").wait, PATIENCE) != 0
+        assert "has version 2, and this program knows up to 1" in cluster.log("n1")
+
 
 async def start_ledger(cluster, name, code, **settings):
     seeds = ",".join(f"{seed}@{cluster.url(seed)}" for seed in ("n1", "n2") if seed != name)

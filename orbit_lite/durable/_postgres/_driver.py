@@ -141,7 +141,7 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
     def transact(self, text: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
         """Run a statement as a transaction. Return the server and the rows. Lists and tuples are sent as arrays.
 
-        Statements without values may precede it, each followed by a semicolon and a new line. Then ignore the rows.
+        Statements without values and rows may precede it, each followed by a semicolon and a new line.
         """
         try:
             return self._transact(text, values)

@@ -42,7 +42,7 @@ _EXTRAPOLATED: Final = 10.0
 #: Scans after which a statement takes no more callers. Each may return a megabyte.
 _MOST_SCANS: Final = 64
 #: All commits of the cluster wait while the upgrade waits for its lock. Autovacuum gives way after a second.
-_UPGRADE: Final = ";\n".join(("SELECT set_config('lock_timeout', '1500', true)", *UPGRADE))
+_UPGRADE: Final = ";\n".join(("SELECT 1 WHERE set_config('lock_timeout', '1500', true) IS NULL", *UPGRADE))
 #: Seconds for which a failed upgrade is not tried again.
 _UPGRADE_PAUSE: Final = 5.0
 

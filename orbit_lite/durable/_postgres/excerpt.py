@@ -72,7 +72,7 @@ _LAST: Final = 1 << 62
 #: The positions of two columns in a row of the records.
 _KEYS, _SPACES = 5, 6
 _PLAIN_RECORD: Final = Seen(0, 0)
-_NO_RECORD: Final = (b"", 0, 0, None, b"", b"", b"")
+_NO_RECORD: Final[Row] = (b"", 0, 0, None, b"", b"", b"")
 
 
 def _key_within(actor: str, name: str) -> bytes:

@@ -255,7 +255,7 @@ class FallbackJournal(HoldingJournal):
         return max(self._any_log.index, self._store.applied_index)
 
     async def begin(self, transaction: str, first: int | None = None) -> Outcome | int:
-        begun = await self._fallback.unless_failed(partial(super().begin, transaction, first))
+        begun: Outcome | int | None = await self._fallback.unless_failed(partial(super().begin, transaction, first))
         return await self._fallback.others.check_id(transaction, first) if begun is None else begun
 
     async def read(self, questions: Sequence[Question], *, is_fresh: bool = False) -> Sequence[Page]:

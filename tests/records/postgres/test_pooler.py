@@ -23,6 +23,8 @@ from orbit_lite.durable._postgres.address import Address
 from orbit_lite.durable._postgres.connection import Connection
 from orbit_lite.durable._postgres.database import Database
 from orbit_lite.errors import ConfigurationError, StateUnavailable
+from orbit_lite.model import AddressableReference, Change, ChangeSet
+from orbit_lite.model._rows import ScanRows, SpaceChange
 from orbit_lite.testing.postgres import LocalPostgres
 
 CONFIG = """
@@ -101,6 +103,16 @@ async def test_two_nodes_work_while_the_pooler_swaps_and_replaces_sessions(poole
             return [await node.actor(Account, name).balance() for name in ("alice", "bob")]
 
     assert await asyncio.gather(bank(), bank()) == [[80, 20]] * 2
+
+
+async def test_the_schema_is_upgraded_through_the_pooler_whose_sessions_have_old_plans(pooler: Pooler, connect) -> None:
+    url, actor = pooler.url("several"), AddressableReference.of("Account", "alice")
+    (journal, _), (late, _) = await connect(url), await connect(url)
+    for _ in range(3):
+        epoch = (await late.claim(actor)).epoch
+    await journal.commit(ChangeSet([Change(actor, epoch, 0, 1, b"1", spaces={"map": SpaceChange({b"k": b"v"})})]))
+    [page] = await late.read([ScanRows(actor, (await late.claim(actor)).epoch, "map")])
+    assert page.rows == [(b"k", b"v")]
 
 
 async def test_settings_pass_neither_to_other_clients_nor_from_them(pooler: Pooler) -> None:
