@@ -180,7 +180,7 @@ class ActorCall(Call):
         """Hold back the reply (SAVING) or the call itself (HELD) until a commit is durable. Raises OrbitError."""
         self.enter(stage)
         done = commit.get_loop().create_future()
-        commit.add_done_callback(lambda _: done.done() or done.set_result(None))  # `shield` takes twice as long
+        commit.add_done_callback(lambda _: None if done.done() else done.set_result(None))  # cheaper than `shield`
         try:
             with step("commit"):
                 await done
