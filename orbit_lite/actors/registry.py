@@ -17,7 +17,7 @@ from typing import Any, TypedDict, TypeVar, Unpack, cast
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.config import Duration
 from orbit_lite.durable._declaring import check_collections, construct, declare_collections, empty_state
-from orbit_lite.durable._indexes import Indexes
+from orbit_lite.durable._indexes import Indexes, check_marks
 from orbit_lite.durable._operations import prepare_method
 from orbit_lite.durable._state import StateType, Upgrade, state_type
 from orbit_lite.errors import ConfigurationError, ParseError, Status, quote
@@ -255,6 +255,7 @@ class ActorRegistry:
         known = self._types.get(actor_type.name)
         if known is None:
             known = actor_type.registered(given)
+            check_marks(cls, [collection.name for collection in declare_collections(cls)])
             indexes = None if known.state is None else Indexes(cls, known.state)
             if self._on_register is not None:
                 self._on_register(cls, given)

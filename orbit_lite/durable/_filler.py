@@ -137,9 +137,13 @@ class Filler:
         """Return the keys that a record has, and why it lacks others."""
         keys, problem = [], ""
         prepared = prepared_state(saved.state)
-        for field in self.lacked:
+        record = saved.state if prepared is None else prepared.before
+        with suppress(OrbitError):
+            found = zip(self.lacked, self.indexes.keys_in(record, self.lacked), strict=True)
+            return [IndexKey(field.index, shortened(key)) for field, key in found], ""
+        for field in self.lacked:  # a field that does not load must not keep the other indexes incomplete
             try:
-                [key] = self.indexes.keys_in(saved.state if prepared is None else prepared.before, [field])
+                [key] = self.indexes.keys_in(record, [field])
                 keys.append(IndexKey(field.index, shortened(key)))
             except OrbitError as error:
                 problem = f"{quote(str(saved.actor))}: {error.message}"

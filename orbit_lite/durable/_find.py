@@ -197,7 +197,7 @@ class Query(Generic[_State]):
 
     def after(self, cursor: str | None) -> Self:
         """Continue behind the `Results.cursor` of the same query, from any node or client; None = from the start."""
-        if cursor is not None and not (isinstance(cursor, str) and cursor.isascii()):
+        if cursor is not None and (type(cursor) is not str or not cursor.isascii()):
             raise InvalidQuery("after takes the `cursor` of earlier results")
         return self._with(after=cursor or "")
 

@@ -9,7 +9,8 @@ same record therefore has another index, which is filled before anyone relies on
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator, Sequence
+import warnings
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import MISSING, dataclass
 from datetime import date
@@ -29,7 +30,7 @@ from orbit_lite.values._fields import annotations_of, fields_of, hint_of, is_rec
 from orbit_lite.values._messages import codec_of
 from orbit_lite.values._plain import Misfit
 
-__all__ = ["WHOLE", "ActorKeys", "Field", "Indexed", "Indexes", "Unique", "shortened"]
+__all__ = ["WHOLE", "ActorKeys", "Field", "Indexed", "Indexes", "Unique", "check_marks", "shortened"]
 
 #: An index holds keys of up to this many bytes whole. Of a longer one, it holds that many and a digest.
 WHOLE: Final = LONGEST_INDEX_KEY - 32
@@ -140,8 +141,30 @@ class Indexes:
         return [IndexKey(field.index, shortened(key)) for field, key in zip(self.fields, keys, strict=True)]
 
 
+def check_marks(actor: type, collections: Container[str]) -> None:
+    """Raise ConfigurationError for a mark on an actor's own attribute, and warn of one in a collection's values."""
+    for name in dict.fromkeys(name for base in actor.__mro__ for name in annotations_of(base)):
+        problem = f"{actor.__name__}.{name}: Indexed and Unique work only on the fields of the state"
+        try:
+            hint = hint_of(actor, name, include_extras=True)
+        except Exception:  # noqa: BLE001, S112  # the annotations of plain attributes may be anything
+            continue
+        if get_origin(hint) is Annotated and _own_marks(hint):
+            raise ConfigurationError(problem)
+        try:
+            if name in collections:
+                list(_marks(hint, []))
+        except ConfigurationError:  # no refusal, since the class of the values may be another actor's state
+            warnings.warn(f"{problem}, so they have no effect on its items", stacklevel=2)
+
+
+def _own_marks(annotated: Any) -> list[type]:
+    classes = [remark if isinstance(remark, type) else type(remark) for remark in annotated.__metadata__]
+    return [Unique if issubclass(cls, Unique) else Indexed for cls in classes if issubclass(cls, Indexed)]
+
+
 def _default_key(keys: Keys, default: object) -> bytes:
-    """Return the key of a record that is older than the field; empty for values that often come from a clock or die."""
+    """Return the key of a record that is older than the field; empty for kinds that may differ in each process."""
     with suppress(Misfit):
         if default is not MISSING and not isinstance(default, date | float | UUID):
             return keys.encode(default)
@@ -168,8 +191,7 @@ def _marks(annotation: Any, seen: list[Any]) -> Iterator[type]:
         return
     is_inside = False
     if origin is Annotated:
-        classes = [remark if isinstance(remark, type) else type(remark) for remark in parts[1:]]
-        yield from (Unique if issubclass(cls, Unique) else Indexed for cls in classes if issubclass(cls, Indexed))
+        yield from _own_marks(annotation)
         parts = parts[:1]
     elif isinstance(annotation, NewType):
         parts = (annotation.__supertype__,)

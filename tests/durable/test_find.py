@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from orbit_lite import (
     AddressableNotFound,
     ConfigurationError,
+    DurableList,
     Indexed,
     InvalidQuery,
     InvocationFailed,
@@ -392,6 +393,17 @@ def test_a_field_that_cannot_be_indexed_is_refused_with_its_class(annotation, pr
     state = make_dataclass("Bad", [("value", annotation | None, field(default=None))])
     with pytest.raises(ConfigurationError, match=f"Bad.value cannot be indexed: .*{problem}"):
         MemoryNode(actors=[box(state)])
+
+
+def test_a_mark_outside_the_state_is_not_ignored():
+    def actor_with(annotation):
+        return actor("Marked")(type("Marked", (), {"__annotations__": {"state": Sale, "other": annotation}}))
+
+    with pytest.raises(ConfigurationError, match=r"Marked\.other: .* only on the fields of the state"):
+        MemoryNode(actors=[actor_with(Annotated[str, Unique])])
+    with pytest.warns(UserWarning, match="no effect on its items"):
+        MemoryNode(actors=[actor_with(DurableList[Sale])])
+    assert MemoryNode(actors=[actor_with(list[Sale])])
 
 
 # ---------------------------------------------------------------- over the network
