@@ -74,7 +74,7 @@ class ClusterSimulation(ABC):
 
     @abstractmethod
     def _open_work(self) -> str:
-        """Return what the callers and their recorded calls have not finished; empty: nothing."""
+        """Return what the callers have not finished; empty: nothing."""
 
     @abstractmethod
     def _check_results(self) -> None:
@@ -220,6 +220,8 @@ class ClusterSimulation(ABC):
         while waits := self._waits_for():
             if self.world.now > deadline:
                 raise Violation("liveness", f"after {_PATIENCE:g} s without faults: {waits}", time=self.world.now)
+            if (first := self._hosts[self._nodes[0]]).machines[ACTORS].state.head.parked:
+                first.process.post(first.retry_parked)
             self.world.sleep(_LOOK)
 
     def _waits_for(self) -> str:
@@ -234,6 +236,8 @@ class ClusterSimulation(ABC):
             begun, held = member.two_phase.machine.begun, member.two_phase.machine.held
             if begun or held:
                 return f"{len(begun)} transactions with others have not ended, and {len(held)} actors wait for others"
+            if calls := member.machines[ACTORS].state.head.calls:
+                return f"{calls} scheduled calls are to be made"
             if member.replica.applied < (size := len(self._logs[member.node_id].entries)):
                 return f"{member.node_id} has applied {member.replica.applied} of {size}"
         return ""

@@ -6,13 +6,16 @@ what has happened, how often, and in which order. An answer says how long the bo
 
 from __future__ import annotations
 
+import random
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from random import Random
-from typing import Any
+from typing import Annotated, Any
 
 from orbit_lite.actors import ActorContext, actor
+from orbit_lite.durable._collections import DurableList
+from orbit_lite.durable._indexes import Indexed, Unique
 from orbit_lite.errors import InvocationFailed
 
 __all__ = ["ACCOUNTS", "BOOK", "KINDS", "Account", "Book", "Operation", "draw_operation", "length_in"]
@@ -20,6 +23,7 @@ __all__ = ["ACCOUNTS", "BOOK", "KINDS", "Account", "Book", "Operation", "draw_op
 ACCOUNTS = ("ann", "bob", "cat", "dan")
 #: Type of the actors.
 BOOK = "Account"
+_SEATS = 7
 _SHORT = re.compile(r"short of money after (\d+) entries")
 
 
@@ -73,6 +77,32 @@ class Account:
         return length
 
 
+@dataclass
+class IndexedBook(Book):
+    """seat: one of a few, so that accounts often ask for the same."""
+
+    cents: Annotated[int, Indexed] = 0
+    seat: Annotated[int | None, Unique] = None
+
+
+@actor(BOOK)
+class IndexedAccount(Account):
+    """An account with indexes, whose ledger repeats its book. operations: those of the run, by number."""
+
+    state: IndexedBook
+    ledger: DurableList[int]
+
+    def __init__(self, operations: Mapping[int, Operation]) -> None:
+        self._operations = operations
+
+    async def move(self, number: int, cents: int) -> int:
+        length = await super().move(number, cents)
+        self.ledger.append(number)
+        if self._operations[number].kind != "promise" and random.random() < 0.5:  # a promise must be kept
+            self.state.seat = random.randrange(_SEATS)
+        return length
+
+
 @dataclass(slots=True)
 class Operation:
     """What a customer does. accounts: the accounts involved. cents: the amount moved from the first to the second.
@@ -94,7 +124,7 @@ class Operation:
     def effects(self) -> dict[str, int]:
         """Return the cents that each account gets."""
         first, *others = self.accounts
-        if self.kind in ("look", "audit"):
+        if self.kind in ("look", "audit", "search"):
             return {}
         if self.kind in ("credit", "debit"):
             return {first: self.cents if self.kind == "credit" else -self.cents}
@@ -125,7 +155,7 @@ def length_in(message: str) -> int | None:
     return None if found is None else int(found[1])
 
 
-#: Operations, and how often each is drawn. An import needs another cluster.
+#: Operations, and how often each is drawn. An import needs another cluster, and a search indexes.
 KINDS = {
     "credit": 3,
     "debit": 2,
@@ -137,11 +167,12 @@ KINDS = {
     "audit": 2,
     "export": 1,
     "import": 2,
+    "search": 3,
 }
 
 
 def draw_operation(number: int, random: Random, kinds: Mapping[str, int]) -> Operation:
     """Draw what a customer does next. kinds: as KINDS."""
     kind = random.choices(tuple(kinds), tuple(kinds.values()))[0]
-    count = {"audit": 3, "credit": 1, "debit": 1, "look": 1, "export": 1, "import": 1}.get(kind, 2)
+    count = {"audit": 3, "search": 4, "credit": 1, "debit": 1, "look": 1, "export": 1, "import": 1}.get(kind, 2)
     return Operation(number, kind, tuple(random.sample(ACCOUNTS, count)), random.randint(1, 60))

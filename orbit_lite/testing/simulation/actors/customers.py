@@ -12,8 +12,9 @@ from typing import Any
 
 from orbit_lite.actors import ActorSystem
 from orbit_lite.actors.transactions.driver import LocalRun
+from orbit_lite.durable._find import Condition, Search
 from orbit_lite.durable._scope import scope_of
-from orbit_lite.errors import ConnectError, Executed, InvocationFailed, OrbitError, TransactionAborted
+from orbit_lite.errors import ConnectError, Executed, InvocationFailed, OrbitError, TransactionAborted, UniqueViolation
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId, TransactionOperation
 from orbit_lite.testing.simulation.actors.bank import BOOK, KINDS, Operation, draw_operation
 from orbit_lite.testing.simulation.actors.member import Member, call_actor
@@ -47,6 +48,8 @@ class Customers:
         operations: dict[int, Operation],
         answered: Callable[[Operation], None],
         abroad: NodeId | None,
+        *,
+        has_indexes: bool,
     ) -> None:
         self.node_id = NodeId("customers")
         self.process = Process(network.world)
@@ -60,7 +63,7 @@ class Customers:
         self._operations = operations
         self._answered = answered
         self._abroad = abroad
-        self._kinds = KINDS if abroad is not None else {**KINDS, "import": 0}
+        self._kinds = KINDS | ({} if abroad is not None else {"import": 0}) | ({} if has_indexes else {"search": 0})
         self._random = self._world.stream("customers")
 
     def begin(self, count: int) -> None:
@@ -99,7 +102,7 @@ class Customers:
                 result = await self._network.call(self, self._random.choice(nodes), work, timeout=_PATIENCE)
                 operation.answered(result)
                 return
-            except InvocationFailed as error:
+            except (InvocationFailed, UniqueViolation) as error:
                 operation.refused(error.message)
                 return
             except OrbitError as error:
@@ -132,6 +135,13 @@ async def _import(operation: Operation, _: Attempt, member: Member) -> None:
         TransactionOperation("2", account, "move", [operation.number, operation.cents]),
     ]
     await member.two_phase.commit(steps, timeout=_PATIENCE / 2)
+
+
+async def _search(operation: Operation, _: Attempt, member: Member) -> list[int]:
+    """Find all accounts by an index."""
+    found = await member.system._query(Search(BOOK, [Condition("cents", "gte", json="0")]), timeout=_PATIENCE)
+    lengths = {match.actor.key.value: len(json.loads(match.state)["entries"]) for match in found.matches}
+    return [lengths.get(name, 0) for name in operation.accounts]
 
 
 async def _transact(operation: Operation, _: Attempt, member: Member) -> Any:
@@ -168,4 +178,4 @@ def _looking(system: ActorSystem, operation: Operation) -> Callable[[], Awaitabl
 
 
 #: How to ask for operations that are more than the call of an account.
-_ASK = {"transfer": _transact, "audit": _transact, "export": _transact, "import": _import}
+_ASK = {"transfer": _transact, "audit": _transact, "export": _transact, "import": _import, "search": _search}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextvars
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -237,6 +237,17 @@ class Member(LocalNode):
                 await self.system.move(await self.system.references(name))
 
         self._spawn(move, "move actors")
+
+    def retry_parked(self) -> None:
+        """Retry the scheduled calls that were given up, as an operator does."""
+
+        async def retry() -> None:
+            with suppress(OrbitError):
+                for actor, call in await self.wiring.kept.recorded(100) if hasattr(self, "system") else ():
+                    if call.at is None:
+                        await self.wiring.kept.retry(actor, call.call.name, only_parked=True)
+
+        self._spawn(retry, "retry parked calls")
 
     async def _start(self, raft: ReplicatedState, resources: Mapping[str, Resource]) -> None:
         calls = self.calls

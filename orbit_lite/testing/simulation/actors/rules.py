@@ -6,9 +6,13 @@ import json
 from collections.abc import Mapping
 from math import inf
 
+from orbit_lite.actors.reference import _indexes_of
 from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.durable._prepared import prepared_state
-from orbit_lite.testing.simulation.actors.bank import ACCOUNTS, BOOK, Operation
+from orbit_lite.model import AddressableReference
+from orbit_lite.model._rows import ScanIndex
+from orbit_lite.testing.simulation.actors._stored import entries_in, values_in
+from orbit_lite.testing.simulation.actors.bank import ACCOUNTS, BOOK, IndexedAccount, IndexedBook, Operation
 from orbit_lite.testing.simulation.world import Violation, World
 
 __all__ = ["BANK_RULES", "Witness"]
@@ -29,12 +33,13 @@ BANK_RULES = {
 class Witness:
     """Follows the log, and compares what it does with what the customers wanted. operations: number → operation."""
 
-    def __init__(self, world: World, operations: Mapping[int, Operation]) -> None:
+    def __init__(self, world: World, operations: Mapping[int, Operation], *, has_indexes: bool) -> None:
         self.machine = RecordsMachine()
         #: For each account, the operations in its book, and when each was saved.
         self.books: dict[str, list[tuple[int, float]]] = {name: [] for name in ACCOUNTS}
         self._world = world
         self._operations = operations
+        self._has_indexes = has_indexes
         self._records: dict[str, bytes | None] = dict.fromkeys(ACCOUNTS)
 
     def entry(self, index: int, machine: str, data: bytes) -> None:
@@ -54,6 +59,26 @@ class Witness:
                     new.setdefault(number, []).append(name)
         for number, names in new.items():
             self._check_whole(self._operations[number], names)
+        if self._has_indexes:
+            self._check_contents()
+
+    def _check_contents(self) -> None:
+        state, books = self.machine.state, {}
+        for name in ACCOUNTS:
+            ledger = values_in(state, AddressableReference.of(BOOK, name), "ledger")
+            if ledger != [number for number, _ in self.books[name]]:
+                self._fail("contents", f"{name} has the ledger {ledger}, and the book {self.books[name]}")
+            if ledger:
+                books[name] = IndexedBook(**json.loads(self._records[name] or b""))
+        seats = [book.seat for book in books.values() if book.seat is not None]
+        if len(set(seats)) < len(seats):
+            self._fail("uniqueness", f"the accounts have the seats {seats}")
+        for field in _indexes_of(IndexedAccount).fields:
+            entries = entries_in(state, ScanIndex(BOOK, field.index, with_records=False))
+            if [entry for entry in entries if entry[0] in books] != [
+                (name, field.key_in(books[name])) for name in books
+            ]:
+                self._fail("indexes", f"{field.name} has {entries}, for {books}")
 
     def _read(self, name: str, state: bytes) -> list[int]:
         """Return the operations that are new in a book."""

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import NodeId
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
-from orbit_lite.testing.simulation.actors.bank import BOOK, Account, Operation
+from orbit_lite.testing.simulation.actors.bank import BOOK, Account, IndexedAccount, Operation
 from orbit_lite.testing.simulation.actors.customers import TILL, VAULT, Customers
 from orbit_lite.testing.simulation.actors.log import Log
 from orbit_lite.testing.simulation.actors.member import Member
@@ -24,6 +24,8 @@ __all__ = ["BANK_FAULTS", "BankSimulation", "run_bank"]
 BANK_FAULTS = {**FAULTS, "ambush at the vault": 2}
 #: Share of the runs with another cluster.
 _ABROAD = 0.35
+#: Share of those whose accounts have a collection and indexes.
+_INDEXED = 0.5
 
 
 def run_bank(
@@ -46,11 +48,14 @@ class BankSimulation(ClusterSimulation):
         super().__init__(seed, nodes, plan, traced=traced)
         self._operations: dict[int, Operation] = {}
         self._vault, self._till = Vault(self.world, "vault"), Vault(self.world, "till")
-        self._witness = Witness(self.world, self._operations)
+        self._has_indexes = self.world.stream("indexes").random() < _INDEXED
+        self._witness = Witness(self.world, self._operations, has_indexes=self._has_indexes)
         abroad = NodeId("abroad") if self._random.random() < _ABROAD else None
         if abroad is not None:
             self._logs[abroad] = Log(self._network, [abroad], lambda *_: None)
-        self._customers = Customers(self._network, self._nodes, self._operations, self._answered, abroad)
+        self._customers = Customers(
+            self._network, self._nodes, self._operations, self._answered, abroad, has_indexes=self._has_indexes
+        )
         self._callers = self._customers
 
     def _answered(self, operation: Operation) -> None:
@@ -66,7 +71,9 @@ class BankSimulation(ClusterSimulation):
     def _new_member(self, node_id: NodeId, *, incarnation: int, replayed: int) -> Member:
         log = self._logs[node_id]
         registry = ActorRegistry()
-        if is_ours := log is self._log:
+        if (is_ours := log is self._log) and self._has_indexes:
+            registry.register(IndexedAccount, operations=self._operations)
+        elif is_ours:
             registry.register(Account)
         return Member(
             node_id,
@@ -100,8 +107,7 @@ class BankSimulation(ClusterSimulation):
         if self._customers.at_work:
             waiting = [str(operation) for operation in self._operations.values() if operation.end is None]
             return f"{self._customers.at_work} customers wait: {waiting[-self._customers.at_work :]}"
-        calls = self._witness.machine.due(10)
-        return f"{len(calls)} recorded calls are to be made: {calls[0]}" if calls else ""
+        return ""
 
     def _check_results(self) -> None:
         for vault in (self._vault, self._till):

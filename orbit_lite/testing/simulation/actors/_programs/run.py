@@ -210,7 +210,7 @@ class _ProgramSimulation(ClusterSimulation):
         loops = [self._clients.process.loop, *(member.process.loop for member in self._hosts.values())]
         if tasks := [task for task in self._stage.tasks if task.get_loop() in loops]:
             return f"{len(tasks)} tasks of programs wait"
-        return self._saved.open_work()
+        return f"{sorted(self._saved.lacking)} lack an index" if self._saved.lacking else ""
 
     def _check_results(self) -> None:
         self._history.check()

@@ -4,55 +4,59 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from typing import Any, cast
+from functools import partial
 
 from orbit_lite.durable._indexes import Field
 from orbit_lite.durable._machine import RecordsMachine
-from orbit_lite.durable._reading import answer
 from orbit_lite.model import AddressableReference
-from orbit_lite.model._rows import ActorPage, RowPage, ScanActors, ScanIndex, ScanRows
+from orbit_lite.model._rows import ScanActors, ScanIndex
 from orbit_lite.testing.simulation.actors._programs.contents import Changes
 from orbit_lite.testing.simulation.actors._programs.history import History
 from orbit_lite.testing.simulation.actors._programs.model import Model, model_of
 from orbit_lite.testing.simulation.actors._programs.steps import KEYS, PERFORMER
+from orbit_lite.testing.simulation.actors._stored import entries_in, values_in
 from orbit_lite.testing.simulation.world import World
 
 __all__ = ["Saved"]
 
 
 class Saved:
-    """indexed: the fields with an index. moments: the states of the saved actors by key, after each change of them."""
+    """indexed: the fields with an index. moments: the states of the saved actors by key, after each change of them.
+
+    lacking: the keys of those that lack an index.
+    """
 
     def __init__(self, world: World, history: History, indexed: Sequence[Field]) -> None:
-        self.records = RecordsMachine()
+        self._records = RecordsMachine()
         self.moments: list[dict[str, Changes]] = [{}]
         self._world = world
         self._history = history
         self._indexed = indexed
         self._versions: dict[str, object] = {}
         self._notes: dict[str, list[int]] = {key: [] for key in KEYS}
-        self._lacking: set[str] = set()
+        self.lacking: set[str] = set()
 
     def apply(self, index: int, data: bytes) -> None:
         """Take an entry that was committed."""
-        self.records.apply(index, data)
+        self._records.apply(index, data)
         before, states = self.moments[-1], dict(self.moments[-1])
         for key in KEYS:
-            record = self.records.state.record(f"{PERFORMER}:s:{key}")
+            record = self._records.state.record(f"{PERFORMER}:s:{key}")
             if record != self._versions.get(key):
                 self._versions[key] = record
                 if record is not None and record[2]:
                     states[key] = Changes(**json.loads(record[2]))
                 else:
                     states.pop(key, None)
-                self._check_actor(key, record[0] if record else None, before.get(key), states.get(key))
+                self._check_actor(key, before.get(key), states.get(key))
         if states != before:
             self.moments.append(states)
             self._check_slugs(before, states)
         self._check_indexes(before, states)
 
-    def _check_actor(self, key: str, epoch: int | None, before: Changes | None, state: Changes | None) -> None:
-        state, notes = state or Changes(), self._rows(key, epoch, "notes")
+    def _check_actor(self, key: str, before: Changes | None, state: Changes | None) -> None:
+        values = partial(values_in, self._records.state, AddressableReference.of(PERFORMER, key))
+        state, notes = state or Changes(), values("notes")
         for earlier, numbers in (((before or Changes()).numbers, state.numbers), (self._notes[key], notes)):
             if numbers[: len(earlier)] != earlier and key not in self._history.erasable:
                 self._world.fail("durability", f"{key} had {earlier}, and has {numbers}")
@@ -63,23 +67,13 @@ class Saved:
                 self._history.saved.update(new)
         self._notes[key], model = notes, self._model(state)
         self._world.coverage["actor erased"] += before is not None and bool(before.numbers) and not state.numbers
-        found = self._rows(key, epoch, "table"), self._rows(key, epoch, "queue"), state.tag, state.slug
+        found = values("table"), values("queue"), state.tag, state.slug
         table = [value for _, value in sorted(model.table.items())]
         if found != (expected := (table, list(model.queue.values()), model.tag, model.slug)):
             self._world.fail("contents", f"{key} has saved {found} with the changes {state.numbers}, not {expected}")
 
     def _model(self, state: Changes) -> Model:
         return model_of(state.numbers, self._history.edits)
-
-    def _rows(self, key: str, epoch: int | None, space: str) -> list[Any]:
-        if epoch is None:
-            return []
-        page = cast(
-            RowPage, answer(self.records.state, ScanRows(AddressableReference.of(PERFORMER, key), epoch, space))
-        )
-        if page.count not in (None, len(page.rows)):
-            self._world.fail("contents", f"the {space} of {key} has {len(page.rows)} rows, and counts {page.count}")
-        return [json.loads(value or b"")["value"] for _, value in page.rows]
 
     def _check_slugs(self, before: dict[str, Changes], states: dict[str, Changes]) -> None:
         """A class without the index may take any slug, also later in the same entry."""
@@ -92,21 +86,11 @@ class Saved:
 
     def _check_indexes(self, before: dict[str, Changes], states: dict[str, Changes]) -> None:
         for field in self._indexed:
-            entries = self._scan(ScanIndex(PERFORMER, field.index, with_records=False))
-            lacking = dict(self._scan(ScanActors(PERFORMER, [field.index], with_records=False)))
+            entries = entries_in(self._records.state, ScanIndex(PERFORMER, field.index, with_records=False))
+            lacking = dict(entries_in(self._records.state, ScanActors(PERFORMER, [field.index], with_records=False)))
             expected = [(key, field.key_in(state)) for key, state in states.items() if key not in lacking]
-            if sorted(entries) != sorted(expected) or not lacking.keys() <= states.keys():
+            if entries != sorted(expected) or not lacking.keys() <= states.keys():
                 self._world.fail("indexes", f"{field.name} has {entries} and lacks {list(lacking)}, for {states}")
-        filled = [key for key in self._lacking - lacking.keys() if states.get(key) is before[key]]
+        filled = [key for key in self.lacking - lacking.keys() if states.get(key) is before[key]]
         self._world.coverage["index filled"] += len(filled)
-        self._lacking = set(lacking)
-
-    def _scan(self, question: ScanIndex | ScanActors) -> list[tuple[str, bytes]]:
-        page = cast(ActorPage, answer(self.records.state, question))
-        return [(str(saved.actor.key.value), saved.key) for saved in page.actors]
-
-    def open_work(self) -> str:
-        """Return what the cluster must still do by itself; empty: nothing."""
-        if calls := self.records.due(10):
-            return f"{len(calls)} recorded calls are to be made: {calls[0]}"
-        return f"{', '.join(sorted(self._lacking))} lack an index" if self._lacking else ""
+        self.lacking = set(lacking)
