@@ -31,6 +31,7 @@ from benchmarks.operating import commands, page
 from benchmarks.plot import svg
 from benchmarks.processes import Contender, SideFailed
 from benchmarks.raft import raft
+from benchmarks.rows import rows
 from benchmarks.run import FLOOR, OURS, Run, interpreter
 from benchmarks.scaling import scaling
 from benchmarks.shards import shards
@@ -58,6 +59,7 @@ SCENARIOS = {
     "durable": durable,
     "transactions": transactions,
     "records": records,
+    "rows": rows,
     "state": state_in_database,
     "failover": failover,
     "foreign": foreign,

@@ -77,6 +77,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     ),
     "idle": (("percent", "% of a core", 2),),
     "records": (("mib", "MiB", 1), ("s", "restart, s", 2)),
+    "rows": (("figure", "ratio, or MiB", 2), ("ours_us", "CPU µs", 1), ("theirs_us", "against, µs", 1)),
     "scaling": (
         ("cpu_us", "CPU µs/call", 1),
         ("calls_per_s", "calls/s", 0),
@@ -105,7 +106,7 @@ PEER = {
     "transactions": "PostgreSQL",
 }
 #: Scenarios without a peer.
-ALONE = {"balancing", "commands", "failover", "page", "layers", "records", "shards", "state", "telemetry"}
+ALONE = {"balancing", "commands", "failover", "page", "layers", "records", "rows", "shards", "state", "telemetry"}
 MOST_WARNINGS = 8
 #: A run counts as disturbed if other processes use more cores; kernel threads and the progress line need some.
 FOREIGN = 0.15

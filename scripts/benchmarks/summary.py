@@ -9,7 +9,21 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from benchmarks import actors, balancing, durable, etcd, failover, memory, raft, shards, stream, telemetry, tls, unary
+from benchmarks import (
+    actors,
+    balancing,
+    durable,
+    etcd,
+    failover,
+    memory,
+    raft,
+    rows,
+    shards,
+    stream,
+    telemetry,
+    tls,
+    unary,
+)
 from benchmarks.results import Results
 from benchmarks.run import OURS, REFERENCE, Run
 
@@ -52,6 +66,10 @@ TABLES = {
         Figure("a durable call alone, p50 in µs", "durable", durable.ALONE, "p50_us"),
         Figure("transactions/s across two nodes", "transactions", durable.UNIFORM, peers=(durable.POSTGRES,)),
         Figure("transactions/s with 10 % on one hot actor", "transactions", durable.HOT, peers=(durable.POSTGRES,)),
+    ),
+    "rows": (
+        *(Figure(case.text, rows.SCENARIO, case.text, "figure") for case in rows.CASES),
+        Figure(f"{rows.MEMORY}, MiB", rows.SCENARIO, rows.MEMORY, "figure"),
     ),
     "failover": (
         *(Figure(f"{case}, s", "failover", case, "s") for case in failover.WAITS),
@@ -112,8 +130,8 @@ def renewed(page: str, run: Run, caption: str) -> str:
         if not any(run.results.get(each.scenario, str(each.case), OURS, each.metric) for each in figures):
             return marked[0]  # --case has left them out
         others = [each.name for each in run.of_kind(OURS) if each.name != OURS]
-        rows = "".join(f"| {' | '.join(row)} |\n" for row in _rows(figures, run.results, others))
-        return f"{marked[1]}\n{rows}\n{_caption_of(figures, caption)}\n\n{marked[3]}"
+        lines = "".join(f"| {' | '.join(row)} |\n" for row in _rows(figures, run.results, others))
+        return f"{marked[1]}\n{lines}\n{_caption_of(figures, caption)}\n\n{marked[3]}"
 
     return _MARKED.sub(replace, page)
 

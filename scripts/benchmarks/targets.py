@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks import balancing, failover, shards
+from benchmarks import balancing, failover, rows, shards
 from benchmarks.operating import PAGE
 from benchmarks.results import Results, Spread, ratio_of
 from benchmarks.run import FLOOR, OURS, REFERENCE
@@ -98,6 +98,12 @@ def _balancing_targets() -> Iterator[Target]:
     yield Target("p99 with one of ten endpoints 100 × slower, against round_robin", slow, 0.1, 0.02, more=False)
 
 
+def _row_targets() -> Iterator[Target]:
+    for case in rows.CASES:
+        yield Target(case.text, value(rows.SCENARIO, case.text, "figure"), case.most, case.goal, more=False)
+    yield Target(rows.MEMORY, value(rows.SCENARIO, rows.MEMORY, "figure"), 100, 40, more=False, unit="MiB")
+
+
 def _shard_targets() -> Iterator[Target]:
     count, (many, one) = shards.MANY, map(str, shards.SHORT)
     cost = against("shards", many, one, "server_us")
@@ -180,6 +186,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield Target("actor call, 1 in flight, p50", alone, 300, 200, more=False, unit="µs")
     yield from directory_targets()
     yield from durable_targets()
+    yield from _row_targets()
     yield from _shard_targets()
     yield from _balancing_targets()
     metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))

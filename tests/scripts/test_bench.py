@@ -13,7 +13,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks import durable, durable_side, foreign, postgres, raft, raft_side, report, summary, targets, works
+from benchmarks import durable, durable_side, foreign, postgres, raft, raft_side, report, rows, summary, targets, works
 from benchmarks.load import turns
 from benchmarks.plot import svg
 from benchmarks.processes import Contender, halves
@@ -205,6 +205,18 @@ def test_without_postgres_transactions_are_measured_alone_with_a_note(monkeypatc
         f"transactions: {case}, {OURS}" for case in (durable.UNIFORM, durable.HOT, durable.BY_CLIENT)
     ]
     assert "no program postgres" in run.results.notes["transactions", OURS]
+
+
+@pytest.mark.slow
+def test_a_quick_run_of_rows_measures_all_its_targets() -> None:
+    run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True)
+    try:
+        for _, step in rows.rows(run):
+            step()
+    finally:
+        run.end()
+    measured = [each.target.name for each in targets.verdicts(run.results) if each.found is not None]
+    assert measured == [*(case.text for case in rows.CASES), rows.MEMORY]
 
 
 def test_the_log_of_h2load_gives_speed_and_percentiles() -> None:
