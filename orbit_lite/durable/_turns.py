@@ -112,7 +112,9 @@ class Turns:
     __slots__ = (
         "_ended",
         "_frozen",
+        "_has_thread",
         "_is_touched",
+        "_may_differ",
         "_owner",
         "_replaced",
         "_timer",
@@ -143,6 +145,8 @@ class Turns:
         self.enlistment: OwnTransaction | None = None
         self.is_shared = False
         self._is_touched = False  # by a task outside the running turns, since the last `save`
+        self._may_differ = False  # a task may have used a kept reference since the last `compare`
+        self._has_thread = False  # one without a turn has used the state since the last look
         self.thread = get_ident()
         self._ended: set[ref[Turn]] = set()  # a WeakSet would cost each call three Python calls
         self._timer: asyncio.TimerHandle | None = None
@@ -357,7 +361,8 @@ class Turns:
 
     def compare(self) -> None:
         """Like `catch_up`, but also for references that tasks have kept. Nobody else may have changed the state."""
-        if self._is_touched or (self._timer is not None and not self.running and not self.has_threads()):
+        if self._is_touched or (self._may_differ and not self.running and not self.has_threads()):
+            self._may_differ = self._has_thread or bool(self._ended)
             self.save()
 
     def save(self) -> None:
@@ -384,10 +389,13 @@ class Turns:
 
     def watch(self) -> None:
         """Compare the state at intervals, if an ended turn has left a task or a callback behind."""
-        if self._timer is None and self._ended:
-            self._look_in(_FIRST_PAUSE)
+        if self._ended:
+            self._may_differ = True
+            if self._timer is None:
+                self._look_in(_FIRST_PAUSE)
 
     def _watch_thread(self) -> None:
+        self._has_thread = self._may_differ = True
         self.catch_up()
         if self._timer is None:
             self._look_in(_FIRST_PAUSE)
@@ -415,7 +423,7 @@ class Turns:
         if self._ended or not host.is_idle:
             self._look_in(min(2 * pause, _LONGEST_PAUSE))
         else:
-            self._replaced = None
+            self._replaced, self._has_thread, self._may_differ = None, False, False
 
     def restore(self) -> None:
         """Return to the state of the last call that succeeded. Keep the object if possible: tasks may use it."""

@@ -3,6 +3,7 @@
 import asyncio
 import heapq
 import pickle
+import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -15,6 +16,7 @@ from hypothesis import strategies as st
 
 from orbit_lite import InvocationFailed, actor, read_only
 from orbit_lite.durable._state import StateCodec
+from orbit_lite.durable._turns import Turns
 from orbit_lite.testing import MemoryNode, virtual_time
 from orbit_lite.values._purity import is_pure
 from orbit_lite.values._snapshot import Snapshot, snapshot_of
@@ -234,6 +236,20 @@ async def test_a_reader_beside_one_that_changes_the_state_shows_nothing_of_that(
         assert [await chat.size() for _ in range(3)] == [2, 2, 2]
         told = await asyncio.gather(chat.spoil(), chat.size(), return_exceptions=True)
         assert list(map(type, told)) == [InvocationFailed] * 2
+
+
+@pytest.mark.skipif(sys.implementation.name == "pypy", reason="an ended turn is freed later there")
+@virtual_time
+async def test_the_last_change_of_a_task_is_saved_and_then_readers_compare_nothing(monkeypatch):
+    body = "asyncio.get_running_loop().call_later(0.01, self.state.heap.append, 3)"
+    async with MemoryNode() as node:
+        chat = await hosted(node, body)
+        await chat.write()
+        await asyncio.sleep(0.02)
+        assert (await chat.get()).heap == [1, 2, 3]
+        monkeypatch.setattr(Turns, "save", None)
+        assert (await chat.get()).heap == [1, 2, 3]
+        monkeypatch.undo()
 
 
 LEAVES = st.sampled_from([None, True, 1, 1.0, 0.0, -0.0, "a", "b"])
