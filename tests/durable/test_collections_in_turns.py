@@ -21,13 +21,16 @@ def say(chat, text):
     return lambda me: me.messages.append(chat.Message(text))
 
 
-def stall_commits(chat):
-    """Return an event until which no commit becomes durable."""
+def stall_commits(chat, *, are_applied=False):
+    """Return an event until which no commit is acknowledged."""
     propose, go_on = chat.records._log.propose, asyncio.Event()
 
     async def stalled(*arguments, **named):
+        if not are_applied:
+            await go_on.wait()
+        reply = await propose(*arguments, **named)
         await go_on.wait()
-        return await propose(*arguments, **named)
+        return reply
 
     chat.records._log.propose = stalled
     return go_on
@@ -292,6 +295,48 @@ async def test_calls_see_changes_in_flight_without_waiting_for_them(chat):
     go_on.set()
     await calls
     assert await chat.read(lambda me: me.context.recorder.activation.buffer.bytes_in_flight) == 0
+
+
+@virtual_time
+async def test_a_row_counts_once_while_both_the_store_and_the_buffer_have_it(chat):
+    async def script(me):
+        await asyncio.sleep(1)
+        return await me.posts.length()
+
+    await chat.run(lambda me: me.posts.update({"a": 0}))
+    assert await chat.run(lambda me: me.posts.length()) == 1
+    go_on = stall_commits(chat, are_applied=True)
+    calls = asyncio.gather(chat.run(lambda me: me.posts.update({"b": 0})), chat.run(script))
+    await asyncio.sleep(2)
+    go_on.set()
+    assert (await calls)[1] == 2
+
+
+@virtual_time
+async def test_a_change_beside_a_transaction_that_is_committing_is_saved_with_the_method(chat):
+    async def script(me):
+        async def inside():
+            me.messages.append(chat.Message("inside"))
+
+        transaction = asyncio.create_task(me.context.transact(inside))
+        await asyncio.sleep(1)
+        me.messages.append(chat.Message("beside"))
+        go_on.set()
+        await transaction
+
+    await chat.run(say(chat, "first"))
+    go_on = stall_commits(chat)
+    await chat.run(script)
+    assert await chat.texts() == ["first", "inside", "beside"]
+
+
+@virtual_time
+async def test_a_scan_skips_the_items_that_are_dropped_meanwhile(chat):
+    async def script(me):
+        return [message.text async for message in me.messages if not me.messages.drop_oldest(2)]
+
+    await chat.run(lambda me: me.messages.extend(map(chat.Message, "abcde")))
+    assert await chat.run(script) == ["a", "c", "e"]
 
 
 @virtual_time
