@@ -94,13 +94,20 @@ class Probation:
         """Read what earlier lives have left. The calls that ran when the last one ended are guilty."""
         if self._path is not None:
             with suppress(OSError, ValueError, TypeError):  # without the file, nobody can tell
-                lives, guilty = json.loads(self._path.read_bytes().partition(b"\n")[0])
-                self._lives, self._guilty = [*lives[-_KEPT:], self._life], [*guilty]
+                self.inherit(*json.loads(self._path.read_bytes().partition(b"\n")[0]))
+
+    def inherit(self, lives: list[str], guilty: list[str]) -> None:
+        """Take the `evidence` of the life before."""
+        self._lives, self._guilty = [*lives[-_KEPT:], self._life], [*guilty]
+
+    def evidence(self) -> tuple[list[str], list[str]]:
+        """Return the lives and the guilty calls that the next life will know, if this one ends now."""
+        return self._lives, [*self._guilty[-_KEPT:], *list(self._running.values())]
 
     def _write(self) -> None:
         """Write what the next life will believe. It outlives the process without a sync, and in place needs no room."""
         if self._path is not None:
-            line = json.dumps([self._lives, [*self._guilty[-_KEPT:], *list(self._running.values())]]) + "\n"
+            line = json.dumps(self.evidence()) + "\n"
             with suppress(OSError), open(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
                 file.write(line.encode())
 

@@ -31,6 +31,10 @@ class Account:
     async def credit_later(self, cents: int) -> None:
         self.context.later("credit", cents, after=20)
 
+    async def credit_slowly(self, cents: int) -> int:
+        await asyncio.sleep(10)
+        return await self.credit(cents)
+
     async def balance(self) -> int:
         return self.state.cents
 
@@ -49,6 +53,16 @@ async def test_state_survives_the_loss_of_each_single_node(cluster: MemoryCluste
         assert await alice.balance() == number
         cluster.restart(name)
         await asyncio.sleep(5)
+
+
+@virtual_time
+async def test_restarted_nodes_remember_that_a_waiting_call_did_not_end_them(cluster):
+    call = asyncio.ensure_future(cluster.actor("Account", "alice").invoke("credit_slowly", 7, timeout=300))
+    for _ in range(2):
+        await asyncio.sleep(8)
+        for name in ("n1", "n2", "n3"):
+            cluster.restart(name)
+    assert await call == 7
 
 
 @virtual_time

@@ -224,6 +224,9 @@ class Member(LocalNode):
         self.replica.catch_up(replayed, log.term)
         raft.consensus = cast(RaftConsensus, self.replica)
         self.calls = Calls(self, network)
+        before = network.hosts.get(node_id)
+        #: Returns what a real node has in its file of attempts.
+        self._evidence: Callable[[], tuple[list[str], list[str]]] = before._evidence if before else lambda: ([], [])
         self.process.post(self._spawn, partial(self._start, raft, resources), "start")
 
     def _spawn(self, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
@@ -253,6 +256,9 @@ class Member(LocalNode):
         calls = self.calls
         host = partial(Hosting, peers=calls, coordinators=calls, ask_verdict=calls.ask_verdict)
         self.wiring = Wiring(self, host, raft, sender=calls)
+        probation = self.wiring.hosting.probation
+        probation.inherit(*self._evidence())
+        self._evidence = probation.evidence
         self.directory, self.two_phase = self.wiring.homes, cast(TwoPhaseCommit, self.wiring.two_phase)
         for name, resource in resources.items():
             self.two_phase.add(name, resource)
