@@ -46,10 +46,10 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.converters import VoteRequestConverter as VoteRequestConverter
     from orbit_lite.converters import VoteResponseConverter as VoteResponseConverter
     from orbit_lite.directory.resolver import members_of as members_of
-    from orbit_lite.durable._collections import DurableDict as DurableDict
-    from orbit_lite.durable._collections import DurableList as DurableList
+    from orbit_lite.durable._dict import DurableDict as DurableDict
     from orbit_lite.durable._indexes import Indexed as Indexed
     from orbit_lite.durable._indexes import Unique as Unique
+    from orbit_lite.durable._list import DurableList as DurableList
     from orbit_lite.errors import AddressableNotFound as AddressableNotFound
     from orbit_lite.errors import AuthenticationError as AuthenticationError
     from orbit_lite.errors import BreakerOpen as BreakerOpen
@@ -143,7 +143,8 @@ _HOMES = {
         "VoteResponseConverter",
     ),
     "orbit_lite.directory.resolver": ("members_of",),
-    "orbit_lite.durable._collections": ("DurableDict", "DurableList"),
+    "orbit_lite.durable._dict": ("DurableDict",),
+    "orbit_lite.durable._list": ("DurableList",),
     "orbit_lite.durable._indexes": ("Indexed", "Unique"),
     "orbit_lite.errors": (
         "AddressableNotFound",

@@ -14,8 +14,8 @@ from random import Random
 from typing import Annotated, Any
 
 from orbit_lite.actors import ActorContext, actor
-from orbit_lite.durable._collections import DurableList
 from orbit_lite.durable._indexes import Indexed, Unique
+from orbit_lite.durable._list import DurableList
 from orbit_lite.errors import InvocationFailed
 
 __all__ = ["ACCOUNTS", "BOOK", "KINDS", "Account", "Book", "Operation", "draw_operation", "length_in"]
