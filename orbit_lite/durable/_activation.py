@@ -1,11 +1,11 @@
-"""One life of a durable actor: the state that its methods build on, and what must be committed.
+"""One activation of a durable actor: the state and rows that its methods build on, and what must be committed.
 
-The life only makes decisions: `DurableTurn` runs the methods, writes the state to bytes, and sends the changes to the
+It only makes decisions: `DurableTurn` runs the methods, writes the state to bytes, and sends the changes to the
 cluster's records. A call that has succeeded takes three steps:
 
-    life.keep(state)                the next method builds on this state
-    change = life.change(…)         all that the calls since the last change did
-    life.accept(change, now=…)      it is on its way to the log, and the next change builds on it
+    keep(state)             the next method builds on this state
+    change = change(…)      all that the calls since the last change did
+    accept(change, now=…)   it is on its way to the log, and the next change builds on it
 
 A call outside of a transaction takes them in one go. A transaction keeps the state of each of its calls, and takes the
 other two steps at its end, or `roll_back`. `state` is always what the next method sees, and what the actor returns to
@@ -23,12 +23,12 @@ from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, AddressableReference, Change, LaterCall, Life
 from orbit_lite.model._limits import schedule_problem
 
-__all__ = ["DurableLife"]
+__all__ = ["Activation"]
 
 _NOTHING: Mapping[str, str] = {}
 
 
-class DurableLife:
+class Activation:
     """claimed: what the claim returned. state: the same state as the actor's class writes it today."""
 
     __slots__ = (
@@ -87,7 +87,7 @@ class DurableLife:
         """Return a name for a call to record: the version is new in each change."""
         return f"{self.epoch}-{self.version}-{len(self._later)}"
 
-    def has_recorded(self) -> bool:
+    def has_written(self) -> bool:
         """Return whether the running method has changed a row, or recorded or cancelled a call."""
         return len(self._later) > self._kept or self.buffer.has_written
 
@@ -133,7 +133,7 @@ class DurableLife:
         return replace(change, later=later, cancelled=tuple(item for item in last.values() if isinstance(item, str)))
 
     def accept(self, change: Change, *, now: float) -> None:
-        """Build on a change of this life, which is on its way to the log. If it gets lost, this life ends."""
+        """Build on a change that is on its way to the log. If it gets lost, the activation ends."""
         self.version = change.version
         self.saved = self.state = change.state
         if self.keys is not None:
@@ -153,4 +153,4 @@ class DurableLife:
         return None if told is None else told[1]
 
     def __repr__(self) -> str:
-        return f"<DurableLife of {self.actor}, epoch {self.epoch}, version {self.version}>"
+        return f"<Activation of {self.actor}, epoch {self.epoch}, version {self.version}>"

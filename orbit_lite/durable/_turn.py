@@ -56,7 +56,7 @@ class DurableTurn:
         owner: object,
     ) -> None:
         state = self._state = WorkingState(host, StateAttribute.of(cls), states, claimed)
-        self._activation = state.life
+        self._activation = state.activation
         self._activation.keys = keys
         self.turns = host.instance.context.recorder = Turns(host, state, records, owner)
         if state.must_save:
@@ -226,7 +226,7 @@ class DurableTurn:
         """Return what the turn has done to the actor up to now, for its own transaction; see `Enlisted.written`."""
         call = turn.call
         state = self._checked(turn)
-        if turn.prepares and (state != self._activation.state or self._activation.has_recorded()):
+        if turn.prepares and (state != self._activation.state or self._activation.has_written()):
             turn.flaw = "an operation of a two-phase commit cannot save its actor in a transaction of its own"
             raise InvocationFailed.because(turn.flaw)
         self._activation.keep(state)
@@ -255,7 +255,7 @@ class DurableTurn:
             if len(turns.running) == 1 and not turns.has_threads():  # else it may have seen another reader's change
                 return activation.state
         state = self._state.written()
-        if turn.is_read_only and (state != activation.state or activation.has_recorded()):
+        if turn.is_read_only and (state != activation.state or activation.has_written()):
             problem = "a read-only method has changed the state"
             if turns.has_tasks and turn.method is not None and turn.method.may_wait:
                 problem = (
@@ -279,7 +279,7 @@ class DurableTurn:
         activation, state = self._activation, self._checked(turn)
         if turn.is_read_only:
             return
-        has_changed = state != activation.state or activation.has_recorded()
+        has_changed = state != activation.state or activation.has_written()
         if turn.call.transaction is not None:
             if has_changed:
                 _answer(turn, result)  # a result that cannot be sent undoes the call

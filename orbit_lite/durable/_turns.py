@@ -135,7 +135,7 @@ class Turns:
     def __init__(self, host: Host, state: WorkingState, records: Records, owner: object) -> None:
         self.host = host
         self.state = state
-        self.activation = state.life
+        self.activation = state.activation
         self.records = records
         self._owner = owner
         self.is_alive = True
@@ -378,7 +378,7 @@ class Turns:
             _log.error("a task of %s made a change that is undone: %s", quote(str(self.host.reference)), error)
             self.restore()
             return
-        if state != self.activation.state or self.activation.has_recorded():
+        if state != self.activation.state or self.activation.has_written():
             self.activation.keep(state)
             self.commit(self.activation.change())
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple, Protocol
 
-from orbit_lite.durable._activation import DurableLife
+from orbit_lite.durable._activation import Activation
 from orbit_lite.durable._buffer import Changes
 from orbit_lite.durable._frozen import thaw
 from orbit_lite.durable._host import Host
@@ -45,24 +45,24 @@ class Savepoint(NamedTuple):
 
 
 class WorkingState:
-    """Gives the cell's new instance the state of the claimed record. Raises OrbitError if that does not load.
+    """Gives the host's new instance the state of the claimed record. Raises OrbitError if that does not load.
 
-    life: what has been committed. must_save: the next activation would begin with other defaults. rows: None until a
-    collection is used.
+    activation: what has been committed. must_save: the next activation would begin with other defaults. rows: None
+    until a collection is used.
     """
 
-    __slots__ = ("_attribute", "_blank", "_cell", "_type", "codec", "life", "must_save", "rows")
+    __slots__ = ("_attribute", "_blank", "_host", "_type", "activation", "codec", "must_save", "rows")
 
-    def __init__(self, cell: Host, attribute: Attribute, states: StateType, claimed: Life) -> None:
-        self._cell = cell
+    def __init__(self, host: Host, attribute: Attribute, states: StateType, claimed: Life) -> None:
+        self._host = host
         self._attribute = attribute
         self._type = states
         self.codec = StateCodec(states, has_snapshots=True)
         self._blank: bytes | None = None
         self.rows: WorkingRows | None = None
         state, written = self.codec.begin(claimed.state, self.value)
-        attribute.set(cell.instance, state)
-        self.life = DurableLife(cell.reference, claimed, written or b"", now=cell.loop.time())
+        attribute.set(host.instance, state)
+        self.activation = Activation(host.reference, claimed, written or b"", now=host.loop.time())
         self.must_save = written is None
 
     @property
@@ -72,22 +72,22 @@ class WorkingState:
 
     def _get(self, default: object) -> Any:
         try:
-            return self._attribute.get(self._cell.instance)
+            return self._attribute.get(self._host.instance)
         except AttributeError:
             return default
 
     def open_rows(self, declared: Sequence[str]) -> WorkingRows:
         """Return `rows`. declared: the spaces of the class's collections."""
-        with (buffer := self.life.buffer).lock:
+        with (buffer := self.activation.buffer).lock:
             saved = buffer.names()
             if (unknown := sorted({*saved} - {*declared})) and (empty := sorted({*declared} - {*saved})):
-                _warn_of_rename(self._cell.reference.addressable_type, ", ".join(unknown), ", ".join(empty))
-            self.rows = self.rows or WorkingRows(buffer, self._cell, lambda: self.value)
+                _warn_of_rename(self._host.reference.addressable_type, ", ".join(unknown), ", ".join(empty))
+            self.rows = self.rows or WorkingRows(buffer, self._host, lambda: self.value)
         return self.rows
 
     def delete_rows(self) -> None:
         """Clear all collections, because the running method has deleted the state."""
-        with (buffer := self.life.buffer).lock:
+        with (buffer := self.activation.buffer).lock:
             for space in buffer.names():
                 (self.rows or buffer).write(space, SpaceChange(is_cleared=True))
 
@@ -99,20 +99,20 @@ class WorkingState:
         if self.rows is not None:
             self.rows.flush()
         if (state := self._get(self)) is self:
-            if self.rows is not None and (names := self.life.buffer.names()):
+            if self.rows is not None and (names := self.activation.buffer.names()):
                 raise InvocationFailed.because(f"it has written to `{names[0]}` after `del self.state`")
             return None
-        written = self.codec.write(state, self.life.state)
+        written = self.codec.write(state, self.activation.state)
         if len(written) > LARGEST_STATE:
             problem = f"the state would have {len(written):,} bytes, and at most {LARGEST_STATE:,} are possible"
             raise InvocationFailed.because(f"{problem}: keep what grows in a DurableList or a DurableDict")
-        if self.life.keys is not None and written != self.life.state:
-            self.life.keys.note(state, written)
+        if self.activation.keys is not None and written != self.activation.state:
+            self.activation.keys.note(state, written)
         return written
 
     def savepoint(self) -> Savepoint:
         """Return what the running method has done so far. Raises OrbitError if that cannot be saved."""
-        return Savepoint(self.written(), self.life.count_recorded(), self.life.buffer.savepoint())
+        return Savepoint(self.written(), self.activation.count_recorded(), self.activation.buffer.savepoint())
 
     def try_savepoint(self) -> Savepoint | None:
         """Like `savepoint`, but return None if the state cannot be saved as it is."""
@@ -123,25 +123,25 @@ class WorkingState:
 
     def return_to(self, savepoint: Savepoint) -> None:
         """Undo what the running method has done since a savepoint."""
-        self.life.forget_recorded(savepoint.recorded)
-        self.life.buffer.return_to(self.life.buffer.kept if savepoint.rows is None else savepoint.rows)
+        self.activation.forget_recorded(savepoint.recorded)
+        self.activation.buffer.return_to(self.activation.buffer.kept if savepoint.rows is None else savepoint.rows)
         if self.rows is not None:
             self.rows.end(None, has_failed=True)
-        self._attribute.set(self._cell.instance, self.codec.read(savepoint.state))
+        self._attribute.set(self._host.instance, self.codec.read(savepoint.state))
 
     def is_changed(self) -> bool:
         """Return whether anything was done since the last call that succeeded."""
         now = self.try_savepoint()
-        return now is None or now.state != self.life.state or self.life.has_recorded()
+        return now is None or now.state != self.activation.state or self.activation.has_written()
 
     def clear(self) -> None:
         """Give the instance a new state, because its record is deleted and `on_deactivate` may still look at it."""
-        self._attribute.set(self._cell.instance, blank := self._type.new())
+        self._attribute.set(self._host.instance, blank := self._type.new())
         self._blank = self.bytes_of(blank)
 
     def is_blank(self) -> bool:
         """Return whether the record is deleted, and nothing was done since."""
-        return self.life.saved is None and self.written() in (None, self._blank)
+        return self.activation.saved is None and self.written() in (None, self._blank)
 
     def bytes_of(self, state: object) -> bytes | None:
         """Return the bytes of any state of the actor's class; None if it has none."""
@@ -154,11 +154,11 @@ class WorkingState:
         """Replace the parts of frozen copies that a task has put into the state."""
         with suppress(RecursionError):  # `written` refuses a state that contains itself
             if (state := self.value) is not (thawed := thaw(state)):
-                self._attribute.set(self._cell.instance, thawed)
+                self._attribute.set(self._host.instance, thawed)
 
     def saved_copy(self) -> Any:
         """Return the last committed state as an object that belongs to nobody."""
-        saved = self.life.saved
+        saved = self.activation.saved
         return self._type.new() if saved is None or prepared_state(saved) else self._type.load(saved)
 
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from orbit_lite.durable._activation import DurableLife
+from orbit_lite.durable._activation import Activation
 from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Change, Life
 
 ALICE = AddressableReference.of("Account", "alice")
 
 
-def life(**claimed: object) -> DurableLife:
-    return DurableLife(ALICE, Life(7, 3, b"old", **claimed), b"old", now=0.0)  # type: ignore[arg-type]
+def life(**claimed: object) -> Activation:
+    return Activation(ALICE, Life(7, 3, b"old", **claimed), b"old", now=0.0)  # type: ignore[arg-type]
 
 
 def test_a_change_builds_on_the_version_that_was_read() -> None:
