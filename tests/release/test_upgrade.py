@@ -222,9 +222,9 @@ async def test_a_cluster_with_raft_and_certificates(commit, code_of, cluster):
         await restart(old)
         assert await asyncio.to_thread(cluster.nodes.pop("n1").wait, PATIENCE) != 0
         assert "its format is 2, and this program knows up to 1" in cluster.log("n1")
-        shutil.rmtree(cluster.folder / "n1.orbit" / "actors")  # the log keeps it out, too
+        shutil.rmtree(cluster.folder / "n1.orbit" / "actors")  # it cannot use the others' records either
         serve(cluster, "n1", old, *options["n1"])
-        await cluster.logged("'actors.v2', which this node does not have", "n1")
+        await cluster.logged("takes no part in consensus any more", "n1")
         await restart(NEW)
         await cluster.ready("n1")
         assert await diary.write() == ["kept"]
