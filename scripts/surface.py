@@ -146,6 +146,8 @@ def python_facts(pages: Iterable[str]) -> Iterator[Fact]:
     named = set(re.findall(r"orbit_lite(?:\.[a-z_0-9]+)+", "\n".join(pages)))
     paths = []
     for module, is_package in modules("orbit_lite").items():
+        if is_package and getattr(importlib.import_module(module), "__all__", None) == []:
+            continue  # it offers nothing, so it is no promise
         yield Fact("file", module)
         if is_package or module in named:
             paths += [f"{module}.{name}" for name in getattr(importlib.import_module(module), "__all__", ())]

@@ -1,1 +1,3 @@
 """OrbitClient, and how it chooses the node for a call."""
+
+__all__: list[str] = []

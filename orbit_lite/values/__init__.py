@@ -3,3 +3,5 @@
 Writing is strict: it refuses a value that would not come back equal, and says where that value is. `_build` makes the
 converter of an annotation from those of `_scalars`, `_texts`, `_containers`, `_classes` and `_models`.
 """
+
+__all__: list[str] = []

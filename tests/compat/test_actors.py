@@ -9,9 +9,11 @@ import orbit_lite.actors
 import orbit_lite.services
 from orbit_lite import AddressableReference, ConnectionLost, NodeId, OrbitClient, OrbitNode, TimeoutError, actor
 from orbit_lite.actors import ActorConfig, ActorRef, ActorRegistry, ActorSystem, parse_arguments
+from orbit_lite.cli.demo.bank import Account
 from orbit_lite.directory import AnnouncedDirectory, Placement
 from orbit_lite.errors import ConfigurationError, LeaseExpired
 from orbit_lite.model import InvocationRequest
+from orbit_lite.records import Journal, LoneLog, RecordsMachine
 from orbit_lite.rpc import Channel, ConnectionPool, Server
 from orbit_lite.services import InvocationStream, OrbitConnectionService, PeerStreams
 
@@ -210,3 +212,22 @@ async def test_peer_streams_take_a_stream_config_and_give_values(deprecated):
             peers = PeerStreams(HERE, resolver, pool, orbit_lite.services.StreamConfig())
         assert await peers.invoke(THERE, request()) == {"count": 2}
         await peers.close()
+
+
+async def test_records_need_no_read_for_a_plain_state():
+    class OldRecords:
+        def __getattr__(self, name):
+            if name == "read":
+                raise AttributeError(name)
+            return getattr(journal, name)
+
+    machine, registry = RecordsMachine(), ActorRegistry()
+    journal = Journal(LoneLog(machine), machine, name="old", clock=lambda: 0)
+    registry.register(Account)
+    async with OrbitNode(port=0, actors=[Account]) as node:
+        own = ActorSystem(node.node_id, registry=registry, invoker=None, directory=node.directory, records=OldRecords())
+        async with own:
+            assert [await own.ref("Account", "a").invoke("credit", 2) for _ in range(2)] == [2, 4]
+    assert machine.counts().records == 1
+    await journal.close()
+    machine.close()
