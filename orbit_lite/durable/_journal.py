@@ -220,7 +220,7 @@ class Journal:
             raise DrainingError("the node has stopped: ask another one")
         if is_fresh and self._read is not None:
             await self._read(_PATIENCE)
-        return await self._store.pages(questions)
+        return await self._store._pages(questions)
 
     async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
         return [
@@ -307,7 +307,7 @@ class Journal:
                 except BaseException:
                     self._lose(entry, StateUnknown("the node was stopped before the cluster answered"))
                     raise
-                if (backlog := self._store.backlog()) is not None:
+                if (backlog := self._store._backlog()) is not None:
                     await backlog
         finally:
             self._sending = None

@@ -122,7 +122,7 @@ class RecordsMachine:
                 for end in _ends(index, commits, aborts, lite.RecordsReply.FromString(reply)):
                     listener(end)
 
-    def backlog(self) -> Awaitable[object] | None:
+    def _backlog(self) -> Awaitable[object] | None:
         """See Store. If the write fails, the next entry raises its error."""
         if self.state.recent.weight < _BACKLOG_BYTES or self._writing.done():
             return None
@@ -142,7 +142,7 @@ class RecordsMachine:
         """See Store."""
         return self.ask(question)
 
-    async def pages(self, questions: Sequence[Question]) -> list[Page]:
+    async def _pages(self, questions: Sequence[Question]) -> list[Page]:
         """See Store."""
         if self.state.head.moved_to:
             raise StateUnavailable(MOVED)

@@ -48,13 +48,13 @@ class Store(Protocol):
     def counts(self) -> Counts:
         """Return what the store holds, as far as this node knows."""
 
-    def backlog(self) -> Awaitable[object] | None:
+    def _backlog(self) -> Awaitable[object] | None:
         """Return what to wait for before the next entry, if the store is far behind with writing the earlier ones."""
 
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """Run a query function on the records. It may run several times, and must change nothing."""
 
-    async def pages(self, questions: Sequence[Question]) -> Sequence[Page]:
+    async def _pages(self, questions: Sequence[Question]) -> Sequence[Page]:
         """See `Records.read`."""
 
     async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> Sequence[StoredCall]:

@@ -118,7 +118,7 @@ class PostgresStore:
         """See Store."""
         return max(0, self.database.now_ms - _MARGIN_MS) * 1000
 
-    def backlog(self) -> None:
+    def _backlog(self) -> None:
         """See Store. An entry is written before it is answered."""
 
     def counts(self) -> Counts:
@@ -217,7 +217,7 @@ class PostgresStore:
         """See Store."""
         return await self._patiently(lambda: self._read(question))
 
-    async def pages(self, questions: Sequence[Question]) -> list[Page]:
+    async def _pages(self, questions: Sequence[Question]) -> list[Page]:
         """See Store."""
         return await self._patiently(lambda: self._pages(questions))
 

@@ -104,8 +104,8 @@ class _SlowRecords(RecordsMachine):
         super().__init__()
         self._random = random
 
-    async def pages(self, questions: Sequence[Question]) -> list[Page]:
-        pages, random = await super().pages(questions), self._random
+    async def _pages(self, questions: Sequence[Question]) -> list[Page]:
+        pages, random = await super()._pages(questions), self._random
         if random.random() < 0.6:
             await asyncio.sleep(random.expovariate(1 / _READ_TIME))
         size = random.choice((1, 2, 100))
