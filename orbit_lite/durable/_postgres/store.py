@@ -219,7 +219,7 @@ class PostgresStore:
 
     async def _pages(self, questions: Sequence[Question]) -> list[Page]:
         """See Store."""
-        return await self._patiently(lambda: self._pages(questions))
+        return await self._patiently(lambda: self._scan(questions))
 
     async def _patiently(self, read: Callable[[], Awaitable[_Answer]]) -> _Answer:
         loop = asyncio.get_running_loop()
@@ -236,7 +236,7 @@ class PostgresStore:
         excerpt = self._excerpt()
         return await self._complete(excerpt, lambda: question(excerpt.state()))
 
-    async def _pages(self, questions: Sequence[Question]) -> list[Page]:
+    async def _scan(self, questions: Sequence[Question]) -> list[Page]:
         """Answer questions in one statement. It guesses the ids of spaces, and is repeated if they were others."""
         if self.waits:
             raise StateUnavailable(self.problem)
