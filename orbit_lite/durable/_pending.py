@@ -6,6 +6,7 @@ wrong.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
@@ -17,7 +18,7 @@ _T = TypeVar("_T")
 
 _OPERATORS = ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "and", "or", "xor", "lshift", "rshift")
 _USES = (
-    *("bool", "int", "float", "index", "str", "format", "len", "reversed", "contains", "neg", "abs", "round"),
+    *("int", "float", "index", "str", "format", "len", "reversed", "contains", "neg", "abs", "round"),
     *("getitem", "setitem", "delitem", "eq", "ne", "lt", "le", "gt", "ge"),
     *_OPERATORS,
     *(f"r{name}" for name in _OPERATORS),
@@ -67,6 +68,11 @@ class Pending(Coroutine[Any, Any, _T]):
     def _refuse_update(self, _: object) -> NoReturn:
         row = f"self.{self._name}[key]"
         raise Misuse(f"`{self._text}` reads from the store: write `{row} = await {row} + 1`, or `.get(key, 0)` in it")
+
+    def __bool__(self) -> bool:
+        if not sys._getframe(1).f_globals.get("__name__", "").startswith("asyncio."):  # which asks in a task's `repr`
+            self._refuse()
+        return True
 
     def __repr__(self) -> str:
         return f"<{self._text}, which needs `await`>"

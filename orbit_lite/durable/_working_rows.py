@@ -109,15 +109,15 @@ class WorkingRows:
             with self.buffer.lock:
                 live.flush(self._save)
 
-    def check(self, reader: object, *, has_returned: bool) -> None:
-        """Raise OrbitError if a turn has made a change that would be lost."""
+    def check(self, reader: object) -> None:
+        """Raise OrbitError if a turn whose method has returned has made a change that would be lost."""
         with self.buffer.lock:
             if changed := self._kept.changed():
                 raise Misuse(_too_late(changed))
-            if has_returned and reader is None and self.unawaited:
+            if reader is None and self.unawaited:
                 text = next(iter(self.unawaited.values()))
                 raise Misuse(f"`{text}` has done nothing: write `await {text}`")
-            if has_returned and reader is not None and reader in self._live:
+            if reader is not None and reader in self._live:
                 for tracked in self._live[reader].values.values():
                     _refuse_change(tracked)
 
