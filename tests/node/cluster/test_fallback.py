@@ -10,11 +10,11 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 
-from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
+from orbit_lite import ActorContext, DurableDict, Indexed, OrbitClient, OrbitNode, actor
 from orbit_lite.cli.main import main
 from orbit_lite.durable import _machine as machine
 from orbit_lite.errors import OrbitError
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]  # three nodes and the
 
 @dataclass
 class Balance:
-    cents: int = 0
+    cents: Annotated[int, Indexed] = 0
     filler: str = ""
 
 
@@ -34,8 +34,10 @@ class Balance:
 class Purse:
     state: Balance
     context: ActorContext
+    totals: DurableDict[str, int]
 
     async def add(self) -> None:
+        self.totals["added"] = await self.totals.get("added", 0) + 1
         self.state.cents += 1
         self.state.filler = os.urandom(4000).hex()
 
@@ -179,6 +181,7 @@ async def test_no_call_fails_or_runs_twice_when_a_node_leaves_consensus(
             callers.is_over = True
         assert {key: await first.actor(Purse, key).cents() for key in callers.added} == callers.added
         await until(lambda: sick.actors.count() == 0)
+        assert {key: state.cents async for key, state in sick.find(Purse, cents__gt=0)} == callers.added
         assert (await sick.drain()).completed
 
 
