@@ -100,7 +100,8 @@ class WorkingState:
             self.rows.flush()
         if (state := self._get(self)) is self:
             if self.rows is not None and (names := self.activation.buffer.names()):
-                raise InvocationFailed.because(f"it has written to `{names[0]}` after `del self.state`")
+                problem = f"it has written to `{names[0]}` after `del self.state`, which deletes the whole actor"
+                raise InvocationFailed.because(f"{problem}: assign a new `self.state`, or use `clear()` instead")
             return None
         written = self.codec.write(state, self.activation.state)
         if len(written) > LARGEST_STATE:
