@@ -16,6 +16,7 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.actors import actor as actor
     from orbit_lite.actors import blocking as blocking
     from orbit_lite.actors import read_only as read_only
+    from orbit_lite.client._blocking import BlockingClient as BlockingClient
     from orbit_lite.converters import AddressableLeaseConverter as AddressableLeaseConverter
     from orbit_lite.converters import AddressableReferenceConverter as AddressableReferenceConverter
     from orbit_lite.converters import AppendEntriesRequestConverter as AppendEntriesRequestConverter
@@ -61,6 +62,7 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.errors import DeadlockError as DeadlockError
     from orbit_lite.errors import DrainingError as DrainingError
     from orbit_lite.errors import Executed as Executed
+    from orbit_lite.errors import IdempotencyKeyReused as IdempotencyKeyReused
     from orbit_lite.errors import IndexNotReady as IndexNotReady
     from orbit_lite.errors import InternalError as InternalError
     from orbit_lite.errors import InvalidQuery as InvalidQuery
@@ -111,6 +113,7 @@ _HOMES = {
         "blocking",
         "read_only",
     ),
+    "orbit_lite.client._blocking": ("BlockingClient",),
     "orbit_lite.converters": (
         "AddressableLeaseConverter",
         "AddressableReferenceConverter",
@@ -158,6 +161,7 @@ _HOMES = {
         "DeadlockError",
         "DrainingError",
         "Executed",
+        "IdempotencyKeyReused",
         "IndexNotReady",
         "InternalError",
         "InvalidQuery",

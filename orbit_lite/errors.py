@@ -38,6 +38,7 @@ __all__ = [
     "DeadlockError",
     "DrainingError",
     "Executed",
+    "IdempotencyKeyReused",
     "IndexNotReady",
     "InternalError",
     "InvalidQuery",
@@ -449,6 +450,14 @@ class InvocationFailed(OrbitError):
     def of(cls, method: str, addressable_type: str, reason: str) -> InvocationFailed:
         """Return the error that travels to the caller: `{method} on {type} - {reason}`."""
         return cls(f"{method} on {addressable_type} - {reason}", reason=reason)
+
+
+class IdempotencyKeyReused(InvocationFailed):
+    """The actor has answered another method, or other arguments, under this idempotency key. Nothing has run."""
+
+    code = Status.FAILED_PRECONDITION
+    orb_code = "ORB-1410"
+    executed = Executed.NO
 
 
 class SerializationError(OrbitError):

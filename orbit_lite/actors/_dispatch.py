@@ -30,7 +30,7 @@ from orbit_lite.actors.in_flight import Forwarded
 from orbit_lite.actors.population import Population
 from orbit_lite.actors.ports import OtherNodes
 from orbit_lite.actors.reference import ActorRef
-from orbit_lite.actors.routing import Forward, Moved, refuse_repeat
+from orbit_lite.actors.routing import Forward, Moved, refuse_key, refuse_repeat
 from orbit_lite.actors.transactions._enlistment import transact_in
 from orbit_lite.actors.transactions.driver import Transactions
 from orbit_lite.actors.transactions.running import run_nested
@@ -128,18 +128,31 @@ class Dispatcher:
         return ActorRef(self, AddressableReference.of(addressable_type, key))
 
     async def invoke(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+        self,
+        reference: AddressableReference,
+        method: str,
+        args: Sequence[Json],
+        *,
+        timeout: float | None = None,
+        keyed_id: str = "",
     ) -> Json:
         """Call an actor, here or on another node. See `ActorCaller`."""
         if (home := self._home) is not None and home.is_elsewhere():
             limit = self._time_limit(reference) if timeout is None else timeout
-            return await home.run(partial(self.invoke, reference, method, args, timeout=timeout), limit)
+            return await home.run(
+                partial(self.invoke, reference, method, args, timeout=timeout, keyed_id=keyed_id), limit
+            )
         if current_scope.get() is not None and (scope := scope_of(self)) is not None:
+            if keyed_id:
+                raise refuse_key(reference, method, is_in_transaction=True)
             return await self._fairness.after(scope.invoke(reference, method, args, timeout), self._loop)
         cell = self._cells.get(reference)
         call = self._call(cell, reference, method, hold_arguments(args), timeout)
         began, may_yield = monotonic(), True
         try:
+            if keyed_id:
+                call.id, call.attempt = keyed_id, Attempt.KEYED
+                self._check_repeat(call)
             result: Json = await self._dispatch(call, cell)
             if call.away is None:
                 self.stats.method(f"{reference.addressable_type}.{method}").latency.record(monotonic() - began)
@@ -201,9 +214,8 @@ class Dispatcher:
                 raise self._ownership.refusal(reference)
             call = self._call(cell, reference, method, request.arguments, timeout)
             call.transaction, call.id, call.attempt = request.transaction, request.call_id, request.attempt
-            # For a scheduled call, which any actor may get twice, IF_DURABLE only says that an attempt was lost.
-            if call.attempt is _IF_DURABLE and self._is_durable(reference) is False and not delivery_of(call.id):
-                raise refuse_repeat(reference, method)
+            if call.attempt >= _IF_DURABLE:
+                self._check_repeat(call)
             if pass_on is not None and len(request.arguments) > _LARGE:
                 self._in_flight.grow(call, len(request.arguments))
             result: JsonText = await self._dispatch(call, cell, request, attempts, pass_on, sink=sink)
@@ -470,6 +482,12 @@ class Dispatcher:
         """Return whether the actor keeps state; None if its type is not known here."""
         actor_type = self.registry.get(reference.addressable_type)
         return None if actor_type is None else actor_type.state is not None
+
+    def _check_repeat(self, call: ActorCall) -> None:
+        """Raise InvocationFailed if a call that must not run twice is for an actor that saves no answers."""
+        # For a scheduled call, which any actor may get twice, IF_DURABLE only says that an attempt was lost.
+        if self._is_durable(call.reference) is False and not delivery_of(call.id):
+            raise (refuse_repeat if call.attempt is _IF_DURABLE else refuse_key)(call.reference, call.method)
 
     def _draining(self) -> DrainingError:
         return DrainingError(f"node {self.node_id} is shutting down and takes no new calls")

@@ -32,6 +32,7 @@ from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.mailbox import MailboxState
 from orbit_lite.errors import CommitRefused, Executed, InvocationFailed, OrbitError, quote
 from orbit_lite.model import Attempt, ChangeSet, NodeId, Records
+from orbit_lite.model._idempotency import is_from_key
 from orbit_lite.model._retries import GIVEN_UP
 from orbit_lite.model.records import is_scheduled
 
@@ -138,8 +139,9 @@ class Probation:
         """Return whether a call whose `attempt` is not the first must be admitted before it runs."""
         if call.transaction is not None:  # a transaction that has lost the actor's node finds it newly activated
             return self._records.now() - (cell.loop.time() - cell.born) * 1000 > call.transaction.since
-        # Recorded calls, and the calls that they make, say AGAIN even the first time.
-        return bool(call.id) and (call.attempt is Attempt.IF_DURABLE or not is_scheduled(call.id))
+        if is_scheduled(call.id) or is_from_key(call.id):  # they and the calls that they make never say FIRST
+            return call.attempt is Attempt.IF_DURABLE
+        return bool(call.id)
 
     async def admit(self, call: ActorCall) -> None:
         """Leave the attempt's mark; `end` must follow. Raises InvocationFailed if it must not run, or OrbitError."""

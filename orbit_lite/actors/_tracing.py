@@ -24,10 +24,16 @@ class TracedActorSystem(ActorSystem):
         super().__init__(*arguments, **options)
 
     def invoke(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+        self,
+        reference: AddressableReference,
+        method: str,
+        args: Sequence[Json],
+        *,
+        timeout: float | None = None,
+        keyed_id: str = "",
     ) -> Coroutine[Any, Any, Json]:
         """Call an actor, here or on another node. See `ActorCaller`."""
-        work = super().invoke(reference, method, args, timeout=timeout)
+        work = super().invoke(reference, method, args, timeout=timeout, keyed_id=keyed_id)
         return in_span(reference, method, work) if self._wants_span() else work
 
     def run_transaction(

@@ -25,9 +25,18 @@ class ActorCaller(Finder, Protocol):
     """Calls actors wherever they are: an ActorSystem from inside a node, an OrbitClient from outside."""
 
     async def invoke(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+        self,
+        reference: AddressableReference,
+        method: str,
+        args: Sequence[Json],
+        *,
+        timeout: float | None = None,
+        keyed_id: str = "",
     ) -> Json:
-        """Return the method's result. timeout: seconds; None = the caller's default. Raises OrbitError."""
+        """Return the method's result. timeout: seconds; None = the caller's default. Raises OrbitError.
+
+        keyed_id: the call's id if it has an idempotency key; see `model._idempotency`.
+        """
         ...
 
     def stream(

@@ -17,9 +17,11 @@ from orbit_lite.actors.raised import read_exception
 from orbit_lite.actors.registry import ActorType, actor_type_of
 from orbit_lite.errors import ConfigurationError, InvocationFailed, quote
 from orbit_lite.model import AddressableReference, Json, Key
+from orbit_lite.model._idempotency import keyed_id
+from orbit_lite.values._arguments import render_arguments
 from orbit_lite.values._methods import Method
 
-__all__ = ["Proxy", "proxy_to"]
+__all__ = ["Proxy", "invoke_once", "proxy_to"]
 
 _MARK = "__orbit_proxy__"
 
@@ -27,14 +29,17 @@ _MARK = "__orbit_proxy__"
 class Proxy:
     """An actor, wherever it lives. Each actor class has a subclass with its methods."""
 
-    __slots__ = ("_caller", "_reference", "_timeout")
+    __slots__ = ("_caller", "_idempotency_key", "_reference", "_timeout")
 
     _actor_type: ActorType
 
-    def __init__(self, caller: ActorCaller, reference: AddressableReference, timeout: float | None) -> None:
+    def __init__(
+        self, caller: ActorCaller, reference: AddressableReference, timeout: float | None, idempotency_key: str = ""
+    ) -> None:
         self._caller = caller
         self._reference = reference
         self._timeout = timeout
+        self._idempotency_key = idempotency_key
 
     def __getattr__(self, name: str) -> NoReturn:
         actor_type = self._actor_type
@@ -53,7 +58,24 @@ class Proxy:
         return f"<{type(self).__name__} {quote(str(self._reference))}>"
 
 
-def proxy_to(cls: type, key: Key | str | int | None, caller: ActorCaller, timeout: float | None) -> Any:
+def invoke_once(
+    caller: ActorCaller,
+    reference: AddressableReference,
+    method: str,
+    args: Sequence[Json],
+    *,
+    timeout: float | None,
+    key: str,
+) -> Coroutine[Any, Any, Json]:
+    """Call a method under an idempotency key."""
+    return caller.invoke(
+        reference, method, args, timeout=timeout, keyed_id=keyed_id(key, method, render_arguments(args))
+    )
+
+
+def proxy_to(
+    cls: type, key: Key | str | int | None, caller: ActorCaller, timeout: float | None, idempotency_key: str = ""
+) -> Any:
     """Return an actor of this class. timeout: seconds for each call; None = the caller's default.
 
     Raises ConfigurationError if `@actor` does not decorate the class, and InvocationFailed for a key of another kind.
@@ -69,7 +91,8 @@ def proxy_to(cls: type, key: Key | str | int | None, caller: ActorCaller, timeou
         proxy = type(cls.__name__, (Proxy,), {"__slots__": (), "_actor_type": actor_type, **members})
         setattr(cls, _MARK, proxy)
     actor_type = proxy._actor_type
-    return proxy(caller, actor_type.canonical(AddressableReference.of(actor_type.name, key), "actor"), timeout)
+    reference = actor_type.canonical(AddressableReference.of(actor_type.name, key), "actor")
+    return proxy(caller, reference, timeout, idempotency_key)
 
 
 def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., Any]:
@@ -92,10 +115,17 @@ def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., 
     def invoke(self: Proxy, /, *args: Any, **named: Any) -> Coroutine[Any, Any, Any]:
         if named or not is_plain:
             args = tuple(written(args, named))
-        work = self._caller.invoke(self._reference, name, args, timeout=self._timeout)
+        if self._idempotency_key:
+            work = invoke_once(
+                self._caller, self._reference, name, args, timeout=self._timeout, key=self._idempotency_key
+            )
+        else:
+            work = self._caller.invoke(self._reference, name, args, timeout=self._timeout)
         return work if is_direct else _read(method, work, errors)
 
     def stream(self: Proxy, /, *args: Any, **named: Any) -> AsyncGenerator[Any, None]:
+        if self._idempotency_key:
+            raise TypeError(f"{name}() returns a stream, which takes no idempotency key")
         values = self._caller.stream(self._reference, name, written(args, named), timeout=self._timeout)
         return values if is_direct else _read_each(method, values, errors)
 

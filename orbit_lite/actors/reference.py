@@ -9,7 +9,7 @@ from uuid import UUID
 
 from orbit_lite import _compat
 from orbit_lite.actors.ports import ActorCaller
-from orbit_lite.actors.proxy import Proxy, proxy_to
+from orbit_lite.actors.proxy import Proxy, invoke_once, proxy_to
 from orbit_lite.actors.registry import ActorRegistry, ActorType, actor_type_of
 from orbit_lite.actors.routing import check_names
 from orbit_lite.config import Duration, limit_of, seconds_of
@@ -31,6 +31,7 @@ _State = TypeVar("_State")
 _Args = TypeVarTuple("_Args")
 
 _INDEXES = "__orbit_indexes__"
+_KEY = "an idempotency key"
 
 
 class _Durable(Protocol[_State]):
@@ -55,16 +56,20 @@ def _indexes_of(cls: type) -> Indexes:
 
 def transaction_id(id: object) -> str:
     """Return the text of an id that a caller has chosen. Raises ParseError."""
+    return _chosen_id(id, "a transaction's id")
+
+
+def _chosen_id(id: object, what: str) -> str:
     if isinstance(id, UUID) or type(id) is int:
         id = str(id)
     if not isinstance(id, str) or not id:
-        raise ParseError(f"a transaction's id is a UUID, an integer, or text that is not empty: got {quote(repr(id))}")
+        raise ParseError(f"{what} is a UUID, an integer, or text that is not empty: got {quote(repr(id))}")
     try:
         size = len(id.encode())
     except UnicodeEncodeError as error:
-        raise ParseError(f"the transaction id {quote(ascii(id))} holds a lone surrogate") from error
+        raise ParseError(f"{what} holds a lone surrogate: {quote(ascii(id))}") from error
     if size > LONGEST_ID:
-        raise ParseError(f"{size:,} bytes in a transaction's id are past the limit of {LONGEST_ID:,}")
+        raise ParseError(f"{size:,} bytes in {what} are past the limit of {LONGEST_ID:,}")
     return str.__str__(id)
 
 
@@ -77,12 +82,19 @@ class ActorRef:
         self._caller = caller
         self.reference = reference
 
-    def invoke(self, method: str, *args: Json, timeout: Duration | None = None) -> Coroutine[Any, Any, Json]:
+    def invoke(
+        self, method: str, *args: Json, timeout: Duration | None = None, idempotency_key: str | UUID | int | None = None
+    ) -> Coroutine[Any, Any, Json]:
         """Call a method and wait for its result. timeout: seconds; None = the default of node or client.
+
+        idempotency_key: see `ActorAccess.actor`.
 
         Raises OrbitError: InvocationFailed when the method raised an error or refused the call; TimeoutError and
         NetworkError, whose `executed` says whether the method may have run.
         """
+        if idempotency_key is not None:
+            key = _chosen_id(idempotency_key, _KEY)
+            return invoke_once(self._caller, self.reference, method, args, timeout=limit_of(timeout), key=key)
         return self._caller.invoke(self.reference, method, args, timeout=limit_of(timeout))
 
     def stream(self, method: str, *args: Json, timeout: Duration | None = None) -> AsyncGenerator[Json, None]:
@@ -119,7 +131,12 @@ class ActorAccess:
 
     @overload
     def actor(
-        self, actor: type[_Actor], key: Key | str | int | None = None, *, timeout: Duration | None = None
+        self,
+        actor: type[_Actor],
+        key: Key | str | int | None = None,
+        *,
+        timeout: Duration | None = None,
+        idempotency_key: str | UUID | int | None = None,
     ) -> _Actor: ...
 
     @overload
@@ -131,20 +148,28 @@ class ActorAccess:
         key: Key | str | int | None = None,
         *,
         timeout: Duration | None = None,
+        idempotency_key: str | UUID | int | None = None,
         addressable_type: str | None = None,
     ) -> Any:
         """Return an actor. Given a class, return a proxy with its methods; given a type name, return an ActorRef.
 
         key: see `Key.of` for plain keys. timeout: seconds for each method call; None = the default of node or client.
         addressable_type: deprecated. This neither calls nor activates the actor.
+
+        idempotency_key: names the one change that you ask of a durable actor, such as a web request's Idempotency-Key.
+        For at least ten minutes, the same call with this key gets the first result or failure and runs nothing. Another
+        call with it raises IdempotencyKeyReused. Read-only methods ignore it.
         """
         if isinstance(actor, str):
+            if idempotency_key is not None:
+                raise TypeError(f"give the key to the call: actor({actor!r}).invoke(…, idempotency_key=…)")
             if timeout is not None:
                 raise TypeError(f"give the time limit to the call: actor({actor!r}).invoke(…, timeout={timeout})")
             return ActorRef(self._way(), AddressableReference.of(actor, key))
         if actor is None:
             return _compat.load("actors").actor(self, addressable_type, key)
-        return proxy_to(actor, key, self._way(), limit_of(timeout))
+        once = "" if idempotency_key is None else _chosen_id(idempotency_key, _KEY)
+        return proxy_to(actor, key, self._way(), limit_of(timeout), once)
 
     async def transact(
         self,

@@ -14,7 +14,7 @@ from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model._limits import LONGEST_KEY, LONGEST_NAME
 from orbit_lite.model.shards import node_of
 
-__all__ = ["MAX_FORWARDS", "Forward", "Moved", "check_names", "refuse_repeat", "route"]
+__all__ = ["MAX_FORWARDS", "Forward", "Moved", "check_names", "refuse_key", "refuse_repeat", "route"]
 
 #: How often a request may be forwarded, not counting a last hop between two shards of a node.
 MAX_FORWARDS = 3
@@ -36,6 +36,14 @@ def check_names(reference: AddressableReference, method: str) -> None:
 def refuse_repeat(reference: AddressableReference, method: str) -> InvocationFailed:
     """Return the error for `Attempt.IF_DURABLE` at an actor that remembers no earlier attempts."""
     reason = "an earlier attempt may have run, and the actor keeps no state that would tell"
+    return refusal(method, reference.addressable_type, reason, Status.FAILED_PRECONDITION)
+
+
+def refuse_key(reference: AddressableReference, method: str, *, is_in_transaction: bool = False) -> InvocationFailed:
+    """Return the error for an idempotency key at an actor without state, or else in a transaction."""
+    reason = "an idempotency key needs an actor with a `state`, beside which its answer is saved"
+    if is_in_transaction:
+        reason = "a call in a transaction takes no idempotency key: give the key to the transaction, as its id"
     return refusal(method, reference.addressable_type, reason, Status.FAILED_PRECONDITION)
 
 

@@ -17,6 +17,7 @@ from orbit_lite._text import path_of, trim
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
 from orbit_lite.actors._tracing import in_span, in_transaction_span
 from orbit_lite.actors.reference import transaction_id
+from orbit_lite.actors.routing import refuse_key
 from orbit_lite.actors.transactions.running import run_nested, run_transaction
 from orbit_lite.client._homes import Way
 from orbit_lite.client._nodes import Failover, Nodes
@@ -200,11 +201,20 @@ class OrbitClient(ActorAccess):
         return self
 
     def invoke(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+        self,
+        reference: AddressableReference,
+        method: str,
+        args: Sequence[Json],
+        *,
+        timeout: float | None = None,
+        keyed_id: str = "",
     ) -> Coroutine[Any, Any, Json]:
-        """Call a method and wait for its result. Raises OrbitError, whose `executed` says if the call may have run."""
-        if self._idempotent is None:
-            work = self._invoke(reference, method, args, timeout)
+        """Call a method and wait for its result. Raises OrbitError, whose `executed` says if the call may have run.
+
+        keyed_id: for proxies and references, which derive it from their `idempotency_key`.
+        """
+        if self._idempotent is None or keyed_id:
+            work = self._invoke(reference, method, args, timeout, keyed_id=keyed_id)
         else:
             work = self._invoke_by_rules(self._idempotent, reference, method, args, timeout)
         return work if self._tracing is None or not self._tracing.wants() else in_span(reference, method, work)
@@ -236,13 +246,19 @@ class OrbitClient(ActorAccess):
         args: Sequence[Json],
         timeout: float | None,
         first: Way[ShardedPeer] | None = None,
+        *,
+        keyed_id: str = "",
     ) -> Json:
         """Make a call, and retry it. first: the node to ask first, given only for a call that may run twice."""
         if current_scope.get() is not None and (scope := scope_of(self)) is not None:
+            if keyed_id:
+                raise refuse_key(reference, method, is_in_transaction=True)
             return await scope.invoke(reference, method, args, timeout)
         session = self._sessions.current()
         nodes = session.nodes
-        call = write_call(reference, method, render_arguments(args), next(session.ids))
+        call = write_call(reference, method, render_arguments(args), keyed_id or next(session.ids))
+        if keyed_id:
+            call = with_attempt(call, Attempt.KEYED)
         began, failover = monotonic(), None
         left = self._call_timeout if timeout is None else min(timeout, self._longest)
         deadline = began + left

@@ -19,6 +19,7 @@ class Call(Protocol):
     attempt: Attempt
     transaction: TransactionContext | None
     has_counted: bool
+    is_reading: bool
     refused: BaseException | None
 
     @property

@@ -23,9 +23,17 @@ from orbit_lite.durable._state import StateType
 from orbit_lite.durable._state_attribute import StateAttribute
 from orbit_lite.durable._turns import Turn, Turns, current_turn
 from orbit_lite.durable._working_state import WorkingState
-from orbit_lite.errors import Executed, IndexNotReady, InvocationFailed, OrbitError, UniqueViolation
+from orbit_lite.errors import (
+    Executed,
+    IdempotencyKeyReused,
+    IndexNotReady,
+    InvocationFailed,
+    OrbitError,
+    UniqueViolation,
+)
 from orbit_lite.model import Change, ChangeSet, Life, Records
 from orbit_lite.model._answers import Failure, failure_in
+from orbit_lite.model._idempotency import is_from_key, key_mark
 from orbit_lite.model.records import delivery_of
 from orbit_lite.values._arguments import parse_result, render_json
 from orbit_lite.values._methods import Method
@@ -122,21 +130,30 @@ class DurableTurn:
         raise error
 
     async def _recall(self, call: Call) -> str | None:
-        """Return the answer of an attempt that took effect; None: none did."""
+        """Return the answer of an attempt that took effect; None: none did. Raises IdempotencyKeyReused."""
+        if (mark := key_mark(call.id)) is not None and call.is_reading:
+            return None
         if (answer := self._activation.answer(call.id)) is not None:
             return answer
         try:
             await self.turns.saved()  # then the records know the answers of all calls before this one
-            return await self.turns.records.answer(self._activation.actor, call.id)
+            records, actor = self.turns.records, self._activation.actor
+            answer = await records.answer(actor, call.id)
+            if answer is None and mark is not None and await records.answer(actor, mark) is not None:
+                reason = "its idempotency key was used before, for another method or other arguments"
+                raise IdempotencyKeyReused.of(call.method, actor.addressable_type, reason)
+            return answer
         except OrbitError as error:
             call.refused = error  # the method has not failed: it has not run
             raise
 
     def keep_failure(self, call: Call, error: BaseException) -> None:
         """Commit the error of a repeated call as its answer, so that a delayed earlier attempt cannot run."""
-        if not (call.id and call.attempt and self.turns.is_alive):
+        if not (call.id and call.attempt and self.turns.is_alive) or (call.is_reading and key_mark(call.id)):
             return
         if isinstance(error, InvocationFailed) and error is not call.refused:
+            if not self._activation.version and is_from_key(call.id):
+                self._activation.keep(None)  # as without a key, the actor gets no record, which queries would find
             self.turns.commit(self._change(call, Failure(error.message, error.raised).to_answer()))
         elif isinstance(error, UniqueViolation) and self._activation.answer(call.id) is None:
             if not self._activation.version:
@@ -289,7 +306,8 @@ class DurableTurn:
             self.turns.commit(self._prepared(turn, self._change(call, _answer(turn, result))), may_wait=True)
         elif has_changed or (call and call.id and (call.attempt or call.has_counted)):
             answer = _answer(turn, result)
-            activation.keep(state)
+            has_record = has_changed or activation.version or not is_from_key(turn.call.id)
+            activation.keep(state if has_record else None)
             self.turns.commit(self._change(call, answer), may_wait=True)
 
     def _prepared(self, turn: Turn, change: Change) -> Change:
@@ -310,6 +328,8 @@ class DurableTurn:
         if call is None or not call.id:
             return self._activation.change()
         answers = {call.id: answer}
+        if (mark := key_mark(call.id)) is not None:  # each attempt asks the records, so no activation need inherit them
+            return self._activation.change({**answers, mark: "null"})
         return self._activation.change(repeated=answers) if call.attempt else self._activation.change(answers)
 
 

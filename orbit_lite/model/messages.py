@@ -57,6 +57,8 @@ class Attempt(enum.IntEnum):
     """One may have run. An actor that is not durable runs the call again."""
     IF_DURABLE = 2
     """One may have run. An actor that is not durable refuses the call."""
+    KEYED = 3
+    """The id comes from an idempotency key, so another caller's may have run. Older nodes refuse the number."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -212,6 +212,12 @@ CODES: dict[str, Explanation] = {
         "Mend the method. To tell callers a reason, raise `InvocationFailed.because(reason)` or register the "
         "exception.",
     ),
+    "ORB-1410": Explanation(
+        "IdempotencyKeyReused",
+        "A call has the idempotency key of an earlier call to the same actor, but another method or other arguments.",
+        "Look for an argument that differs between two tries of a request, such as the time or a random id.",
+        "Give each request a key of its own. A web handler answers with status 422.",
+    ),
     # ------------------------------------------------------------ data
     "ORB-1500": Explanation(
         "SerializationError",

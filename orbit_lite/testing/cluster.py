@@ -206,15 +206,22 @@ class _Client:
             await asyncio.sleep(_PAUSE)
 
     async def invoke(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+        self,
+        reference: AddressableReference,
+        method: str,
+        args: Sequence[Json],
+        *,
+        timeout: float | None = None,
+        keyed_id: str = "",
     ) -> Json:
         """See ActorCaller."""
         scope = current_scope.get()
         if scope is not None and isinstance(node := scope.run.owner, ActorSystem):  # a transaction runs on its node
-            return await node.invoke(reference, method, args, timeout=timeout)
-        text, name = render_arguments(args), f"test-{next(self._numbers)}"
+            return await node.invoke(reference, method, args, timeout=timeout, keyed_id=keyed_id)
+        text, name = render_arguments(args), keyed_id or f"test-{next(self._numbers)}"
 
         async def call(attempt: Attempt, member: Member) -> Json:
+            attempt = attempt or (Attempt.KEYED if keyed_id else Attempt.FIRST)
             request = InvocationRequest(reference, method, text, call_id=name, attempt=attempt)
             return parse_result(await call_actor(member, request, 0, _PATIENCE if timeout is None else timeout))
 

@@ -11,7 +11,7 @@ from decimal import Decimal
 from typing import assert_type
 from uuid import uuid4
 
-from orbit_lite import ActorContext, DurableDict, DurableList, OrbitClient, OrbitNode, actor, blocking
+from orbit_lite import ActorContext, BlockingClient, DurableDict, DurableList, OrbitClient, OrbitNode, actor, blocking
 from orbit_lite.actors import ActorRef
 
 
@@ -50,6 +50,16 @@ async def calls(node: OrbitNode, client: OrbitClient, context: ActorContext) -> 
     node.actor(5)  # type: ignore[call-overload]
     context.later("debit", Decimal(5), to=context.actor(Account, "bob"), after=timedelta(days=1), every="90s")
     await client.transact(node.actor(Account, "alice", timeout="5s").debit, Decimal(5), "x", id=uuid4())
+
+
+def blocking_calls(orbit: BlockingClient) -> None:
+    BlockingClient("localhost:50051", request_timeout="5s")
+    BlockingClient(timeout=5)  # type: ignore[call-arg]
+    assert_type(orbit.run(lambda client: client.actor(Account, "alice", idempotency_key="k").statement(2026)), str)
+    orbit.run(lambda client: client.actor(Account, "alice").debit("x"))  # type: ignore[arg-type]
+    assert_type(orbit.transact(len, "abc", id=7), int)
+    assert_type(orbit.outcome(7).is_committed, bool)
+    orbit.actor(Account, "alice").debit(Decimal(5))
 
 
 @actor("Chat")

@@ -88,6 +88,7 @@ SHELLS = {
     "orbit_lite.raft.proposals",
     "orbit_lite.raft.transfer",
     "orbit_lite.raft.store_thread",
+    "orbit_lite.rpc.client._loop_thread",
     "orbit_lite.rpc.client._loops",
     "orbit_lite.rpc.client.admission",
     "orbit_lite.rpc.client.balance.call",

@@ -33,7 +33,8 @@ from types import MethodType, TracebackType
 from typing import Any, Concatenate, Generic, TypeVar, cast, overload
 
 from orbit_lite.config import Duration, limit_of
-from orbit_lite.errors import ConfigurationError, ConnectError, Executed
+from orbit_lite.errors import ConfigurationError, Executed
+from orbit_lite.rpc.client._loop_thread import LoopThread, refuse_coroutines, refuse_fork
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.credentials import Credentials
@@ -51,6 +52,8 @@ log = logging.getLogger("orbit_lite.rpc")
 
 Q = TypeVar("Q")
 R = TypeVar("R")
+
+_INSTEAD = "use Channel and await"
 
 
 class BlockingChannel:
@@ -84,7 +87,7 @@ class BlockingChannel:
             wait_for_ready=wait_for_ready,
             interceptors=interceptors,
         )
-        self._loop = _LoopThread(self._channel)
+        self._loop = LoopThread(self._channel, "channel", self._channel.endpoint.url, _INSTEAD)
 
     @classmethod
     def from_url(
@@ -232,7 +235,7 @@ class BlockingChannel:
         self._loop.close()
 
     def __enter__(self) -> BlockingChannel:
-        _refuse_coroutines()
+        refuse_coroutines(_INSTEAD)
         return self
 
     def __exit__(
@@ -298,8 +301,8 @@ class Replies(Iterator[R], Generic[R]):
         return self
 
     def __next__(self) -> R:
-        _refuse_coroutines()
-        _refuse_fork(self._pid)
+        refuse_coroutines(_INSTEAD)
+        refuse_fork(self._pid, "channel")
         try:
             return self._outbox.get()
         except KeyboardInterrupt:
@@ -355,80 +358,6 @@ async def _pump(replies: AsyncGenerator[R, None], outbox: ToThread[R], watched: 
         await replies.aclose()
 
 
-class _LoopThread:
-    """An event loop in its own thread, with a channel. Does not refer to its owner, which may be dropped."""
-
-    def __init__(self, channel: Channel) -> None:
-        self._channel = channel
-        self._lock = threading.Lock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
-        self._stopping = asyncio.Event()
-        self._is_closed = False
-        self._pid = os.getpid()
-
-    @property
-    def is_running(self) -> bool:
-        return self._loop is not None and not self._is_closed and self._pid == os.getpid()
-
-    def ready(self) -> asyncio.AbstractEventLoop:
-        """Return the loop; start it if necessary. Raises ConfigurationError if the caller must not block."""
-        _refuse_coroutines()
-        if self._loop is None and self._pid != os.getpid():  # the process forked before the first call: start afresh
-            self._pid, self._lock = os.getpid(), threading.Lock()
-        _refuse_fork(self._pid)
-        with self._lock:
-            if self._is_closed:
-                raise self._closed_error()
-            if self._loop is None:
-                started: concurrent.futures.Future[asyncio.AbstractEventLoop] = concurrent.futures.Future()
-                name = f"orbit-lite {self._channel.endpoint}"
-                self._thread = threading.Thread(target=self._run, args=(started,), name=name, daemon=True)
-                self._thread.start()
-                self._loop = started.result()
-            return self._loop
-
-    def submit(self, begin: Callable[[], Coroutine[Any, Any, R]]) -> concurrent.futures.Future[R]:
-        """Run a coroutine on the loop, in a copy of the caller's context. It is scheduled before any later `stop`."""
-        with self._lock:
-            if self._is_closed or self._loop is None:
-                raise self._closed_error()
-            return asyncio.run_coroutine_threadsafe(begin(), self._loop)
-
-    def _closed_error(self) -> ConnectError:
-        return ConnectError("the channel is closed", peer=self._channel.endpoint.url, retryable=False)
-
-    def stop(self) -> None:
-        """Ask the loop to end."""
-        with self._lock:
-            if not self._is_closed:
-                self._is_closed = True
-                if self._loop is not None:
-                    self._loop.call_soon_threadsafe(self._stopping.set)
-
-    def close(self) -> None:
-        if self._pid != os.getpid():
-            return
-        self.stop()
-        if self._thread is not None and self._thread is not threading.current_thread():
-            while self._thread.is_alive():
-                self._thread.join(PATIENCE)
-
-    def _run(self, started: concurrent.futures.Future[asyncio.AbstractEventLoop]) -> None:
-        async def main() -> None:
-            async with self._channel:
-                started.set_result(asyncio.get_running_loop())
-                await self._stopping.wait()
-
-        try:
-            asyncio.run(main())  # cancels what still runs at the end
-        except BaseException as error:
-            if started.done():
-                log.exception("event loop of %r ended", self._channel)
-            else:
-                started.set_exception(error)
-
-
 # ---------------------------------------------------------------- in the caller's thread
 
 
@@ -467,19 +396,6 @@ def _feed_beside(
             log.warning("requests of a call that is over raised", exc_info=error)
         outbox.finish(error)
         future.cancel()
-
-
-def _refuse_coroutines() -> None:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return
-    raise ConfigurationError("a blocking call in a coroutine would stop its event loop: use Channel and await")
-
-
-def _refuse_fork(pid: int) -> None:
-    if pid != os.getpid():
-        raise ConfigurationError(f"this channel was opened by process {pid} before a fork: make another after it")
 
 
 def _closed() -> Cancelled:

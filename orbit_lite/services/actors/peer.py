@@ -12,7 +12,7 @@ from copy import copy
 from dataclasses import replace
 from time import monotonic
 
-from orbit_lite.actors.routing import refuse_repeat
+from orbit_lite.actors.routing import refuse_key, refuse_repeat
 from orbit_lite.converters.actors import read_call, write_result
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Attempt, InvocationReason, NodeId
@@ -117,6 +117,8 @@ class ActorPeer:
         request, attempts = read_call(call)
         if request.attempt is Attempt.IF_DURABLE:
             raise refuse_repeat(request.reference, request.method)
+        if request.attempt is Attempt.KEYED:
+            raise refuse_key(request.reference, request.method)
         if self._wrap_arguments:
             arguments = render_arguments(parse_arguments(request.arguments), wrapped=True)
             request = replace(request, arguments=arguments)

@@ -40,6 +40,12 @@ class Attempt(betterproto.Enum):
     An earlier attempt may have run. An actor without durable state refuses the call.
     """
 
+    KEYED = 3
+    """
+    The id comes from an idempotency key, so the same call of another caller may have run. An actor without durable
+     state refuses the call.
+    """
+
 
 @dataclass(eq=False, repr=False)
 class GetActivityRequest(orbit_lite.codec.Message):

@@ -1,0 +1,35 @@
+"""The id of a call that has an idempotency key: "=", a digest of the key, ":", and a digest of method and arguments.
+
+No other id begins with "=", and a key's own text is never part of one. The call's answer is stored under the whole id,
+and a mark under the part before the colon. A mark without the answer shows that another call has used the key.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from hashlib import sha256
+
+__all__ = ["is_from_key", "key_mark", "keyed_id"]
+
+_KEYED = re.compile(r"(=[0-9a-f]{32}):[0-9a-f]{32}")
+
+
+def keyed_id(key: str, method: str, arguments: str) -> str:
+    """Return the id of a call. arguments: a JSON array; the order of the members of its objects does not count."""
+    return f"={_digest(key)}:{_digest(json.dumps([method, json.loads(arguments)], sort_keys=True))}"
+
+
+def key_mark(call_id: str) -> str | None:
+    """Return the id of the mark of a call's key; None if the call has no key."""
+    match = _KEYED.fullmatch(call_id) if call_id.startswith("=") else None
+    return None if match is None else match[1]
+
+
+def is_from_key(call_id: str) -> bool:
+    """Return whether the id is that of a call with a key, or of a call that it has caused."""
+    return call_id.startswith("=")
+
+
+def _digest(text: str) -> str:
+    return sha256(text.encode()).hexdigest()[:32]

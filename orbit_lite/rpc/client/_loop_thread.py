@@ -1,0 +1,125 @@
+"""An event loop in a thread of its own, on which synchronous code runs its calls."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import logging
+import os
+import sys
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from typing import Any, TypeVar
+
+from orbit_lite.background import start_thread
+from orbit_lite.errors import ConfigurationError, ConnectError
+from orbit_lite.rpc.client.handover import PATIENCE
+
+__all__ = ["LoopThread", "refuse_coroutines", "refuse_fork"]
+
+_log = logging.getLogger("orbit_lite.rpc")
+
+_Result = TypeVar("_Result")
+
+
+class LoopThread:
+    """Runs from the first `ready` until `stop`. It does not refer to its owner, which may be dropped.
+
+    Args:
+        resource: is open in the loop for that time.
+        kind, peer: what errors call the resource, and its address.
+        instead: what a coroutine should use.
+    """
+
+    def __init__(self, resource: AbstractAsyncContextManager[object], kind: str, peer: str, instead: str) -> None:
+        self._resource = resource
+        self._kind, self._peer, self._instead = kind, peer, instead
+        self._lock = threading.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._thread: threading.Thread | None = None
+        self._started: concurrent.futures.Future[asyncio.AbstractEventLoop] = concurrent.futures.Future()
+        self._stopping = asyncio.Event()
+        self.is_closed = False
+        self._pid = os.getpid()
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the loop has started in this process, and nobody has stopped it."""
+        return self._loop is not None and not self.is_closed and self._pid == os.getpid()
+
+    def ready(self) -> asyncio.AbstractEventLoop:
+        """Return the loop; start it if necessary. Raises ConfigurationError if the caller must not block."""
+        refuse_coroutines(self._instead)
+        if self._thread is None and self._pid != os.getpid():  # the process forked before the first call: start afresh
+            self._pid, self._lock = os.getpid(), threading.Lock()
+        refuse_fork(self._pid, self._kind)
+        if sys.is_finalizing():  # the thread never runs again
+            raise self.closed_error()
+        with self._lock:
+            if self.is_closed:
+                raise self.closed_error()
+            if self._thread is None:
+                self._thread = start_thread(self._run, f"orbit-lite {self._peer}")
+            if self._loop is None:
+                self._loop = self._started.result()
+            return self._loop
+
+    def submit(self, begin: Callable[[], Coroutine[Any, Any, _Result]]) -> concurrent.futures.Future[_Result]:
+        """Run a coroutine on the loop, in a copy of the caller's context. It is scheduled before any later `stop`."""
+        with self._lock:
+            if self.is_closed or self._loop is None:
+                raise self.closed_error()
+            return asyncio.run_coroutine_threadsafe(begin(), self._loop)
+
+    def closed_error(self) -> ConnectError:
+        """Return the error for a call after `stop`."""
+        return ConnectError(f"the {self._kind} is closed", peer=self._peer, retryable=False)
+
+    def stop(self) -> None:
+        """Ask the loop to end."""
+        if self._pid != os.getpid() or sys.is_finalizing():
+            return
+        with self._lock:
+            if not self.is_closed:
+                self.is_closed = True
+                if self._thread is not None:  # Ctrl-C may have ended `ready` before the loop had started
+                    self._started.add_done_callback(self._tell_to_stop)
+
+    def _tell_to_stop(self, started: concurrent.futures.Future[asyncio.AbstractEventLoop]) -> None:
+        if started.exception() is None:
+            started.result().call_soon_threadsafe(self._stopping.set)
+
+    def close(self) -> None:
+        """Stop the loop and wait for its thread. In a forked child there is nothing to close."""
+        self.stop()
+        thread = self._thread
+        if self.is_closed and thread is not None and thread is not threading.current_thread():
+            while thread.is_alive() and not sys.is_finalizing():
+                thread.join(PATIENCE)
+
+    def _run(self) -> None:
+        async def main() -> None:
+            async with self._resource:
+                self._started.set_result(asyncio.get_running_loop())
+                await self._stopping.wait()
+
+        try:
+            asyncio.run(main())  # cancels what still runs at the end
+        except BaseException as error:  # noqa: BLE001  # logged, or raised by `ready`
+            if self._started.done():
+                _log.exception("event loop of %r ended", self._resource)
+            else:
+                self._started.set_exception(error)
+
+
+def refuse_coroutines(instead: str) -> None:
+    """Raise ConfigurationError if this thread runs an event loop. instead: what to do."""
+    if asyncio._get_running_loop() is not None:
+        raise ConfigurationError(f"a blocking call in a coroutine would stop its event loop: {instead}")
+
+
+def refuse_fork(pid: int, kind: str) -> None:
+    """Raise ConfigurationError unless this is the process that has opened something of this kind."""
+    if pid != os.getpid():
+        raise ConfigurationError(f"this {kind} was opened by process {pid} before a fork: make another after it")
