@@ -59,6 +59,7 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.errors import ConnectError as ConnectError
     from orbit_lite.errors import ConnectionLost as ConnectionLost
     from orbit_lite.errors import ConversionError as ConversionError
+    from orbit_lite.errors import CursorExpired as CursorExpired
     from orbit_lite.errors import DeadlockError as DeadlockError
     from orbit_lite.errors import DrainingError as DrainingError
     from orbit_lite.errors import Executed as Executed
@@ -78,6 +79,7 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.errors import SerializationError as SerializationError
     from orbit_lite.errors import Status as Status
     from orbit_lite.errors import StorageError as StorageError
+    from orbit_lite.errors import SubscriberTooSlow as SubscriberTooSlow
     from orbit_lite.errors import TimeoutError as TimeoutError
     from orbit_lite.errors import TransactionAborted as TransactionAborted
     from orbit_lite.errors import TransactionInDoubt as TransactionInDoubt
@@ -158,6 +160,7 @@ _HOMES = {
         "ConnectError",
         "ConnectionLost",
         "ConversionError",
+        "CursorExpired",
         "DeadlockError",
         "DrainingError",
         "Executed",
@@ -177,6 +180,7 @@ _HOMES = {
         "SerializationError",
         "Status",
         "StorageError",
+        "SubscriberTooSlow",
         "TimeoutError",
         "TransactionAborted",
         "TransactionInDoubt",

@@ -35,6 +35,7 @@ __all__ = [
     "ConnectError",
     "ConnectionLost",
     "ConversionError",
+    "CursorExpired",
     "DeadlockError",
     "DrainingError",
     "Executed",
@@ -56,6 +57,7 @@ __all__ = [
     "StateUnknown",
     "Status",
     "StorageError",
+    "SubscriberTooSlow",
     "TimeoutError",
     "TransactionAborted",
     "TransactionInDoubt",
@@ -411,6 +413,22 @@ class DeadlockError(ClusterError):
     code = Status.ABORTED
     orb_code = "ORB-1312"
     retryable = True
+
+
+class CursorExpired(OrbitError):
+    """The actor no longer has the events after a cursor: they are too old, or it was deleted or restored."""
+
+    code = Status.OUT_OF_RANGE
+    orb_code = "ORB-1360"
+    executed = Executed.NO
+
+
+class SubscriberTooSlow(OrbitError):
+    """A subscriber has fallen so far behind its actor that it was dropped."""
+
+    code = Status.RESOURCE_EXHAUSTED
+    orb_code = "ORB-1361"
+    executed = Executed.NO
 
 
 class InvocationFailed(OrbitError):

@@ -29,7 +29,6 @@ from orbit_lite.actors.failures import failure_kind
 from orbit_lite.actors.in_flight import Forwarded
 from orbit_lite.actors.population import Population
 from orbit_lite.actors.ports import OtherNodes
-from orbit_lite.actors.reference import ActorRef
 from orbit_lite.actors.routing import Forward, Moved, refuse_key, refuse_repeat
 from orbit_lite.actors.transactions._enlistment import transact_in
 from orbit_lite.actors.transactions.driver import Transactions
@@ -57,7 +56,6 @@ from orbit_lite.model import (
     InvocationRequest,
     Json,
     JsonText,
-    Key,
     NodeId,
     Outcome,
     PassOn,
@@ -122,10 +120,6 @@ class Dispatcher:
         return asyncio.get_running_loop()
 
     # ------------------------------------------------------------ the node's own calls
-
-    def ref(self, addressable_type: str, key: Key | str | int | None = None) -> ActorRef:
-        """Return a reference to any actor of the cluster; see `Key.of` for plain keys."""
-        return ActorRef(self, AddressableReference.of(addressable_type, key))
 
     async def invoke(
         self,

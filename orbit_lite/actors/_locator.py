@@ -17,6 +17,7 @@ from orbit_lite.actors.registry import ActorType
 from orbit_lite.actors.routing import Forward, check_names, route
 from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.model.messages import EVENTS_METHOD
 
 __all__ = ["Locator"]
 
@@ -103,7 +104,8 @@ class Locator:
                 return cell
             if actor_type is None:
                 raise AddressableNotFound(str(call.reference))
-            actor_type.method(call.method)  # else an actor would be activated for nothing
+            if call.method != EVENTS_METHOD:
+                actor_type.method(call.method)  # else an actor would be activated for nothing
             if not is_admitted:
                 is_admitted = True
                 if await self._population.slow_down(call):

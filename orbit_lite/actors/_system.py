@@ -18,6 +18,8 @@ from typing import Self
 from orbit_lite.actors._dispatch import Dispatcher
 from orbit_lite.actors._home_loop import HomeLoop
 from orbit_lite.actors._ownership import Ownership
+from orbit_lite.actors._subscribers import Subscribers
+from orbit_lite.actors._subscription import Attempt
 from orbit_lite.actors._threads import Threads
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.calls import Stage
@@ -26,6 +28,7 @@ from orbit_lite.actors.in_flight import InFlight
 from orbit_lite.actors.places import Places
 from orbit_lite.actors.population import HOOKS_AT_ONCE, Population
 from orbit_lite.actors.ports import OtherNodes
+from orbit_lite.actors.reference import ActorRef
 from orbit_lite.actors.registry import ActorRegistry
 from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
 from orbit_lite.actors.transactions.driver import Transactions
@@ -35,8 +38,9 @@ from orbit_lite.background import Tasks
 from orbit_lite.backoff import FAILOVER, Backoff
 from orbit_lite.durable._queries import Queries
 from orbit_lite.errors import LeaseExpired
-from orbit_lite.model import AddressableReference, Homes, NodeId, Records
+from orbit_lite.model import AddressableReference, Homes, Key, NodeId, Records
 from orbit_lite.model._limits import STREAM_GRACE
+from orbit_lite.model._updates import Topic
 from orbit_lite.model.shards import split_shard
 from orbit_lite.telemetry import Sample
 
@@ -105,6 +109,15 @@ class ActorSystem(Dispatcher):
         self._sweeper: asyncio.Task[None] | None = None
         self._streams_cut = 0
         super().__init__(self._population, transactions, invoker, backoff, idempotent)
+        self._subscribers = Subscribers(self)
+
+    def ref(self, addressable_type: str, key: Key | str | int | None = None) -> ActorRef:
+        """Return a reference to any actor of the cluster; see `Key.of` for plain keys."""
+        return ActorRef(self, AddressableReference.of(addressable_type, key))
+
+    def _subscribe(self, topic: Topic) -> Attempt:
+        """See `ActorCaller`."""
+        return self._subscribers.subscribe(topic)
 
     async def start(self) -> None:
         """Start the sweep for idle actors. From now on, calls from other event loops run in this one."""
@@ -135,7 +148,7 @@ class ActorSystem(Dispatcher):
         return await self._population.retire(cell for cell in list(self._cells.values()) if self._is_due(cell, moment))
 
     def _is_due(self, cell: Cell, now: float) -> bool:
-        limit = cell.actor_type.idle_timeout(self.config)
+        limit = None if cell.has_subscribers else cell.actor_type.idle_timeout(self.config)
         return cell.mailbox.is_idle and ((limit is not None and now - cell.last_used >= limit) or _is_elsewhere(cell))
 
     async def move_out(self) -> int:
@@ -222,6 +235,7 @@ class ActorSystem(Dispatcher):
         limit in addition. Streams are cut off after two seconds.
         """
         self._is_draining = self._population.keeps_homes = True
+        self._subscribers.close()
         sweeper, self._sweeper = self._sweeper, None
         if sweeper is not None:
             sweeper.cancel()
@@ -306,6 +320,7 @@ class ActorSystem(Dispatcher):
             yield Sample("orbit_actor_active", count, {"type": name})
         yield Sample("orbit_actor_mailbox_depth", stages[Stage.WAITING])
         yield Sample("orbit_actor_calls_unsaved", stages[Stage.SAVING] + stages[Stage.HELD])
+        yield Sample("orbit_actor_subscribers", self._subscribers.attached)
         yield from self._threads.samples()
         if not split_shard(self.node_id)[1]:  # the samples of a node's shards are added up
             yield from self._queries.samples()

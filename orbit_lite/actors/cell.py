@@ -37,6 +37,7 @@ from orbit_lite.actors.registry import ActorRegistry, ActorType, Method
 from orbit_lite.actors.routing import Moved
 from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
 from orbit_lite.actors.transactions.locks import Locks
+from orbit_lite.durable._feed import Feed
 from orbit_lite.durable._queries import Queries
 from orbit_lite.durable._turn import DurableTurn
 from orbit_lite.durable._turns import Turn, Turns
@@ -108,6 +109,7 @@ class Cell:
         "_is_unlocking",
         "_late_change",
         "_permit",
+        "_refusal",
         "_retire_requested",
         "actor_type",
         "around",
@@ -146,6 +148,7 @@ class Cell:
         self._late_change: Change | None = None  # what the holder has committed while a thread of it still ran
         self._is_permanent = actor_type.idle_timeout(around.config) is None
         self._gone: asyncio.Future[None] | None = None
+        self._refusal: OrbitError | None = None  # why the activation has failed
 
     # ------------------------------------------------------------ calls
 
@@ -508,6 +511,31 @@ class Cell:
         for call in self.mailbox.running:
             call.cut(reason, CommitRefused)
 
+    # ------------------------------------------------------------ subscribers
+
+    async def feed(self) -> Feed:
+        """Activate the actor, and return its feed without waiting for a turn. Raises OrbitError."""
+        if self.mailbox.state is MailboxState.NEW:
+            self._open(None)
+        if self.mailbox.state is MailboxState.ACTIVATING and self._activation is not None:
+            await asyncio.wait([self._activation])
+        if self._refusal is not None:
+            raise self._refusal
+        if self.durable is None or self._is_dropped or not self.durable.turns.is_alive or not self.may_run():
+            raise Moved(f"{quote(str(self.reference))} has left meanwhile")
+        turns = self.durable.turns
+        turns.feed = turns.feed or Feed(turns.activation, turns.records, turns.last_commit)
+        return turns.feed
+
+    @property
+    def has_subscribers(self) -> bool:
+        """Whether anyone watches the actor, or waits for its events."""
+        return self.durable is not None and (feed := self.durable.turns.feed) is not None and feed.is_used
+
+    def _close_feed(self) -> None:
+        if self.durable is not None and (feed := self.durable.turns.feed) is not None:
+            feed.close()
+
     # ------------------------------------------------------------ the right to live here
 
     def may_run(self) -> bool:
@@ -632,6 +660,7 @@ class Cell:
             self._close(method_failed(self.actor_type, self.reference, "on_activate", cause, "not activated: "))
 
     def _close(self, error: OrbitError) -> None:
+        self._refusal = error
         self._drop_instance()
         for call in self.mailbox.close():
             refusal: OrbitError
@@ -647,6 +676,7 @@ class Cell:
         self._forget()
 
     def _drop_instance(self) -> None:
+        self._close_feed()
         self.end_activation()
         self.instance = self.durable = None
 
@@ -702,6 +732,7 @@ class Cell:
     def drop(self) -> None:
         """End the actor as soon as no method runs, and skip or cancel `on_deactivate`: other nodes may run it now."""
         self._is_dropped = self._retire_requested = True
+        self._close_feed()
         if self.mailbox.holder is not None:
             self.unlock(self.mailbox.holder, None)
         self.give_up_activation()

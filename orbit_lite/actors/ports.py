@@ -7,6 +7,7 @@ from typing import Protocol, TypeVar
 
 from orbit_lite.durable._find import Finder
 from orbit_lite.model import AddressableReference, InvocationRequest, Invoker, Json, JsonText, NodeId, Outcome
+from orbit_lite.model._updates import Topic, Update
 
 __all__ = ["ActorCaller", "OtherNodes"]
 
@@ -18,6 +19,10 @@ class OtherNodes(Invoker, Protocol):
 
     def stream(self, node_id: NodeId, request: InvocationRequest, *, timeout: float) -> AsyncGenerator[JsonText, None]:
         """Yield the values of a method that is an async generator. Close the generator to stop before its end."""
+        ...
+
+    def subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
+        """Yield the updates of one attempt of a subscription. Close the generator to end it."""
         ...
 
 
@@ -43,6 +48,10 @@ class ActorCaller(Finder, Protocol):
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> AsyncGenerator[Json, None]:
         """Yield the values of a method that is an async generator. timeout: seconds for all of them."""
+        ...
+
+    def _subscribe(self, topic: Topic) -> AsyncGenerator[Sequence[Update], None]:
+        """Make one attempt of a subscription, and try for the caller's time limit to begin it; see `follow`."""
         ...
 
     async def run_transaction(

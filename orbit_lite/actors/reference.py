@@ -8,18 +8,22 @@ from typing import Any, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
 from uuid import UUID
 
 from orbit_lite import _compat
+from orbit_lite.actors._subscription import Subscription
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.proxy import Proxy, invoke_once, proxy_to
 from orbit_lite.actors.registry import ActorRegistry, ActorType, actor_type_of
 from orbit_lite.actors.routing import check_names
 from orbit_lite.config import Duration, limit_of, seconds_of
+from orbit_lite.durable._events import check_cursor
 from orbit_lite.durable._find import IndexStatus, ListIndexes, Query, Search
 from orbit_lite.durable._indexes import Indexes
+from orbit_lite.durable._publishing import draft, publish
 from orbit_lite.durable._schedule import arguments_for, check_name, first_time, rule_of
 from orbit_lite.durable._turns import Turns
-from orbit_lite.errors import ConfigurationError, InvalidQuery, ParseError, quote
+from orbit_lite.errors import ConfigurationError, InvalidQuery, InvocationFailed, ParseError, quote
 from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId, Outcome, RecordedCall
 from orbit_lite.model._limits import LONGEST_ID
+from orbit_lite.model._updates import Topic
 from orbit_lite.model.shards import split_shard
 from orbit_lite.values._arguments import render_arguments
 
@@ -229,6 +233,45 @@ class ActorAccess:
         question = ListIndexes(actor if isinstance(actor, str) else _actor_type(actor).name, duplicates)
         return cast("Sequence[IndexStatus]", await self._way()._query(question, timeout=limit_of(timeout)))
 
+    @overload
+    def watch(self, method: Callable[..., Awaitable[_Result]], /, *args: object) -> Subscription[_Result]: ...
+
+    @overload
+    def watch(self, actor: ActorRef, method: str, /, *args: Json) -> Subscription[Json]: ...
+
+    def watch(self, method: Any, /, *args: Any) -> Subscription[Any]:
+        """Return the result of a read-only method, now and whenever a commit of its actor changes it.
+
+            async for status in node.watch(order.status):
+
+        A slow loop skips results, and always gets the newest. For an ActorRef, write `watch(order, "status")`. The loop
+        raises what the method raises.
+        """
+        if isinstance(method, ActorRef) and args and isinstance(args[0], str) and args[0]:
+            return Subscription(self._way(), Topic(method.reference, args[0], render_arguments(args[1:])))
+        if not isinstance(proxy := getattr(method, "__self__", None), Proxy):
+            raise TypeError("watch takes an actor's method and its arguments, as in watch(order.total, 'EUR')")
+        actor_type = proxy._actor_type
+        watched = actor_type.method(method.__name__).typed()
+        topic = Topic(proxy._reference, watched.name, arguments_for(watched, args))
+        return Subscription(self._way(), topic, watched.result, actor_type.errors)
+
+    def events(self, actor: object, /, *, after: str | None = None, drafts: bool = False) -> Subscription[Any]:
+        """Return each event that an actor publishes, in order, with its cursor.
+
+            async for cursor, event in node.events(order):
+
+        after: a cursor, or "now"; None: from the oldest event that is kept. drafts: also return the actor's drafts,
+        with None as their cursor. The loop raises CursorExpired and SubscriberTooSlow if events would be missing.
+        """
+        if not isinstance(actor, Proxy | ActorRef):
+            raise TypeError(f"events takes what `actor(…)` returns, not {type(actor).__name__}")
+        reference, form = (
+            (actor._reference, actor._actor_type._events) if isinstance(actor, Proxy) else (actor.reference, None)
+        )
+        cursor = check_cursor("" if after is None else after)
+        return Subscription(self._way(), Topic(reference, after=cursor, with_drafts=drafts), form)
+
 
 class ActorContext(ActorAccess):
     """An actor's `context` attribute: its own reference, and access to other actors.
@@ -325,6 +368,24 @@ class ActorContext(ActorAccess):
     async def recorded(self) -> Sequence[RecordedCall]:
         """Return the actor's recorded calls, without those of the running method."""
         return await self._recorder().scheduled()
+
+    def publish(self, event: object) -> None:
+        """Add an event for the actor's subscribers. It is saved with the state that the method leaves, or not at all.
+
+        event: a JSON value, or of the type that `@actor(…, events=…)` names.
+        """
+        turns = self._publisher()
+        actor_type = cast(ActorType, cast(ActorRegistry, self._registry).get(self.reference.addressable_type))
+        publish(turns, event, actor_type._events, actor_type._keep_events)
+
+    def draft(self, value: Json) -> None:
+        """Send a JSON value at once to the subscribers that ask for drafts. It is not saved, and may be lost."""
+        draft(self._publisher(), value)
+
+    def _publisher(self) -> Turns:
+        if self.recorder is None:
+            raise InvocationFailed.because("only an actor with a `state` or a collection has subscribers")
+        return self.recorder
 
     def _recorder(self) -> Turns:
         if self.recorder is None:

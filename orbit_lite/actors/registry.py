@@ -22,7 +22,9 @@ from orbit_lite.durable._operations import prepare_method
 from orbit_lite.durable._state import StateType, Upgrade, state_type
 from orbit_lite.errors import ConfigurationError, ParseError, Status, quote
 from orbit_lite.model import AddressableReference, Int32Key, Int64Key, KeyKind
+from orbit_lite.model._limits import EVENTS_KEPT
 from orbit_lite.model.messages import PREPARE
+from orbit_lite.values._forms import Form, form_of
 from orbit_lite.values._methods import Method, refusal
 
 __all__ = ["ActorOptions", "ActorRegistry", "ActorType", "Method", "actor", "actor_type_of", "refusal"]
@@ -70,6 +72,8 @@ class ActorType:
     upgrades: Sequence[Upgrade] = ()
     state: StateType | None = None
     make: Callable[[], Any] = object
+    _events: Form | None = None
+    _keep_events: int = EVENTS_KEPT
 
     def registered(self, given: Mapping[str, Any]) -> ActorType:
         """Return the type as a node hosts it. given: constructor arguments. Raises ConfigurationError."""
@@ -149,6 +153,8 @@ def actor(
     upgrades: Sequence[Upgrade] = (),
     reentrant: bool = False,
     movable: bool | None = None,
+    events: object = Any,
+    keep_events: int = EVENTS_KEPT,
     **options: Unpack[ActorOptions],
 ) -> Callable[[_Class], _Class]:
     """Make the class an actor type; without this, callers cannot reach any of its methods.
@@ -162,6 +168,8 @@ def actor(
       they fail with `DeadlockError`. Not for actors with a `state`.
     - movable: rebalancing may deactivate the actor, so that its next call activates it on another node. By default only
       actors with a `state` move, unless they have `idle_timeout=None`: others would lose what they keep in memory.
+    - events: the type of what `context.publish` takes, such as `Bid | Closed`. By default JSON values.
+    - keep_events: the actor keeps at least this many of its newest events.
     - options: override the node's defaults for this type; `idle_timeout=None` lets actors live as long as their node.
 
     Instances get the attribute `context` (ActorContext) before `on_activate` is awaited.
@@ -175,8 +183,11 @@ def actor(
     if len({kind.__name__ for kind in errors}) < len(errors):
         raise ConfigurationError(f"actor type {name!r}: two of its errors have the same name")
 
+    if type(keep_events) is not int or keep_events < 1:
+        raise ConfigurationError(f"actor type {name!r}: keep_events={keep_events!r} must be a number from 1")
+
     def decorate(cls: _Class) -> _Class:
-        found = _inspect(name, cls, key, read)
+        found = replace(_inspect(name, cls, key, read), _events=form_of(events), _keep_events=keep_events)
         collections = declare_collections(cls)
         if reentrant and (collections or any("state" in inspect.get_annotations(base) for base in cls.__mro__)):
             raise ConfigurationError(

@@ -15,6 +15,8 @@ from uuid import UUID
 
 from orbit_lite._text import path_of, trim
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
+from orbit_lite.actors._subscription import Attempt as SubscriptionAttempt
+from orbit_lite.actors._subscription import relay
 from orbit_lite.actors._tracing import in_span, in_transaction_span
 from orbit_lite.actors.reference import transaction_id
 from orbit_lite.actors.routing import refuse_key
@@ -27,10 +29,12 @@ from orbit_lite.client._sharded_peer import ShardedPeer
 from orbit_lite.client._transactions import ClientRun, CoordinatingNode, Coordinators
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.converters.actors import read_result, with_attempt, write_call
+from orbit_lite.durable._feed import Inbox
 from orbit_lite.durable._find import ListIndexes, Search
 from orbit_lite.durable._scope import current_scope, refuse_query, refuse_stream, scope_of
-from orbit_lite.errors import ConfigurationError, IndexNotReady, OrbitError
+from orbit_lite.errors import ConfigurationError, Executed, IndexNotReady, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, Json, Outcome
+from orbit_lite.model._updates import Topic
 from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, RetryConfig, TransportConfig
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.tls import TlsLike
@@ -38,6 +42,7 @@ from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security.bookmarks import local_node
 from orbit_lite.security.clusters import credentials_of, nearby
 from orbit_lite.services._queries import ask_node
+from orbit_lite.services._subscriptions import subscribe_at
 from orbit_lite.services.actors.peer import STREAM
 from orbit_lite.services.actors.shards import Probes
 from orbit_lite.telemetry.tracing import Tracing
@@ -308,6 +313,27 @@ class OrbitClient(ActorAccess):
             except OrbitError as error:
                 if has_begun:
                     raise
+                way = await failover.after(way, error)
+
+    async def _subscribe(self, topic: Topic) -> SubscriptionAttempt:
+        """See `ActorCaller`."""
+        refuse_stream(self, topic.actor, topic.method or "events")
+        nodes, now, has_begun = self._nodes, monotonic(), False
+        failover = Failover(nodes, topic.actor, now, now + self._request_timeout)
+        way = nodes.known(topic.actor, now) or await nodes.pick(now + self._request_timeout)
+        while True:
+            try:
+                source = subscribe_at(nodes.pool, way.peer.shard_for(topic.actor).url, topic)
+                async with aclosing(relay(source, Inbox())) as attempt:
+                    async for updates in attempt:
+                        has_begun = True
+                        nodes._reached.add(nodes.name)
+                        yield updates
+                return
+            except OrbitError as error:
+                if has_begun:
+                    raise
+                error.executed = Executed.NO  # it changes nothing
                 way = await failover.after(way, error)
 
     # ------------------------------------------------------------ transactions

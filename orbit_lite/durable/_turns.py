@@ -22,6 +22,7 @@ from threading import get_ident
 from typing import Any, Protocol
 from weakref import ref
 
+from orbit_lite.durable._feed import Feed
 from orbit_lite.durable._frozen import freeze, refuse_change
 from orbit_lite.durable._host import Call, Host
 from orbit_lite.durable._prepared import prepared_state
@@ -121,6 +122,7 @@ class Turns:
         "_waiting",
         "activation",
         "enlistment",
+        "feed",
         "host",
         "is_alive",
         "is_shared",
@@ -143,6 +145,7 @@ class Turns:
         self.undecided: asyncio.Future[None] | None = None
         self.running: list[Turn] = []
         self.enlistment: OwnTransaction | None = None
+        self.feed: Feed | None = None  # from the first subscriber on
         self.is_shared = False
         self._is_touched = False  # by a task outside the running turns, since the last `save`
         self._may_differ = False  # a task may have used a kept reference since the last `compare`
@@ -227,6 +230,8 @@ class Turns:
             self.activation.keys.note_refusal()
 
     def _accept(self, change: Change) -> None:
+        if self.feed is not None:
+            self.feed.note(change, self.last_commit, self.state.last_events)
         self.activation.accept(change, now=self.host.loop.time())
         if change.state is None or prepared_state(change.state) is not None:
             self.state.clear()

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Protocol
 
 from orbit_lite.durable._activation import Activation
 from orbit_lite.durable._buffer import Changes
+from orbit_lite.durable._events import EVENTS
 from orbit_lite.durable._frozen import thaw
 from orbit_lite.durable._host import Host
 from orbit_lite.durable._prepared import prepared_state
@@ -48,10 +49,10 @@ class WorkingState:
     """Gives the host's new instance the state of the claimed record. Raises OrbitError if that does not load.
 
     activation: what has been committed. must_save: the next activation would begin with other defaults. rows: None
-    until a collection is used.
+    until a collection is used. last_events: those that were not yet committed when the state was last deleted.
     """
 
-    __slots__ = ("_attribute", "_blank", "_host", "_type", "activation", "codec", "must_save", "rows")
+    __slots__ = ("_attribute", "_blank", "_host", "_type", "activation", "codec", "last_events", "must_save", "rows")
 
     def __init__(self, host: Host, attribute: Attribute, states: StateType, claimed: Life) -> None:
         self._host = host
@@ -60,6 +61,7 @@ class WorkingState:
         self.codec = StateCodec(states, has_snapshots=True)
         self._blank: bytes | None = None
         self.rows: WorkingRows | None = None
+        self.last_events: SpaceChange | None = None
         state, written = self.codec.begin(claimed.state, self.value)
         attribute.set(host.instance, state)
         self.activation = Activation(host.reference, claimed, written or b"", now=host.loop.time())
@@ -79,7 +81,7 @@ class WorkingState:
     def open_rows(self, declared: Sequence[str]) -> WorkingRows:
         """Return `rows`. declared: the spaces of the class's collections."""
         with (buffer := self.activation.buffer).lock:
-            saved = buffer.names()
+            saved = [name for name in buffer.names() if name.isidentifier()]  # the others are no collections
             if (unknown := sorted({*saved} - {*declared})) and (empty := sorted({*declared} - {*saved})):
                 _warn_of_rename(self._host.reference.addressable_type, ", ".join(unknown), ", ".join(empty))
             self.rows = self.rows or WorkingRows(buffer, self._host, lambda: self.value)
@@ -88,6 +90,7 @@ class WorkingState:
     def delete_rows(self) -> None:
         """Clear all collections, because the running method has deleted the state."""
         with (buffer := self.activation.buffer).lock:
+            self.last_events = buffer.savepoint().get(EVENTS)
             for space in buffer.names():
                 (self.rows or buffer).write(space, SpaceChange(is_cleared=True))
 

@@ -44,6 +44,13 @@ LARGEST_IN_FLIGHT: Final = 64 << 20
 LARGEST_ENTRY: Final = 3 << 19
 #: Conditions in a query. A node reads a page for each of them in one step of its event loop.
 MOST_CONDITIONS: Final = 32
+#: Bytes of an event or a draft as JSON, and how many of its newest events an actor keeps unless its class says more.
+LARGEST_EVENT: Final = 900_000
+EVENTS_KEPT: Final = 10_000
+#: Bytes of the updates that wait in memory for one subscriber. It reads further events from the store.
+LARGEST_INBOX: Final = 1 << 20
+#: Seconds in which a subscriber's gRPC library must take an update. The server's `stall_timeout` would not say why.
+LONGEST_STALL: Final = 20.0
 #: Seconds for which a node that drains keeps its streams open.
 STREAM_GRACE: Final = 2.0
 

@@ -37,6 +37,8 @@ JsonText: TypeAlias = str | bytes
 
 #: The name on the wire of the call that prepares an actor for a two-phase commit. No method of a class has it.
 PREPARE: Final = "$prepare"
+#: Stands for a subscription to an actor's events where a method is named, as in the rules for callers.
+EVENTS_METHOD: Final = "$events"
 
 _INT64 = 1 << 63
 

@@ -35,6 +35,7 @@ from orbit_lite.services import (
     TransactionsService,
 )
 from orbit_lite.services._queries import QueriesService, ask_host
+from orbit_lite.services._subscriptions import SubscriptionsService
 from orbit_lite.services.actors._routes import Located, Routes
 from orbit_lite.services.actors.shards import Relaying, ShardsService
 from orbit_lite.services.callers import CLUSTER_METADATA
@@ -147,6 +148,8 @@ class GrpcHosting(Hosting):
         self.actors._queries.forward = partial(ask_host, directory.members, pool)
         queries = QueriesService(self.actors, protection.allow_query)
         self._calls = ActorsService(shard, self.actors, self.peers, allow)
+        recheck = None if protection.guard is None else protection.recheck
+        self._subscriptions = SubscriptionsService(self.actors._subscribers, allow, recheck)
         self._coordination = TransactionsService(transactions, allow, routes.locate)
         self._connections = OrbitConnectionService(shard, self.actors, relay=self.peers, allow=allow)
         relayed: list[Any] = [
@@ -166,7 +169,7 @@ class GrpcHosting(Hosting):
             *self.parts,
             Part(
                 "calls",
-                services=[self._calls, self._connections, *relayed, shards, queries],
+                services=[self._calls, self._connections, *relayed, shards, queries, self._subscriptions],
                 drain=self.drain_calls,
                 share=0.7,
                 close=partial(self._connections.drain, 0.0),
@@ -206,6 +209,7 @@ class GrpcHosting(Hosting):
         """Refuse new calls and transactions, and let those on Orbit-RS's streams finish within `limit` seconds."""
         self._calls.is_draining = True
         self._coordination.drain()
+        self._subscriptions.drain()
         running = self._connections.in_flight
         cut = await self._connections.drain(limit)
         return DrainResult(max(0, running - cut), cut)

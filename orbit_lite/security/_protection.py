@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from orbit_lite.background import Tasks
 from orbit_lite.errors import AuthenticationError, ConfigurationError
-from orbit_lite.model import Identity, NodeId, TransactionMessage
+from orbit_lite.model import Identity, NodeId, Role, TransactionMessage
 from orbit_lite.rpc import ConnectionPool, Peer, Server, ServerCall, ServerConfig
 from orbit_lite.rpc.server.routes import Guard as ServerGuard
 from orbit_lite.rpc.server.routes import Servable
@@ -107,6 +107,19 @@ class Protection:
         """Raise AuthenticationError if the current caller may not query such actors."""
         if self._guard is not None and self._guard.has_rules:
             self._guard._check_rules(actor_type)
+
+    def recheck(self, call: ServerCall[Any, Any]) -> None:
+        """Raise AuthenticationError if the token or the certificate with which a long call began has ended since."""
+        peer, now = call.peer, time.time()
+        if self._guard is None or (peer.identity is not None and Role.NODE in peer.identity.roles):
+            return  # a node calls for its clients, which it checks itself
+        self._guard(call)
+        if peer.certificate is None or peer.identity is None or expiry(peer.certificate) >= now:
+            return
+        if not self._certificates.record.is_taken(peer.identity.name, now):
+            if self._server is not None:  # so that the caller's next call shows the certificate that it has by then
+                self._server.drop(lambda other: other is peer, self._patience)
+            raise AuthenticationError("the caller's certificate has expired")
 
     def operator(self, token: str) -> str:
         """Return the name of the operator who has this bearer token. Raises AuthenticationError."""

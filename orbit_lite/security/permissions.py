@@ -44,6 +44,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.DirectoryPeer", _MEMBERS, "Locate Vacate ListPlaced"),
         # Actors and their transactions.
         ("orbit.lite.Actors", _CALLERS, "Invoke Stream"),
+        ("orbit.lite.Subscriptions", _CALLERS, "Watch Events"),
         ("orbit.lite.Queries", _CALLERS | _OPERATORS, "Find ListIndexes"),
         ("orbit.lite.Shards", _CALLERS, "Describe"),
         ("orbit.lite.Transactions", _CALLERS, "Attend Begin Invoke Nest Commit RollBack Settle"),

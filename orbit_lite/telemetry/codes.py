@@ -204,6 +204,18 @@ CODES: dict[str, Explanation] = {
         "etcd's `--auto-compaction-retention` says how long it keeps history.",
         "Read the current keys, and watch from their revision. `Etcd.mirror` does both.",
     ),
+    "ORB-1360": Explanation(
+        "CursorExpired",
+        "The actor no longer has the events after a cursor: they are too old, or it was deleted or restored.",
+        "The message says which. `keep_events` of `@actor` says how many events it keeps.",
+        "Read the actor's state again with `watch`, and subscribe after the cursor of that value.",
+    ),
+    "ORB-1361": Explanation(
+        "SubscriberTooSlow",
+        "A subscriber was dropped: its next event is no longer kept, or its gRPC library has stopped reading.",
+        "Compare the time that its loop takes for an event with the rate at which the actor publishes.",
+        "Do less in the loop, raise `keep_events`, or use `watch`, which skips values. Then subscribe again.",
+    ),
     # ------------------------------------------------------------ actors
     "ORB-1400": Explanation(
         "InvocationFailed",

@@ -75,6 +75,7 @@ HELP: Mapping[str, str] = {
     "orbit_shard_crossed_calls_total": "Calls that a shard has passed to another shard of its node.",
     # actors
     "orbit_actor_active": "Actors that are active on this node, by type.",
+    "orbit_actor_subscribers": "Subscriptions to the values and events of the actors of this node.",
     "orbit_actor_mailbox_depth": "Calls that wait in the mailboxes of all actors of this node.",
     "orbit_actor_calls_unsaved": "Calls that have run, and whose change is not yet saved.",
     "orbit_actor_threads": "Calls of `@blocking` methods that have a thread, even if they have run out of time.",

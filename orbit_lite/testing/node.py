@@ -14,17 +14,20 @@ import asyncio
 import itertools
 import time
 from collections.abc import AsyncGenerator, Coroutine, Iterable
+from contextlib import aclosing
 from functools import partial, partialmethod
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
+from orbit_lite.actors._subscription import Attempt
 from orbit_lite.durable._machine import RecordsMachine
-from orbit_lite.errors import ConfigurationError
+from orbit_lite.errors import ConfigurationError, DrainingError
 from orbit_lite.model import (
     Json,
     NodeId,
 )
+from orbit_lite.model._updates import Topic
 from orbit_lite.node import NodeConfig, NodeState
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node._wiring import Wiring
@@ -51,6 +54,17 @@ class _Caller:
     def stream(self, *call: Any, **options: Any) -> AsyncGenerator[Json, None]:
         return self._node.system.stream(*call, **options)
 
+    async def _subscribe(self, topic: Topic) -> Attempt:
+        async with self._node._restarting:
+            system = self._node.system
+        try:
+            async with aclosing(system._subscribe(topic)) as attempt:
+                async for updates in attempt:
+                    yield updates
+        except DrainingError as error:
+            error.retryable = True  # it may be a restart
+            raise
+
     async def _forward(self, name: str, /, *call: Any, **options: Any) -> Any:
         return await getattr(self._node.system, name)(*call, **options)
 
@@ -73,6 +87,7 @@ class MemoryNode(ActorAccess):
         self._incarnations = itertools.count(1)
         self._began = 0.0
         self._wiring: Wiring[GrpcHosting] | None = None
+        self._restarting = asyncio.Lock()  # subscribers wait for it
         self._caller = _Caller(self)
         for cls in actors:
             self.register(cls)
@@ -110,8 +125,9 @@ class MemoryNode(ActorAccess):
 
     async def restart(self) -> None:
         """Stop all actors and restart the node. Only saved state survives."""
-        await self._stop()
-        await self._start()
+        async with self._restarting:
+            await self._stop()
+            await self._start()
 
     async def _start(self) -> None:
         protection = make_protection(_CONFIG, Certificates(_CONFIG, _ID), None)

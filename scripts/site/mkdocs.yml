@@ -45,6 +45,7 @@ nav:
           - Actors: guides/actors.md
           - Collections: guides/collections.md
           - Find actors by their state: guides/queries.md
+          - Push live updates: guides/live-updates.md
           - Test your actors: guides/testing.md
           - Databases and other clusters: guides/two-phase-commit.md
           - Simulated faults: guides/simulation.md

@@ -11,7 +11,7 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import Context
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import Protocol, Self, TypeVar, cast
 from weakref import WeakSet
@@ -100,6 +100,7 @@ class ConnectionPool:
         self._cleaner: asyncio.Task[None] | None = None
         self._unwanted: set[PoolEndpoint] = set()
         self._dropper: asyncio.Task[None] | None = None
+        self._streams: ConnectionPool | None = None
 
     # ------------------------------------------------------------ calls
 
@@ -130,6 +131,16 @@ class ConnectionPool:
         )
         self._reserved.add(channel)
         return channel
+
+    def _for_streams(self) -> ConnectionPool:
+        """Return a pool for streams that never end, so that they take no places from calls. It ends with this one."""
+        if self._streams is None:
+            streams = self._streams = ConnectionPool(
+                replace(self.config, max_connections_per_endpoint=1000), pool=self.pool_config, breaker=self._breaker
+            )
+            streams.credentials, streams.is_closed = self.credentials, self.is_closed
+            streams._on_quiet = self._on_quiet
+        return self._streams
 
     async def get_connection(self, endpoint: str) -> PooledChannel:
         """Return `channel(endpoint)` once a connection is open.
@@ -206,6 +217,8 @@ class ConnectionPool:
 
     def unpin(self, endpoint: str) -> None:
         """`let_go` of an endpoint whose channels nobody uses any more. A new `channel` to it keeps it."""
+        if self._streams is not None:
+            self._streams.unpin(endpoint)
         if (known := self._endpoints.get(endpoint)) is not None:
             known.is_pinned = False
             self.let_go(known)
@@ -228,11 +241,15 @@ class ConnectionPool:
         if (known := self._endpoints.get(endpoint)) is not None:
             known.refuse_waiting(reason)
             known.dialer.give_up(reason)
+        if self._streams is not None:
+            self._streams.give_up(endpoint, reason)
 
     def drop(self, is_refused: Callable[[Peer], bool]) -> None:
         """Drop the connections to some peers, reserved ones too. Their running calls fail with ConnectionLost."""
         for dialer in [owner.dialer for owner in self._endpoints.values()] + [one.dialer for one in self._reserved]:
             dialer.give_up("the peer is not allowed any more", is_refused)
+        if self._streams is not None:
+            self._streams.drop(is_refused)
 
     async def forget(self, endpoint: str) -> None:
         """Close the connections to an endpoint and drop its statistics, unless it is balanced. Running calls fail."""
@@ -298,6 +315,8 @@ class ConnectionPool:
     async def close(self) -> None:
         """Close every connection. Running and waiting calls fail with a typed error. Further calls do nothing more."""
         self.is_closed = True
+        if self._streams is not None:
+            await self._streams.close()
         for group in list(self.groups):
             await group.close()
         for task in filter(None, (self._cleaner, self._dropper)):

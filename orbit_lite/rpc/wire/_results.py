@@ -14,6 +14,8 @@ RESULT_PATHS: Final = frozenset(
     {
         "/orbit.lite.Actors/Invoke",
         "/orbit.lite.Actors/Stream",
+        "/orbit.lite.Subscriptions/Events",
+        "/orbit.lite.Subscriptions/Watch",
         "/orbit.lite.TransactionPeer/TakePart",
         "/orbit.lite.Transactions/Invoke",
     }

@@ -12,10 +12,12 @@ from orbit_lite.converters.actors import home_field, read_result, with_attempt, 
 from orbit_lite.errors import ConnectionLost, Executed
 from orbit_lite.fast import FAST
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, NodeResolver
+from orbit_lite.model._updates import Topic, Update
 from orbit_lite.model.messages import is_internal
 from orbit_lite.model.shards import node_of
 from orbit_lite.rpc import ConnectionPool, Metadata, current_metadata
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
+from orbit_lite.services._subscriptions import subscribe_at
 from orbit_lite.services.actors.peer import ActorPeer
 from orbit_lite.services.callers import caller_metadata
 
@@ -82,6 +84,12 @@ class PeerStreams:
         async with aclosing(peer.stream(call, timeout=timeout, metadata=_context())) as replies:
             async for reply in replies:
                 yield read_result(reply)[0]
+
+    async def subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
+        """See `OtherNodes`."""
+        async with aclosing(subscribe_at(self._pool, await self.resolve_node(node_id), topic, forwards)) as updates:
+            async for update in updates:
+                yield update
 
     async def pass_on_stream(
         self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from orbit_lite.actors import ActorRegistry
+from orbit_lite.actors._subscription import follow
 from orbit_lite.actors.transactions.coordinator import State
 from orbit_lite.durable._machine import RecordsMachine
 from orbit_lite.errors import OrbitError, from_description
@@ -26,6 +27,7 @@ from orbit_lite.model import (
     TransactionContext,
     TransactionMessage,
 )
+from orbit_lite.model._updates import Topic, Update
 from orbit_lite.node import NodeConfig, NodeState
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node._wiring import Wiring
@@ -48,6 +50,8 @@ _Result = TypeVar("_Result")
 LEASE = 2.0
 #: Seconds that a node may take to answer a question, and to take a message, as in `services`.
 _PATIENCE, _REQUEST_TIMEOUT = 2.0, 30.0
+#: Longer than any run.
+_NO_LIMIT = 1e6
 
 
 async def call_actor(member: Member, request: InvocationRequest, attempts: int, timeout: float) -> JsonText:
@@ -81,6 +85,23 @@ def stream_actor(
     return network.stream(source, node_id, serve, timeout=timeout)
 
 
+async def subscribe_at(
+    network: Network[Member], source: Host, node_id: NodeId, topic: Topic, forwards: int = 0
+) -> AsyncGenerator[Update, None]:
+    """Subscribe through a node as `SubscriptionsService` lets a caller, and yield the updates."""
+
+    async def serve(member: Member, send: Callable[[Sequence[Update]], Awaitable[None]]) -> None:
+        subscribe = partial(member.system._subscribers.subscribe, forwards=forwards)
+        async with aclosing(subscribe(topic) if forwards else follow(subscribe, topic, is_patient=False)) as batches:
+            async for updates in batches:
+                await send(updates)
+
+    async with aclosing(network.stream(source, node_id, serve, timeout=_NO_LIMIT)) as batches:
+        async for updates in batches:
+            for update in updates:
+                yield update
+
+
 class Calls:
     """The way from one node to all others: for actors, transactions and two-phase commit."""
 
@@ -108,6 +129,10 @@ class Calls:
     def stream(self, node_id: NodeId, request: InvocationRequest, *, timeout: float) -> AsyncGenerator[JsonText, None]:
         """See OtherNodes."""
         return stream_actor(self._network, self._member, node_id, request, timeout)
+
+    def subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
+        """See OtherNodes."""
+        return subscribe_at(self._network, self._member, node_id, topic, forwards)
 
     async def take_part(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float

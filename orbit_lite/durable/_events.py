@@ -1,0 +1,105 @@
+"""An actor's events as rows, and the cursors that name them.
+
+A cursor is "17-a1b2c3d4e5f6": the number of an event and a random tag. Numbers repeat after a deletion or a restore,
+and tags do not. Each row also has the cursor of the event before it, so a reader notices every gap.
+
+    key       the event's number, from 1
+    row       `1 PREVIOUS CURSOR JSON`
+    header    `1 DROPPED CURSOR`: how many events were dropped, and the cursor of the newest one
+
+The leading 1 is the version of this format.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from orbit_lite.errors import ClusterError, CursorExpired, InvocationFailed, ParseError, Status, quote
+from orbit_lite.model._limits import LARGEST_EVENT
+from orbit_lite.model._rows import SpaceChange
+
+__all__ = ["EVENTS", "NOW", "START", "Event", "Head", "check_cursor", "deleted", "key_after", "number_of", "too_old"]
+
+#: The space. No collection has such a name.
+EVENTS: Final = "published events"
+#: The cursor before an actor's first event, and what subscribers say for the cursor of the newest one.
+START: Final = "0"
+NOW: Final = "now"
+
+_CURSOR = re.compile(r"0|[1-9][0-9]{0,17}-[0-9a-zA-Z_-]{1,32}")
+#: Old events are dropped in batches of this share of the retention.
+_BATCHES = 16
+
+
+class Event(NamedTuple):
+    """One row. previous: the cursor of the event before it. text: its JSON."""
+
+    previous: str
+    cursor: str
+    text: str
+
+    @classmethod
+    def of(cls, row: bytes | None) -> Event:
+        """Read a row. Raises ClusterError."""
+        return cls(*_fields(row or b"", 3))
+
+
+class Head(NamedTuple):
+    """The header. dropped: how many events are no longer kept. cursor: that of the newest event."""
+
+    dropped: int = 0
+    cursor: str = START
+
+    @classmethod
+    def of(cls, header: bytes | None) -> Head:
+        """Read a header. Raises ClusterError."""
+        if not header:
+            return cls()
+        dropped, cursor = _fields(header, 2)
+        return cls(int(dropped), cursor)
+
+    def append(self, text: str, tag: str, keep: int) -> SpaceChange:
+        """Return the change that adds an event, and keeps at least the newest `keep`. Raises InvocationFailed."""
+        if (size := len(data := text.encode())) > LARGEST_EVENT:
+            raise InvocationFailed.because(f"{size:,} bytes in an event are past the limit of {LARGEST_EVENT:,}")
+        number, batch = number_of(self.cursor) + 1, max(1, keep // _BATCHES)
+        cursor, dropped = f"{number}-{tag}", max(self.dropped, (number - keep) // batch * batch)
+        row = f"1 {self.cursor} {cursor} ".encode() + data
+        floor = key_after(dropped) if dropped > self.dropped or number == 1 else b""  # with one, nobody counts rows
+        return SpaceChange({key_after(number - 1): row}, floor=floor, header=f"1 {dropped} {cursor}".encode())
+
+
+def _fields(data: bytes, count: int) -> list[str]:
+    version, *fields = data.decode().split(" ", count)
+    if version != "1":
+        raise ClusterError("a newer release has saved the actor's events: update the node", retryable=True)
+    return fields
+
+
+def key_after(number: int) -> bytes:
+    """Return the key of the event that follows the one with this number."""
+    return (number + 1).to_bytes(8)
+
+
+def number_of(cursor: str) -> int:
+    """Return how many events a valid cursor has passed."""
+    return int(cursor.partition("-")[0])
+
+
+def check_cursor(after: object) -> str:
+    """Return what a subscriber has given as a cursor. Raises ParseError."""
+    if not isinstance(after, str) or not (after in ("", NOW) or _CURSOR.fullmatch(after)):
+        raise ParseError(f'after={quote(repr(after))}: must be a cursor that the actor has sent, or "now"')
+    return after
+
+
+def too_old(cursor: str) -> CursorExpired:
+    """Return the error for a cursor whose next event was dropped."""
+    return CursorExpired(f"the cursor {cursor} is too old: the actor no longer keeps the next event. Start again")
+
+
+def deleted(cursor: str) -> CursorExpired:
+    """Return the error for a cursor that names none of the actor's events."""
+    problem = f"the cursor {cursor} is of another history: the actor was deleted or restored, or is another one"
+    return CursorExpired(f"{problem}. Start again", code=Status.NOT_FOUND)

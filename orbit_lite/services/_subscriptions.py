@@ -1,0 +1,197 @@
+"""`orbit.lite.Subscriptions`: one gRPC stream for each subscriber, for clients in any language and other nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from contextvars import Context
+from functools import partial
+from typing import Any, Final
+
+from orbit_lite import codec
+from orbit_lite.actors._subscribers import Subscribers
+from orbit_lite.actors._subscription import follow
+from orbit_lite.codec.plan import raw_state
+from orbit_lite.converters.actors import read_call, with_forwards, write_call
+from orbit_lite.durable._events import check_cursor
+from orbit_lite.errors import (
+    AuthenticationError,
+    ClusterError,
+    ConversionError,
+    DrainingError,
+    OrbitError,
+    SubscriberTooSlow,
+)
+from orbit_lite.model import InvocationRequest
+from orbit_lite.model._limits import LONGEST_STALL
+from orbit_lite.model._updates import Kind, Topic, Update
+from orbit_lite.model.messages import EVENTS_METHOD
+from orbit_lite.rpc import (
+    Cardinality,
+    ConnectionPool,
+    Internal,
+    ServerCall,
+    Unimplemented,
+    deadline_scope,
+    status_of,
+)
+from orbit_lite.rpc.context import call_scope
+from orbit_lite.services.callers import AllowCall, caller_metadata, check_invocation
+from orbit_proto.orbit import lite
+
+__all__ = ["SubscriptionsService", "subscribe_at"]
+
+_WATCH: Final = "/orbit.lite.Subscriptions/Watch"
+_EVENTS: Final = "/orbit.lite.Subscriptions/Events"
+#: Seconds between two checks whether the subscribers may still call.
+_CHECK: Final = 1.0
+_CONTENTS: Final = [(kind.value, kind) for kind in (Kind.EVENT, Kind.DRAFT, Kind.VALUE)]
+
+_read_request = codec.decoder_of(lite.SubscribeRequest)
+_read_update = codec.decoder_of(lite.SubscriptionUpdate)
+
+
+class SubscriptionsService(lite.SubscriptionsBase):
+    """allow: see `ActorsService`. recheck: raises AuthenticationError if a call's certificate or token has ended."""
+
+    def __init__(
+        self,
+        subscribers: Subscribers,
+        allow: AllowCall | None,
+        recheck: Callable[[ServerCall[Any, Any]], None] | None,
+    ) -> None:
+        self._subscribers = subscribers
+        self._allow = allow
+        self._recheck = recheck
+        self._calls: dict[ServerCall[bytes, bytes], InvocationRequest] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_draining = False
+
+    def __mapping__(self) -> dict[str, Any]:
+        return {
+            path: handler._replace(func=self._serve, request_type=bytes, reply_type=bytes)
+            for path, handler in super().__mapping__().items()
+        }
+
+    async def _serve(self, call: ServerCall[bytes, bytes]) -> None:
+        if (data := await call.recv_message()) is None:
+            raise Internal("the request has no message")
+        if self._is_draining:
+            raise _draining()
+        topic, forwards = _read_topic(data, is_watch=call.method.path == _WATCH)
+        request = self._calls[call] = InvocationRequest(topic.actor, topic.method or EVENTS_METHOD, "")
+        call.may_be_left = True
+        try:
+            check_invocation(request, self._allow)
+            if self._recheck is not None and self._timer is None:
+                self._timer = asyncio.get_running_loop().call_later(_CHECK, self._check, context=Context())
+            caller = None if call.caller is None else (call.caller.name, call.caller.roles)
+            subscribe = partial(self._subscribers.subscribe, forwards=forwards, caller=caller)
+            batches = subscribe(topic) if forwards else follow(subscribe, topic, is_patient=False)
+            async with aclosing(batches):
+                async for updates in batches:
+                    for update in updates:
+                        wire = update.wire = update.wire or _write_update(update)
+                        if call.stream.h2.send_window > len(wire) + 5:  # with gRPC's prefix
+                            await call.send_message(wire)
+                        else:
+                            await _send_slowly(call, wire)
+        except OrbitError as error:
+            error.peer, error.metadata = None, ()
+            error.retryable |= isinstance(error, DrainingError)
+            raise
+        finally:
+            del self._calls[call]
+
+    def _check(self) -> None:
+        self._timer = None
+        for call, request in self._calls.items():
+            try:
+                if self._recheck is not None and not call.is_over:
+                    self._recheck(call)
+                    with call_scope(call.context):
+                        check_invocation(request, self._allow)
+            except AuthenticationError as error:
+                _end(call, error)
+            except Exception:  # noqa: BLE001  # the program's own check of tokens has failed
+                _end(call, ClusterError("the caller's token cannot be checked now", retryable=True))
+        if self._calls:
+            self._timer = asyncio.get_running_loop().call_later(_CHECK, self._check, context=Context())
+
+    def drain(self) -> None:
+        """Send all subscribers to other nodes, and take no new ones."""
+        self._is_draining = True
+        if self._timer is not None:
+            self._timer.cancel()
+        for call in self._calls:
+            _end(call, _draining())
+
+
+def _draining() -> DrainingError:
+    return DrainingError("the node is shutting down: subscribe at another one")
+
+
+def _end(call: ServerCall[bytes, bytes], error: OrbitError) -> None:
+    """End a call with an error now, even if its caller does not read."""
+    if not call.is_over:
+        call.finish(status_of(error))
+        if call.task is not None:
+            call.task.cancel()
+
+
+async def _send_slowly(call: ServerCall[bytes, bytes], wire: bytes) -> None:
+    error = SubscriberTooSlow(f"this subscriber is too slow: it has taken no update in {LONGEST_STALL:g} s")
+    timer = asyncio.get_running_loop().call_later(LONGEST_STALL, _end, call, error, context=Context())
+    try:
+        await call.send_message(wire)
+    finally:
+        timer.cancel()
+
+
+def _read_topic(data: bytes, *, is_watch: bool) -> tuple[Topic, int]:
+    """Return what a SubscribeRequest asks for, and how often it was forwarded. Raises OrbitError."""
+    (call, forwards), request = read_call(data), _read_request(data)
+    if is_watch is not bool(request.method):
+        raise ConversionError("method", "Watch needs one, and Events takes none")
+    after = check_cursor(request.after)
+    return Topic(call.reference, request.method, request.arguments or "[]", after, request.with_drafts), forwards
+
+
+def _write_update(update: Update) -> bytes:
+    content: dict[str, Any] = {} if update.kind is Kind.BEGIN else {update.kind.value: update.text}
+    return codec.encode(lite.SubscriptionUpdate(update.cursor, **content))
+
+
+async def subscribe_at(pool: ConnectionPool, url: str, topic: Topic, forwards: int = 0) -> AsyncGenerator[Update, None]:
+    """Yield what a node sends, without a time limit. Read at once, and close the generator in the same task."""
+    request = write_call(topic.actor, topic.method, topic.arguments)
+    request += codec.encode(lite.SubscribeRequest(after=topic.after, with_drafts=topic.with_drafts))
+    with deadline_scope(None, inherit=False):
+        calling = (
+            pool._for_streams()
+            .channel(url, retry=False)
+            .request(
+                _WATCH if topic.method else _EVENTS,
+                Cardinality.UNARY_STREAM,
+                bytes,
+                bytes,
+                metadata=caller_metadata() if forwards else None,
+            )
+        )
+        try:
+            async with calling as replies:
+                await replies.send_message(with_forwards(request, forwards), end=True)
+                async for wire in replies:
+                    fields = raw_state(_read_update(wire))
+                    for name, kind in _CONTENTS:
+                        if name in fields:
+                            yield Update(kind, fields.get("cursor", ""), fields[name], wire)
+                            break
+                    else:
+                        yield Update(Kind.BEGIN, fields.get("cursor", ""))
+        except OrbitError as error:
+            if error.orb_code != Unimplemented.orb_code:
+                raise
+            problem = "the node runs a release without subscriptions: upgrade it"
+            raise ClusterError(problem, retryable=True, peer=error.peer) from error
