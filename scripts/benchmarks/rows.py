@@ -49,8 +49,8 @@ def rows(run: Run) -> Iterator[Step]:
     for contender in run.of_kind(OURS):
         run.results.note(SCENARIO, contender.name, f"the large store has {many:,} items, keys and actors")
         nodes = Nodes(run, contender)
-        yield f"rows: write a list, {contender.name}", partial(nodes.start, many)
-        yield f"rows: write keys and actors, {contender.name}", partial(nodes.fill, many)
+        yield f"rows: write a list, {contender.name}", partial(nodes.weigh, many)
+        yield f"rows: write rows and actors, {contender.name}", partial(nodes.fill, many)
         for repeat in range(run.repeats):
             for case in CASES:
                 yield f"rows: {case.text}", partial(nodes.measure, case, repeat)
@@ -65,20 +65,26 @@ class Nodes:
         self._contender = contender
         self._nodes: dict[str, Process] = {}
 
-    def start(self, many: int) -> None:
-        """Let each node write a list and read all of it, and compare their memory."""
+    def _start(self, name: str) -> Process:
+        node = self._nodes[name] = Process(self._contender.python, "benchmarks.rows_side")
+        node.ask("start", folder=f"{self._folder.name}/{name}")
+        return node
+
+    def weigh(self, many: int) -> None:
+        """Let two nodes write a list and read all of it, and compare their memory."""
         self._folder = tempfile.TemporaryDirectory(prefix="bench-rows-")
-        self._run.closing += self._folder.cleanup, self.end
+        self._run.closing.append(self.end)
         for name, count in ((SMALL, FEW_ROWS), (LARGE, many)):
-            node = self._nodes[name] = Process(self._contender.python, "benchmarks.rows_side")
-            node.ask("start", folder=f"{self._folder.name}/{name}")
-            node.ask("write_list", count=count)
+            self._start(name).ask("write_list", count=count)
         small, large = (node.ask("usage", collect=True)["rss"] for node in self._nodes.values())
         self._run.results.add(SCENARIO, MEMORY, self._contender.name, {"figure": (large - small) / 2**20})
+        self.end()
 
     def fill(self, many: int) -> None:
-        self._nodes[SMALL].ask("fill", keys=FEW_ROWS, actors=FEW_ACTORS)
-        self._nodes[LARGE].ask("fill", keys=many, actors=many)
+        """Start two other nodes. Their rows are short, so that the system can cache their files."""
+        self._folder = tempfile.TemporaryDirectory(prefix="bench-rows-")
+        for name, keys, actors in ((SMALL, FEW_ROWS, FEW_ACTORS), (LARGE, many, many)):
+            self._start(name).ask("fill", keys=keys, actors=actors)
 
     def measure(self, case: Case, repeat: int) -> None:
         costs = {}

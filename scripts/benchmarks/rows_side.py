@@ -13,6 +13,7 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from itertools import count as numbers
+from pathlib import Path
 from random import Random
 from typing import Annotated
 
@@ -39,8 +40,8 @@ class Archive:
     lines: DurableList[str]
     pages: DurableDict[int, int]
 
-    async def append(self, count: int) -> None:
-        self.lines.extend([LINE] * count)
+    async def append(self, count: int, line: str) -> None:
+        self.lines.extend([line] * count)
 
     async def keep(self, count: int) -> None:
         del self.lines[:-count]
@@ -139,21 +140,22 @@ class Node:
 
     async def write_list(self, count: int) -> None:
         """Write so many items, and read them all."""
-        self.items = count
         for start in range(0, count, BULK):
-            await self.archive.append(min(BULK, count - start))
+            await self.archive.append(min(BULK, count - start), LINE)
         works.check(await self.archive.characters() == count * len(LINE))
 
     async def fill(self, keys: int, actors: int) -> None:
-        """Write all else. Then restart, so that small and large stores alike are read from disk."""
+        """Write items, keys, actors and states. Then restart, so that small and large stores alike are read from their files."""
         self.keys, self.actors = keys, actors
         for start in range(0, keys, BULK):
+            await self.archive.append(min(BULK, keys - start), "x")
             await self.archive.number(start, min(start + BULK, keys))
         for entry, start in zip(numbers(1), range(0, actors, BULK), strict=False):
             await self._save_orders(entry, range(start, start + BULK))
         for key, messages in (("short", 1), ("long", 1_000)):
             await self.node.actor(Chat, key).fill(messages)
         await self.node.stop()
+        await asyncio.to_thread(_cache, Path(self.folder))
         await self.start(self.folder)
         [refusal] = await asyncio.gather(self.node.actor(Chat, "long").cheat(), return_exceptions=True)
         works.check(isinstance(refusal, OrbitError) and await self.node.actor(Chat, "long").last() == "999")
@@ -188,7 +190,7 @@ class Node:
             await asyncio.gather(*(some() for _ in range(in_flight)))
             calls, cpu = calls + ROUND, cpu + time.process_time() - before
             if work == "append":
-                await self.archive.keep(self.items)
+                await self.archive.keep(self.keys)
         return (cpu + await self._write_out()) / calls * 1e6
 
     async def _write_out(self) -> float:
@@ -204,7 +206,7 @@ class Node:
 
         async def activate() -> None:
             await node.actors.reactivate([AddressableReference.of("Archive", "all")])
-            works.check(await archive.length() == self.items)
+            works.check(await archive.length() == self.keys)
 
         async def find() -> None:
             works.check(len(await node.find(Order, buyer=draw(self.actors // FOUND))) == FOUND)
@@ -215,7 +217,7 @@ class Node:
 
         chat = node.actor(Chat, key)
         callers: dict[str, Callable[[], Awaitable[object]]] = {
-            "append": lambda: archive.append(1),
+            "append": lambda: archive.append(1, "x"),
             "lookup": lambda: archive.page(draw(self.keys)),
             "activate": activate,
             "count": chat.count,
@@ -226,6 +228,14 @@ class Node:
             "plain": change("PlainOrder", "total"),
         }
         return callers[name]
+
+
+def _cache(folder: Path) -> None:
+    """Read all files once, so that the system has them in memory."""
+    for path in filter(Path.is_file, folder.rglob("*")):
+        with path.open("rb") as file:
+            while file.read(1 << 20):
+                pass
 
 
 async def main() -> None:
