@@ -145,7 +145,7 @@ class Node:
         works.check(await self.archive.characters() == count * len(LINE))
 
     async def fill(self, keys: int, actors: int) -> None:
-        """Write items, keys, actors and states. Then restart, so that small and large stores alike are read from their files."""
+        """Write rows, actors and states. Then restart, so that small and large stores alike read their files."""
         self.keys, self.actors = keys, actors
         for start in range(0, keys, BULK):
             await self.archive.append(min(BULK, keys - start), "x")
