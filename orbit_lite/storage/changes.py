@@ -39,7 +39,7 @@ def append(transaction: Transaction, entries: Sequence[LogEntry]) -> None:
     if first <= state.last:
         transaction.connection.execute("DELETE FROM entries WHERE idx >= ?", (first,))
     transaction.connection.executemany(_INSERT, rows)
-    transaction.state = replace(state, last=rows[-1][0], last_checksum=digest)
+    transaction.state = state._replace(last=rows[-1][0], last_checksum=digest)
 
 
 def receive(transaction: Transaction, chunk: SnapshotChunk) -> None:
@@ -50,13 +50,13 @@ def receive(transaction: Transaction, chunk: SnapshotChunk) -> None:
         if held is not None:
             snapshots.drop(connection, held.number)
         held = Held(chunk.meta, state.next_number, 0)
-        state = replace(state, next_number=state.next_number + 1)
+        state = state._replace(next_number=state.next_number + 1)
     if held is None or held.meta != chunk.meta or held.received != chunk.offset:
         there = "nothing" if held is None else f"{held.received} bytes of snapshot {held.meta.index}"
         raise InternalError(f"a chunk of snapshot {chunk.meta.index} at byte {chunk.offset} does not join {there}")
     snapshots.add(connection, held.number, chunk.offset, chunk.data)
     transaction.data_bytes += len(chunk.data)
-    transaction.state = replace(state, incoming=replace(held, received=held.received + len(chunk.data)))
+    transaction.state = state._replace(incoming=replace(held, received=held.received + len(chunk.data)))
 
 
 def install(transaction: Transaction, meta: SnapshotMeta) -> bool:
@@ -70,11 +70,11 @@ def install(transaction: Transaction, meta: SnapshotMeta) -> bool:
         return False
     if held.meta != meta or not snapshots.is_whole(connection, held):
         snapshots.drop(connection, held.number)
-        transaction.state = replace(state, incoming=None)
+        transaction.state = state._replace(incoming=None)
         return False
     if state.snapshot is not None:
         snapshots.drop(connection, state.snapshot.number)
-    transaction.state = replace(state, snapshot=held, incoming=None)
+    transaction.state = state._replace(snapshot=held, incoming=None)
     _empty_log(transaction, meta.index)
     return True
 
@@ -84,7 +84,7 @@ def put_snapshot(transaction: Transaction, held: Held) -> None:
     state = transaction.state
     if state.snapshot is not None:
         snapshots.drop(transaction.connection, state.snapshot.number)
-    transaction.state = replace(state, snapshot=held, next_number=max(state.next_number, held.number + 1))
+    transaction.state = state._replace(snapshot=held, next_number=max(state.next_number, held.number + 1))
     if state.last < held.meta.index:  # no further entry could join this log
         _empty_log(transaction, held.meta.index)
 
@@ -95,14 +95,14 @@ def drop_before(transaction: Transaction, index: int) -> None:
     if base > transaction.state.base:
         digest = _checksum_at(transaction, base)
         transaction.connection.execute("DELETE FROM entries WHERE idx <= ?", (base,))
-        transaction.state = replace(transaction.state, base=base, base_checksum=digest)
+        transaction.state = transaction.state._replace(base=base, base_checksum=digest)
 
 
 def _empty_log(transaction: Transaction, index: int) -> None:
     """Drop all entries. The next entry's index is `index` + 1."""
     transaction.connection.execute("DELETE FROM entries")
-    transaction.state = replace(
-        transaction.state, base=index, base_checksum=CHAIN_START, last=index, last_checksum=CHAIN_START
+    transaction.state = transaction.state._replace(
+        base=index, base_checksum=CHAIN_START, last=index, last_checksum=CHAIN_START
     )
 
 

@@ -48,7 +48,7 @@ import sqlite3
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from threading import RLock
 from typing import Final, NoReturn
@@ -58,7 +58,7 @@ from orbit_lite.model._formats import check_format
 from orbit_lite.raft import StoreCorrupt, StoreFailed, StoreLocked
 from orbit_lite.storage.files import Lock, make_directory, sync_directory
 from orbit_lite.storage.mark import Mark, problem_with
-from orbit_lite.storage.rows import Damaged, State, checksum, dump_state, load_state
+from orbit_lite.storage.rows import Damaged, State, StateText, checksum, dump_state, load_state
 
 __all__ = [
     "Database",
@@ -244,6 +244,7 @@ class Database:
         self._is_closed = False
         self._wal_bytes = 0
         self._is_settled = True
+        self._text = StateText()
         self.lock = RLock()
 
     @classmethod
@@ -299,8 +300,8 @@ class Database:
             try:
                 self.connection.execute("BEGIN IMMEDIATE")
                 yield transaction
-                state = replace(transaction.state, number=self.state.number + 1)
-                body = dump_state(state)
+                state = transaction.state._replace(number=self.state.number + 1)
+                body = self._text.dump(state)
                 digest = checksum(body)
                 self.connection.execute("UPDATE state SET body = ?, checksum = ?", (body, digest))
                 is_ending = True

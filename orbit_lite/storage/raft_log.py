@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from hashlib import blake2b
 from pathlib import Path
@@ -105,7 +105,7 @@ class SqliteLogStore:
         if (before := self._database.state.lives) is None:
             return
         with self._database.transaction() as transaction:
-            transaction.state = replace(transaction.state, lives=before + 1)
+            transaction.state = transaction.state._replace(lives=before + 1)
         self._database.settle()
         self._life = f"{before + 1}-{uuid4().hex[:8]}"
 
@@ -118,7 +118,7 @@ class SqliteLogStore:
         """Make release f0ac31c refuse the store. Lives begin at the next opening: peers know this one without."""
         with self._database.transaction() as transaction:
             transaction.connection.execute(f"PRAGMA user_version={VERSION}").fetchall()
-            transaction.state = replace(transaction.state, lives=0)
+            transaction.state = transaction.state._replace(lives=0)
         self._database.settle()
 
     def close(self) -> None:
@@ -176,7 +176,7 @@ class SqliteLogStore:
         is_intact = True
         with self._database.transaction() as transaction:
             if hard_state is not None:
-                transaction.state = replace(transaction.state, hard_state=hard_state)
+                transaction.state = transaction.state._replace(hard_state=hard_state)
             if entries:
                 changes.append(transaction, entries)
             if chunk is not None:
@@ -206,7 +206,7 @@ class SqliteLogStore:
             if self._draft is not None:
                 snapshots.drop(transaction.connection, self._draft.number)
             number = transaction.state.next_number
-            transaction.state = replace(transaction.state, next_number=number + 1)
+            transaction.state = transaction.state._replace(next_number=number + 1)
         self._draft = _Draft(number)
 
     def write_snapshot(self, meta: SnapshotMeta, *, first_index: int) -> None:
@@ -239,7 +239,7 @@ class SqliteLogStore:
         if store_id is not None:
             changed[node_id] = store_id
         with self._database.transaction() as transaction:
-            transaction.state = replace(transaction.state, peers=changed)
+            transaction.state = transaction.state._replace(peers=changed)
         self._database.settle()
 
 
@@ -256,7 +256,7 @@ def create_store(
     def fill(transaction: Transaction) -> None:
         if prepare is not None:
             prepare()
-        transaction.state = replace(transaction.state, hard_state=stored.hard_state)
+        transaction.state = transaction.state._replace(hard_state=stored.hard_state)
         if (meta := stored.snapshot) is not None:
             number, at = transaction.state.next_number, 0
             for part in data:

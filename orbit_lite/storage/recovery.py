@@ -148,7 +148,7 @@ def _begin(transaction: Transaction, stored: Stored, begin: Stored) -> None:
     if held is not None and begin.snapshot is not None:
         held = replace(held, meta=begin.snapshot)
     # The peers of the new cluster have new stores.
-    transaction.state = replace(state, hard_state=begin.hard_state, snapshot=held, incoming=None, peers={})
+    transaction.state = state._replace(hard_state=begin.hard_state, snapshot=held, incoming=None, peers={})
     changes.append(transaction, begin.entries[_common(stored.entries, begin.entries) :])
 
 

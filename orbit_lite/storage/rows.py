@@ -12,9 +12,11 @@ from __future__ import annotations
 import hashlib
 import json
 import struct
+from binascii import hexlify
 from collections.abc import Mapping
-from dataclasses import dataclass, field
-from typing import Any, Final
+from dataclasses import dataclass
+from types import MappingProxyType
+from typing import Any, Final, NamedTuple
 
 from orbit_lite.converters import RaftCommandConverter
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
@@ -29,6 +31,7 @@ __all__ = [
     "EntryRow",
     "Held",
     "State",
+    "StateText",
     "checksum",
     "dump_command",
     "dump_entry",
@@ -49,6 +52,10 @@ _LITE: Final = struct.Struct(">cBQI")  # "L", kind, seq, length of the client's 
 _AGED: Final = struct.Struct(">cBQIQ")  # "S", the same, since; or "M" with the length of the kind, which follows
 _KINDS: Final = (LiteKind.DATA, LiteKind.NOOP, LiteKind.CONFIG, LiteKind.DIRECTORY)
 _NUMBERS: Final[Mapping[str, int]] = {kind: number for number, kind in enumerate(_KINDS)}
+_STATE: Final = (
+    b'{"number":%d,"store_id":"%b","term":%d,"vote":%b,"commit":%d,"base":%d,"base_checksum":"%b","last":%d,'
+    b'"last_checksum":"%b",%b'
+)
 _MAX_INDEX: Final = (1 << 63) - 1  # the largest INTEGER of SQLite
 
 
@@ -65,9 +72,8 @@ class Held:
     received: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class State:
-    """Everything about the store except the entries and the bytes of snapshots.
+class State(NamedTuple):
+    """Everything about the store except the entries and the bytes of snapshots. A tuple, which is quick to copy.
 
     number: the number of the write that stored it. base: index before the first entry. base_checksum: where the chain
     begins. last: index of the last entry, or base if there is none. next_number: the next free number of a snapshot.
@@ -76,7 +82,7 @@ class State:
 
     number: int
     store_id: bytes  # 16 bytes
-    hard_state: HardState = field(default_factory=HardState)
+    hard_state: HardState = HardState()
     base: int = 0
     base_checksum: bytes = CHAIN_START
     last: int = 0
@@ -85,7 +91,7 @@ class State:
     incoming: Held | None = None
     next_number: int = 1
     lives: int | None = 0
-    peers: Mapping[NodeId, str] = field(default_factory=dict)
+    peers: Mapping[NodeId, str] = MappingProxyType({})
 
 
 def checksum(*parts: bytes) -> bytes:
@@ -177,19 +183,42 @@ def load_command(data: bytes) -> RaftCommand:
 # ---------------------------------------------------------------- the state
 
 
+class StateText:
+    """Writes states as JSON objects, readable with SQLite's shell. It keeps the text of what rarely changes."""
+
+    def __init__(self) -> None:
+        self._rare: tuple[object, ...] = ()
+        self._vote = self._rest = b""
+
+    def dump(self, state: State) -> bytes:
+        """Return the same bytes as every release does: the mark has their checksum."""
+        number, store_id, hard_state, base, base_checksum, last, last_checksum, *rest = state
+        if (rare := (hard_state.vote, *rest)) != self._rare:
+            self._vote, self._rest = _dump_rare(state)
+            self._rare = rare
+        return _STATE % (
+            number,
+            hexlify(store_id),
+            hard_state.term,
+            self._vote,
+            hard_state.commit,
+            base,
+            hexlify(base_checksum),
+            last,
+            hexlify(last_checksum),
+            self._rest,
+        )
+
+
 def dump_state(state: State) -> bytes:
-    """Return the state as one JSON object, readable with SQLite's shell."""
+    """See `StateText.dump`."""
+    return StateText().dump(state)
+
+
+def _dump_rare(state: State) -> tuple[bytes, bytes]:
+    """Return the text of the vote, and the end of the object."""
     vote = state.hard_state.vote
-    document = {
-        "number": state.number,
-        "store_id": state.store_id.hex(),
-        "term": state.hard_state.term,
-        "vote": None if vote is None else [vote.key, vote.namespace],
-        "commit": state.hard_state.commit,
-        "base": state.base,
-        "base_checksum": state.base_checksum.hex(),
-        "last": state.last,
-        "last_checksum": state.last_checksum.hex(),
+    rest = {
         "snapshot": _dump_held(state.snapshot),
         "incoming": _dump_held(state.incoming),
         "next_number": state.next_number,
@@ -197,8 +226,9 @@ def dump_state(state: State) -> bytes:
         "peers": [[node_id.key, node_id.namespace, store_id] for node_id, store_id in state.peers.items()],
     }
     if state.lives is None:
-        del document["lives"]  # the mark has a checksum of the row as that release wrote it
-    return json.dumps(document, ensure_ascii=True, separators=(",", ":")).encode()
+        del rest["lives"]  # as release f0ac31c wrote it
+    dump = json.JSONEncoder(separators=(",", ":")).encode
+    return dump(None if vote is None else [vote.key, vote.namespace]).encode(), dump(rest)[1:].encode()
 
 
 def load_state(body: bytes) -> State:

@@ -9,7 +9,7 @@ running node remembers votes that the others have forgotten.
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -54,7 +54,7 @@ def lower_term(directory: str | os.PathLike[str]) -> TermReport:
             report = _plan(stored)
             with database.transaction() as transaction:
                 hard_state = HardState(report.term, None, stored.hard_state.commit)
-                transaction.state = replace(transaction.state, hard_state=hard_state)
+                transaction.state = transaction.state._replace(hard_state=hard_state)
         finally:
             database.close_files()
     finally:
