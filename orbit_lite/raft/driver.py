@@ -2,11 +2,11 @@
 
 All inputs reach the core from this loop. Its duties are done once per turn of the loop, so that all proposals of a turn
 share a write and an AppendEntries. Entries from a leader and answers from followers are handled at once, unless a turn
-is due. Writes run one after the other in their own thread, see `StoreThread`, while the loop continues: under load many
-proposals share an fsync.
+is due. Writes run one after the other in their own thread. A quick one ends within its turn, and during a slow one the
+loop continues: see `StoreThread`. Under load many proposals share an fsync.
 
 Writing, sending and applying follow the order in `Ready`. Entries that a Ready reports as committed are durable
-already, so they need not wait for the write of the same Ready.
+already, so they wait only for a quick write of the same Ready, whose answer is more urgent.
 """
 
 from __future__ import annotations
@@ -249,7 +249,7 @@ class Driver:
         else:
             self.core.persisted(ready, self.now())
             self._say(ready)
-        return self.replica.take(ready)
+        return self.is_running and self.replica.take(ready)
 
     def _say(self, ready: Ready) -> None:
         for sent in ready.requests:
@@ -258,7 +258,7 @@ class Driver:
             self.exchange.answer(answer)
 
     def _write(self, ready: Ready) -> None:
-        """Make the Ready durable in the thread; `_written` is called afterwards."""
+        """Make the Ready durable in the thread; `_written` is called afterwards, perhaps before this returns."""
 
         def save() -> Callable[[], None]:
             began = time.perf_counter()
@@ -286,6 +286,8 @@ class Driver:
             self._say(ready)
         except Exception as error:  # noqa: BLE001  # a defect in the core
             self.fail(error)
+            return
+        if self._is_in_turn:
             return
         if ready.answers:
             self.wake()  # after the callers that wait for an answer

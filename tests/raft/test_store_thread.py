@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from orbit_lite.raft import store_thread
 from orbit_lite.raft.store_thread import StoreThread
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing import clock
@@ -83,3 +84,46 @@ async def test_a_store_that_fails_to_settle_is_reported() -> None:
     with StoreThread("store", Broken(), failures.append) as thread:
         assert await asyncio.get_running_loop().run_in_executor(thread, lambda: 7) == 7
     assert [str(failure) for failure in failures] == ["gone"]
+
+
+async def test_a_quick_write_ends_before_begin_returns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(store_thread, "_PATIENCE", 60.0)
+    told: list[bool] = []
+    with StoreThread("store", MemoryLogStore(), print) as thread:
+        thread.begin(asyncio.get_running_loop(), lambda: lambda: told.append(is_main()))
+        assert told == [True]
+
+
+async def test_the_loop_goes_on_while_the_disk_stalls_and_soon_stops_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    loop, disk, told = asyncio.get_running_loop(), threading.Semaphore(0), asyncio.Queue[None]()
+    waits, wait_for = [], StoreThread._wait_for
+    monkeypatch.setattr(StoreThread, "_wait_for", lambda *arguments: waits.append(wait_for(*arguments)))
+
+    def write() -> Callable[[], None]:
+        disk.acquire()
+        return lambda: told.put_nowait(None)
+
+    with StoreThread("store", MemoryLogStore(), print) as thread:
+        for _ in range(100):
+            thread.begin(loop, write)
+            disk.release()  # only a loop that goes on gets here
+            await told.get()
+        assert len(waits) < 10
+        monkeypatch.setattr(store_thread, "_PATIENCE", 60.0)
+        disk.release(100)
+        waits.clear()
+        for _ in range(100):
+            thread.begin(loop, write)
+            await told.get()
+        assert len(waits) > 60
+
+
+async def test_a_write_that_ends_as_the_loop_gives_up_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(store_thread, "_MOST_SKIPPED", 0)
+    loop, told = asyncio.get_running_loop(), list[int]()
+    with StoreThread("store", MemoryLogStore(), print) as thread:
+        for number in range(200):
+            monkeypatch.setattr(store_thread, "_PATIENCE", number * 1e-6)
+            thread.begin(loop, lambda number=number: lambda: told.append(number))
+        await loop.run_in_executor(thread, int)
+    assert sorted(told) == list(range(200))
