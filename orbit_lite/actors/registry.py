@@ -260,6 +260,15 @@ class ActorRegistry:
 
         Raises ConfigurationError for any other class, and for a second class of the same name.
         """
+        return self._add(cls, given, self._on_register)
+
+    def _register_here(self, cls: type, given: Mapping[str, Any]) -> None:
+        """Add a class that every shard registers for itself, so `on_register` does not get it."""
+        self._add(cls, given, None)
+
+    def _add(
+        self, cls: type, given: Mapping[str, Any], tell: Callable[[type, Mapping[str, Any]], None] | None
+    ) -> ActorType:
         actor_type = actor_type_of(cls)
         if actor_type is None:
             raise ConfigurationError(f"{getattr(cls, '__name__', cls)} is not an actor: decorate it with @actor(NAME)")
@@ -268,8 +277,8 @@ class ActorRegistry:
             known = actor_type.registered(given)
             check_marks(cls, [collection.name for collection in declare_collections(cls)])
             indexes = None if known.state is None else Indexes(cls, known.state)
-            if self._on_register is not None:
-                self._on_register(cls, given)
+            if tell is not None:
+                tell(cls, given)
             self._types[actor_type.name] = known
             self._indexes[actor_type.name] = indexes
             for watcher in list(self._watchers):

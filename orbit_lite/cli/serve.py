@@ -12,11 +12,13 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from orbit_lite.background import Tasks
 from orbit_lite.cli.certificates import join_command
 from orbit_lite.cli.options import json_option, run
 from orbit_lite.cli.output import print_json
@@ -25,6 +27,7 @@ from orbit_lite.cli.settings import load, node_options
 from orbit_lite.errors import OrbitError
 
 if TYPE_CHECKING:
+    from orbit_lite.cli._reload import Reloader
     from orbit_lite.node import NodeConfig
     from orbit_lite.node.node import OrbitNode
     from orbit_lite.security import JoinToken
@@ -32,14 +35,16 @@ if TYPE_CHECKING:
 __all__ = ["serve", "serve_node"]
 
 _INVITED = 600.0  # lifetime in seconds of the token for a node that joins a cluster on its own machine
+_RELOAD_DRAIN = 1.0  # seconds for running calls after the program has changed
 _ORPHAN_GRACE = 5.0  # seconds for the node to stop after its parent has ended
 
 
 @click.command()
 @node_options
 @click.option("--die-with-parent", is_flag=True, help="Stop when stdin closes, as it does when the parent ends.")
+@click.option("--reload", is_flag=True, help="For development: restart when a file of the program changes.")
 @json_option
-def serve(*, die_with_parent: bool, as_json: bool, **options: Any) -> None:
+def serve(*, die_with_parent: bool, reload: bool, as_json: bool, **options: Any) -> None:
     """Run a node until it is stopped.
 
     When the node is ready, it prints a line on stdout; with --json, an object with node_id, url, port, http_url and
@@ -49,11 +54,23 @@ def serve(*, die_with_parent: bool, as_json: bool, **options: Any) -> None:
     limit_pauses()
     from orbit_lite.node.node import OrbitNode
 
-    serve_node(OrbitNode, options, die_with_parent=die_with_parent, as_json=as_json)
+    run_node = partial(serve_node, OrbitNode, options, die_with_parent=die_with_parent, as_json=as_json)
+    if not reload:
+        run_node()
+        return
+    from orbit_lite.cli._reload import Reloader
+
+    reloader = Reloader()
+    reloader.run(partial(run_node, reloader=reloader), as_json=as_json)
 
 
 def serve_node(
-    make: Callable[[NodeConfig], OrbitNode], options: Mapping[str, Any], *, die_with_parent: bool, as_json: bool
+    make: Callable[[NodeConfig], OrbitNode],
+    options: Mapping[str, Any],
+    *,
+    die_with_parent: bool,
+    as_json: bool,
+    reloader: Reloader | None = None,
 ) -> None:
     """Run the node that `make` creates from the configuration. options: the values of `node_options`."""
     from orbit_lite.node.certificates import Standing
@@ -70,14 +87,21 @@ def serve_node(
         threading.Thread(target=_end_with_stdin, name="parent watch", daemon=True).start()
     node = make(config)
     node._containment.exit = _exit_blocked
-    telling: list[asyncio.Task[None]] = []
+    tasks = Tasks()
+
+    async def make_way() -> None:
+        await node.drain(_RELOAD_DRAIN)
+        node.request_stop()
 
     def ready() -> None:
         _tell_ready(node, as_json=as_json)
+        if reloader is not None:
+            loop = asyncio.get_running_loop()
+            reloader.on_change(partial(loop.call_soon_threadsafe, lambda: tasks.spawn(make_way(), "reload")))
         if node.certificates.has_authority and not die_with_parent:
             remember(node.certificates.file, node.url)  # for the verbs that ask a node
         if node.certificates.standing is Standing.FOUNDER and not as_json:
-            telling.append(asyncio.get_running_loop().create_task(_tell_how_to_join(node)))
+            tasks.spawn(_tell_how_to_join(node), "invitation")
 
     run(node.serve_forever(reload, on_ready=ready))
 

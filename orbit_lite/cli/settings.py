@@ -66,7 +66,11 @@ _OPTIONS = (
     click.option("--directory", metavar="URL", help="Find the other nodes through etcd: etcd://HOST:PORT,HOST:PORT."),
     click.option("--cluster-id", metavar="ID", help="Name of the cluster. Nodes of other clusters are refused."),
     click.option(
-        "--actors", "actor_modules", multiple=True, metavar="MODULE", help="Module of actors to host; repeat for more."
+        "--actors",
+        "actor_modules",
+        multiple=True,
+        metavar="MODULE",
+        help="Module of actors to host, or MODULE:FUNCTION that registers them; repeat for more.",
     ),
     click.option("--shards", metavar="N|auto", help="Event loops that run actors; auto: one per core. Default: 1."),
     click.option("--shard-port", metavar="PORT", help="Port of shard 1; later shards count up. Default: free ports."),

@@ -17,7 +17,7 @@ import string
 import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import chain
+from itertools import chain, filterfalse
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
@@ -39,6 +39,7 @@ from orbit_lite.errors import ConfigurationError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeId
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node._once import OneStart
+from orbit_lite.node._setup import Setup, names_function
 from orbit_lite.node._wiring import Wiring
 from orbit_lite.node.certificates import Certificates, with_cluster_file
 from orbit_lite.node.cluster.certification import Certification
@@ -143,6 +144,7 @@ class OrbitNode(LocalNode, ActorAccess):
         incarnation = (time.time_ns() // 1_000_000 << 10) + secrets.randbits(10)
         super().__init__(node_id, config, registry, make_pool(config, self.protection), incarnation)
         self._wire(machines or {})
+        self._setup = Setup(config.actor_modules, registry)
         self._parts = self._list_parts()
 
     def _wire(self, machines: StateMachines) -> None:
@@ -202,6 +204,7 @@ class OrbitNode(LocalNode, ActorAccess):
         admin = NodeAdminService(Administration(self, wiring.kept), allow_remote=self.config.allow_remote_drain)
         diagnosis = DiagnosisService(str(self.node_id), examiner, note=containment.note, judge=containment.judge)
         return Parts(
+            self._setup.part,
             Part(
                 "diagnosis",
                 services=[diagnosis],
@@ -366,7 +369,8 @@ class OrbitNode(LocalNode, ActorAccess):
         self._one_start.take()
         self.state = NodeState.STARTING
         try:
-            for module in self.config.actor_modules:
+            await self._setup.run()
+            for module in filterfalse(names_function, self.config.actor_modules):
                 for cls in load_actors(module):
                     self.registry.register(cls)
             with untraced():

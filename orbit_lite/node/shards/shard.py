@@ -24,6 +24,7 @@ from orbit_lite.admin._watchdog import Watchdog
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId, TransactionView
 from orbit_lite.model.shards import node_of
+from orbit_lite.node._setup import Setup
 from orbit_lite.node.cluster.replicated import GRACE
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
 from orbit_lite.node.parts import Part, Parts
@@ -121,7 +122,9 @@ class Shard:
             recipients=lambda: [(plan.sockets[0], lambda channel, stall, _: send_stall(channel, stall))],
             make_pool=lambda: make_pool(config, protection),
         )
+        self._setup = Setup(config.actor_modules, actors.registry)
         self._parts = Parts(
+            self._setup.part,
             *hosting.foundation,
             Part("server", close=self._close_server),
             watchdog.part,
@@ -145,6 +148,7 @@ class Shard:
 
     async def serve(self) -> None:
         """Begin to take calls. Raises OrbitError."""
+        await self._setup.run()
         await self._parts.start()
         for listener in self._listeners:
             await self._server.start(sock=listener, ssl=self._protection.credentials)

@@ -1,0 +1,127 @@
+"""`serve --reload`: start the command again when a file of the program changes.
+
+The process replaces itself, so it keeps its id, its terminal and its signals, and no supervisor can be left behind.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+import sysconfig
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from importlib.util import cache_from_source
+from pathlib import Path
+
+from orbit_lite.background import start_thread
+from orbit_lite.cli.problems import Problem
+from orbit_lite.errors import ConfigurationError
+
+__all__ = ["ProgramFiles", "Reloader"]
+
+#: Seconds between two looks at the files.
+_POLL = 0.25
+#: Seconds for a node to stop. Its event loop may be stuck in the very code that has been changed.
+_PATIENCE = 10.0
+
+
+class ProgramFiles:
+    """The files of the loaded modules, except those of Python, of installed packages and of this library."""
+
+    def __init__(self) -> None:
+        self._began = time.time_ns()
+        self._seen: dict[str, tuple[int, int] | None] = {}
+        self._folders: set[Path] = set()
+
+    def add_failure(self, error: BaseException | None) -> None:
+        """Watch the folders of the files that an error has passed: a module that fails does not stay loaded."""
+        files: list[str] = []
+        while error is not None:
+            files += [frame.filename for frame in traceback.extract_tb(error.__traceback__)]
+            files += [error.filename] if isinstance(error, SyntaxError) and error.filename else []
+            error = error.__cause__
+        self._folders = {Path.cwd(), *(Path(file).parent for file in files if _is_users(file))}
+
+    def changed(self) -> list[str]:
+        """Return the files that have changed since the last look, or at first since this object was made."""
+        found = []
+        for file in set(self._files()):
+            stamp = _stamp(file)
+            is_recent = stamp is not None and self._began < stamp[0] <= time.time_ns()
+            if self._seen.get(file, None if is_recent else stamp) != stamp:
+                found.append(file)
+            self._seen[file] = stamp
+        return sorted(found)
+
+    def _files(self) -> Iterator[str]:
+        for module in sys.modules.copy().values():
+            with suppress(AttributeError, KeyError, TypeError):  # a lazy module would load at `module.__file__`
+                if _is_users(file := object.__getattribute__(module, "__dict__")["__file__"] or ""):
+                    yield file
+        yield from (str(file) for folder in self._folders for file in folder.glob("*.py"))
+
+
+_NOT_USERS = (sysconfig.get_path("stdlib") + os.sep, str(Path(__file__).parents[1]) + os.sep)
+
+
+def _is_users(file: str) -> bool:
+    return file.endswith(".py") and not file.startswith(_NOT_USERS) and f"-packages{os.sep}" not in file
+
+
+def _stamp(file: str) -> tuple[int, int] | None:
+    try:
+        status = Path(file).stat()
+    except OSError:
+        return None
+    return status.st_mtime_ns, status.st_size
+
+
+class Reloader:
+    """Watches the files from a thread, stops the node after a change, and then replaces the process."""
+
+    def __init__(self) -> None:
+        self.files = ProgramFiles()
+        self._has_changed = threading.Event()
+        self._has_ended = threading.Event()
+        self._stop: Callable[[], object] = lambda: None
+
+    def run(self, serve: Callable[[], None], *, as_json: bool) -> None:
+        """Run a node. If its program cannot start, say why and wait for a change. Returns when a signal stops it."""
+        watcher = start_thread(self._watch, "reload")
+        try:
+            serve()
+        except ConfigurationError as error:
+            self.files.add_failure(error)
+            Problem.of(error).show(as_json=as_json)
+            print("the node starts again when a file changes", file=sys.stderr)
+        else:
+            if not self._has_changed.is_set():
+                return
+        self._has_ended.set()
+        watcher.join()
+
+    def on_change(self, stop: Callable[[], object]) -> None:
+        """Call this function after a change, from any thread; at once if there has been one."""
+        self._stop = stop
+        if self._has_changed.is_set():
+            stop()
+
+    def _watch(self) -> None:
+        while not (changed := self.files.changed()):
+            time.sleep(_POLL)
+        self._has_changed.set()
+        print(f"{changed[0]} has changed: the node restarts", file=sys.stderr)
+        with suppress(RuntimeError):  # its event loop is closed
+            self._stop()
+        time.sleep(_POLL)  # an editor may still be writing
+        self._has_ended.wait(_PATIENCE)
+        for file in changed + self.files.changed():
+            with suppress(OSError):  # Python would trust it after an edit of the same size in the same second
+                Path(cache_from_source(file)).unlink()
+        logging.shutdown()
+        sys.stdout.flush()
+        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606  # the same command

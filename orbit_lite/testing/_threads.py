@@ -1,0 +1,84 @@
+"""The threads of a test: whether virtual time must wait for them, and how their blocking calls reach the nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import sys
+import threading
+import time
+from collections.abc import Callable, Coroutine
+from contextlib import nullcontext
+from types import FrameType
+from typing import Any, Final, TypeVar
+
+from orbit_lite.rpc.client._loop_thread import LoopThread, refuse_coroutines
+
+__all__ = ["POLL", "NewThreads", "OnLoop"]
+
+_Result = TypeVar("_Result")
+
+#: Real seconds between two looks at a thread that works.
+POLL: Final = 0.001
+#: Real seconds of work without a rest, after which a thread counts as a server that will never end.
+_LONGEST_WORK: Final = 10.0
+
+
+class NewThreads:
+    """The threads that start after this object is made. Daemons do not count, except the workers of AnyIO."""
+
+    def __init__(self) -> None:
+        self._ignored = set(threading.enumerate())
+        self._working_since: dict[threading.Thread, float] = {}
+
+    def find(self) -> list[threading.Thread]:
+        """Return those that are alive."""
+        return [one for one in threading.enumerate() if one not in self._ignored and (not one.daemon or _is_anyios(one))]
+
+    def do_work(self) -> bool:
+        """Return whether any of them runs, or will go on by itself."""
+        if not (threads := self.find()):
+            return False
+        frames, now = sys._current_frames(), time.monotonic()
+        working = [one for one in threads if not _rests(frames.get(one.ident or 0))]
+        self._working_since = {one: self._working_since.get(one, now) for one in working}
+        self._ignored.update(
+            one for one, since in self._working_since.items() if now - since > _LONGEST_WORK and not _is_anyios(one)
+        )
+        return bool(working)
+
+
+def _is_anyios(thread: threading.Thread) -> bool:
+    """Return whether it is a thread on which Starlette and FastAPI run `def` endpoints."""
+    return type(thread).__module__.startswith("anyio.")
+
+
+def _rests(frame: FrameType | None) -> bool:
+    """Return whether a thread waits without a time limit, and nobody has woken it yet. Python has no API for this."""
+    if frame is None:  # it has just begun or ended
+        return False
+    if frame.f_code is threading.Condition.wait.__code__:  # as queues, events and futures do
+        names = frame.f_locals
+        return names["timeout"] is None and names.get("waiter") in tuple(names["self"]._waiters)
+    if frame.f_code.co_name == "_worker" and frame.f_globals["__name__"] == "concurrent.futures.thread":
+        # The queue counts a job until the worker has the GIL again, and then the frame has it.
+        return bool(frame.f_locals["work_queue"].empty()) and "work_item" not in frame.f_locals
+    return False
+
+
+class OnLoop(LoopThread):
+    """Runs a BlockingClient's calls in the loop that `find` returns, and on a thread of its own while there is none."""
+
+    def __init__(self, find: Callable[[], asyncio.AbstractEventLoop | None]) -> None:
+        super().__init__(nullcontext(), "client", "memory", "await the calls of the fixture itself")
+        self._find = find
+
+    def ready(self) -> asyncio.AbstractEventLoop:
+        """See `LoopThread`."""
+        refuse_coroutines(self._instead)
+        return super().ready() if self.is_closed or (loop := self._find()) is None else loop
+
+    def submit(self, begin: Callable[[], Coroutine[Any, Any, _Result]]) -> concurrent.futures.Future[_Result]:
+        """See `LoopThread`."""
+        loop = self.ready()
+        return asyncio.run_coroutine_threadsafe(begin(), loop)
