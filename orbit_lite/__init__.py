@@ -16,6 +16,9 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.actors import actor as actor
     from orbit_lite.actors import blocking as blocking
     from orbit_lite.actors import read_only as read_only
+    from orbit_lite.actors._workflows.attempts import step_key as step_key
+    from orbit_lite.actors._workflows.declaring import workflow as workflow
+    from orbit_lite.actors._workflows.handle import WorkflowRun as WorkflowRun
     from orbit_lite.client._blocking import BlockingClient as BlockingClient
     from orbit_lite.converters import AddressableLeaseConverter as AddressableLeaseConverter
     from orbit_lite.converters import AddressableReferenceConverter as AddressableReferenceConverter
@@ -84,6 +87,7 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.errors import TransactionAborted as TransactionAborted
     from orbit_lite.errors import TransactionInDoubt as TransactionInDoubt
     from orbit_lite.errors import UniqueViolation as UniqueViolation
+    from orbit_lite.errors import WorkflowCancelled as WorkflowCancelled
     from orbit_lite.model import AddressableReference as AddressableReference
     from orbit_lite.model import Key as Key
     from orbit_lite.model import Message as Message
@@ -116,6 +120,9 @@ _HOMES = {
         "read_only",
     ),
     "orbit_lite.client._blocking": ("BlockingClient",),
+    "orbit_lite.actors._workflows.attempts": ("step_key",),
+    "orbit_lite.actors._workflows.declaring": ("workflow",),
+    "orbit_lite.actors._workflows.handle": ("WorkflowRun",),
     "orbit_lite.converters": (
         "AddressableLeaseConverter",
         "AddressableReferenceConverter",
@@ -185,6 +192,7 @@ _HOMES = {
         "TransactionAborted",
         "TransactionInDoubt",
         "UniqueViolation",
+        "WorkflowCancelled",
     ),
     "orbit_lite.model": (
         "AddressableReference",

@@ -62,6 +62,7 @@ __all__ = [
     "TransactionAborted",
     "TransactionInDoubt",
     "UniqueViolation",
+    "WorkflowCancelled",
     "from_description",
     "kind_of",
     "quote",
@@ -476,6 +477,12 @@ class IdempotencyKeyReused(InvocationFailed):
     code = Status.FAILED_PRECONDITION
     orb_code = "ORB-1410"
     executed = Executed.NO
+
+
+class WorkflowCancelled(InvocationFailed):
+    """The run of a workflow was cancelled, so it has no result."""
+
+    orb_code = "ORB-1401"
 
 
 class SerializationError(OrbitError):

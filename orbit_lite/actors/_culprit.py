@@ -38,7 +38,7 @@ def _call_of(frame: FrameType) -> ActorCall | None:
     """Return the call that a frame of the library runs. The frame may end at any time, and lose its variables."""
     code = frame.f_code
     try:
-        if code is Cell._run.__code__ or code in _HOOKS:
+        if code is Cell.run_turn.__code__ or code in _HOOKS:
             call: ActorCall | None = frame.f_locals["hook" if code in _HOOKS else "call"]
         elif code is _CALLBACK:  # a task that a method has started; uvloop has no such frame
             call = frame.f_locals["self"]._context.get(current_call)

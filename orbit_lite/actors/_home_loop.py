@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from orbit_lite.actors._threads import current_job
+from orbit_lite.actors._workflows.loop import refuse_in_workflow
 from orbit_lite.actors.calls import current_call
 from orbit_lite.background import in_forked_child
 from orbit_lite.errors import ConfigurationError, ConnectionLost, Executed, TimeoutError
@@ -43,6 +44,7 @@ class HomeLoop:
 
     async def run(self, begin: Callable[[], Coroutine[Any, Any, _Result]], timeout: float) -> _Result:
         """Await `begin()` in the home loop, from another one. timeout: seconds in which it ends by itself."""
+        refuse_in_workflow("call actors")
         if self._own is None:
             raise self.refusal("the node runs in the process that forked this one")
         if (job := current_job.get()) is not None and job.call is current_call.get() and job.loop is self._own:

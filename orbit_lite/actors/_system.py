@@ -21,6 +21,7 @@ from orbit_lite.actors._ownership import Ownership
 from orbit_lite.actors._subscribers import Subscribers
 from orbit_lite.actors._subscription import Attempt
 from orbit_lite.actors._threads import Threads
+from orbit_lite.actors._workflows.service import Workflows
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.calls import Stage
 from orbit_lite.actors.cell import Cell, Surroundings
@@ -89,6 +90,7 @@ class ActorSystem(Dispatcher):
             )
         wound = lambda attempt: self.transactions.ask(attempt, wound=True)  # noqa: E731
         self.deadlocks = DeadlockDetector(node_id, cells, in_flight, coordinators, wound=wound, spawn=tasks.spawn)
+        self._workflows = Workflows(self)
         around = Surroundings(
             node_id,
             self,
@@ -103,6 +105,7 @@ class ActorSystem(Dispatcher):
             self.deadlocks,
             records,
             Queries(records, registry._indexes),
+            self._workflows.serve,
         )
         self._population: Population = Population(around, cells, tasks)
         self._threads = Threads(config.blocking_threads)  # `blocking` finds them through the owner of its call
@@ -148,7 +151,8 @@ class ActorSystem(Dispatcher):
         return await self._population.retire(cell for cell in list(self._cells.values()) if self._is_due(cell, moment))
 
     def _is_due(self, cell: Cell, now: float) -> bool:
-        limit = None if cell.has_subscribers else cell.actor_type.idle_timeout(self.config)
+        is_used = cell.has_subscribers or self._workflows.is_working(cell) or self._workflows.is_awaited(cell)
+        limit = None if is_used else cell.actor_type.idle_timeout(self.config)
         return cell.mailbox.is_idle and ((limit is not None and now - cell.last_used >= limit) or _is_elsewhere(cell))
 
     async def move_out(self) -> int:
@@ -164,6 +168,8 @@ class ActorSystem(Dispatcher):
         moves = {}
         for reference in references:
             if (cell := self._cells.get(reference)) is not None and cell.epoch and cell.may_run():
+                if self._workflows.is_working(cell):  # its step would run again
+                    continue
                 moves[cell] = self._population.moving.setdefault(cell, cell.loop.create_future())
                 cell.move()
         try:
@@ -264,6 +270,7 @@ class ActorSystem(Dispatcher):
 
     async def _quiet(self, timeout: float) -> None:
         """Wait at most `timeout` seconds for the calls here. Streams need not ever end, so they get only a moment."""
+        self._workflows.drain()
         await self._in_flight.quiet(min(timeout, STREAM_GRACE))
         if timeout <= STREAM_GRACE:
             return

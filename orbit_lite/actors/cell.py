@@ -91,6 +91,7 @@ class Surroundings:
     deadlocks: DeadlockDetector
     records: Records | None
     queries: Queries
+    serve_workflow: Callable[[Cell, ActorCall, Any], Coroutine[Any, Any, Any]]
 
 
 class Cell:
@@ -123,6 +124,7 @@ class Cell:
         "mailbox",
         "reference",
         "time_limit",
+        "workflow_calls",
     )
 
     def __init__(
@@ -132,7 +134,7 @@ class Cell:
         self.reference = reference
         self.mailbox: Mailbox[ActorCall] = Mailbox(actor_type.mailbox_size(around.config), around.config.mailbox_bytes)
         self.time_limit = actor_type.invocation_timeout(around.config)
-        self.calls = 0
+        self.calls = self.workflow_calls = 0
         self.loop = asyncio.get_running_loop()  # cached: each call needs it, and a lookup costs a system call
         self.born = self.last_used = self.loop.time()
         self.epoch = epoch
@@ -162,9 +164,13 @@ class Cell:
 
         give: turns the method's result into the caller's. sink: takes each value of a streaming method.
         """
-        return self._run(call, give, sink) if self.actor_type.state is None else self._run_saved(call, give, sink)
+        if self.actor_type.state is None:
+            return self.run_turn(call, give, sink)
+        if call.method in self.actor_type._workflow_calls and sink is None:
+            return self.around.serve_workflow(self, call, give)
+        return self.run_saved(call, give, sink)
 
-    async def _run_saved(
+    async def run_saved(
         self, call: ActorCall, give: Callable[[object, str], _Result], sink: Callable[[_Result], Awaitable[None]] | None
     ) -> _Result:
         """Hold back the reply until the state that it reflects is durable. Rerun a method whose transaction yields."""
@@ -172,7 +178,7 @@ class Cell:
         while True:
             arguments = call.arguments
             try:
-                result = await self._run(call, give, sink)
+                result = await self.run_turn(call, give, sink)
                 break
             except OrbitError as error:
                 is_aborted = error is call.refused and isinstance(error, TransactionAborted)
@@ -193,9 +199,10 @@ class Cell:
             await call.wait_for(call.commit, Stage.SAVING)
         return result
 
-    async def _run(
+    async def run_turn(
         self, call: ActorCall, give: Callable[[object, str], _Result], sink: Callable[[_Result], Awaitable[None]] | None
     ) -> _Result:
+        """Like `run`, but return before the turn's commit is durable."""
         method = self._method_for(call, gives_many=sink is not None)
         if is_first := self.mailbox.admit(call):
             self.around.places.idle.pop(self, None)

@@ -12,6 +12,8 @@ from contextlib import aclosing
 from functools import wraps
 from typing import Any, NoReturn
 
+from orbit_lite.actors._workflows.declaring import is_workflow
+from orbit_lite.actors._workflows.handle import Target
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.raised import read_exception
 from orbit_lite.actors.registry import ActorType, actor_type_of
@@ -21,9 +23,10 @@ from orbit_lite.model._idempotency import keyed_id
 from orbit_lite.values._arguments import render_arguments
 from orbit_lite.values._methods import Method
 
-__all__ = ["Proxy", "invoke_once", "proxy_to"]
+__all__ = ["Proxy", "invoke_once", "proxy_to", "target_of"]
 
 _MARK = "__orbit_proxy__"
+_METHOD = "__orbit_method__"
 
 
 class Proxy:
@@ -97,6 +100,8 @@ def proxy_to(
 
 def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., Any]:
     """Return the stub for a method."""
+    if is_workflow(method.function):
+        return _launcher(method)
     name, is_plain = method.name, all(form is None or form.plain is not None for _, form in method.takes)
 
     def written(args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Json]:
@@ -130,6 +135,32 @@ def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., 
         return values if is_direct else _read_each(method, values, errors)
 
     return wraps(method.function)(stream if method.gives_many else invoke)
+
+
+def _launcher(method: Method) -> Callable[..., Any]:
+    """Return the stub for a workflow."""
+
+    @wraps(method.function)
+    def call(self: Proxy, /, *args: Any, **named: Any) -> Coroutine[Any, Any, Any]:
+        return target_of(getattr(self, method.name)).call(_by_position(method, args, named) if named else args)
+
+    setattr(call, _METHOD, method)
+    return call
+
+
+def target_of(function: Any) -> Target:
+    """Return the workflow that a method of a proxy, or of a hosted actor, stands for. Raises TypeError."""
+    owner = getattr(function, "__self__", None)
+    if is_workflow(function) and not isinstance(owner, Proxy) and (context := getattr(owner, "context", None)):
+        owner = proxy_to(type(owner), context.key, context._way(), None)
+    if not is_workflow(function) or not isinstance(owner, Proxy):
+        if inspect.iscoroutine(function):
+            function.close()
+        raise TypeError("give a method with @workflow of an actor, and do not call it: launch(order.fulfil, 500)")
+    method = getattr(getattr(owner, function.__name__), _METHOD)
+    return Target(
+        owner._caller, owner._reference, method, owner._actor_type.errors, owner._timeout, owner._idempotency_key
+    )
 
 
 def _by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:

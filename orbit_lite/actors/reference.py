@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from datetime import datetime
-from typing import Any, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
+from typing import Any, NoReturn, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
 from uuid import UUID
 
 from orbit_lite import _compat
 from orbit_lite.actors._subscription import Subscription
+from orbit_lite.actors._workflows import requests
+from orbit_lite.actors._workflows.handle import WorkflowRun, run_id
 from orbit_lite.actors.ports import ActorCaller
-from orbit_lite.actors.proxy import Proxy, invoke_once, proxy_to
+from orbit_lite.actors.proxy import Proxy, invoke_once, proxy_to, target_of
 from orbit_lite.actors.registry import ActorRegistry, ActorType, actor_type_of
 from orbit_lite.actors.routing import check_names
 from orbit_lite.config import Duration, limit_of, seconds_of
@@ -19,11 +21,12 @@ from orbit_lite.durable._find import IndexStatus, ListIndexes, Query, Search
 from orbit_lite.durable._indexes import Indexes
 from orbit_lite.durable._publishing import draft, publish
 from orbit_lite.durable._schedule import arguments_for, check_name, first_time, rule_of
-from orbit_lite.durable._turns import Turns
+from orbit_lite.durable._turns import Turns, current_turn
 from orbit_lite.errors import ConfigurationError, InvalidQuery, InvocationFailed, ParseError, quote
 from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId, Outcome, RecordedCall
 from orbit_lite.model._limits import LONGEST_ID
 from orbit_lite.model._updates import Topic
+from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.shards import split_shard
 from orbit_lite.values._arguments import render_arguments
 
@@ -204,6 +207,25 @@ class ActorAccess:
         """Return how a transaction ended. If it has not committed by now, it never will, but its id may run again."""
         return await self._way().outcome(transaction_id(id))
 
+    async def launch(
+        self, workflow: Callable[..., Awaitable[_Result]], /, *args: object, id: str | UUID | int | None = None
+    ) -> WorkflowRun[_Result]:
+        """Start a run of a workflow, as in `launch(order.fulfil, 500)`, and return its handle once it is saved.
+
+        id: a name among the runs of that actor. If it has such a run, that one is returned, and nothing starts. In the
+        actor's own method, or in a transaction, the run is saved with their changes or not at all.
+        """
+        target, name = target_of(workflow), None if id is None else run_id(id)
+        arguments, turn = arguments_for(target.method, args), current_turn.get()
+        context = None if turn is None or turn.instance is None else turn.instance.context
+        if context is not None and context.reference == target.reference and context._way() is target.caller:
+            return WorkflowRun(target, (await context._runs().start(target.method.name, name, arguments)).id)
+        return WorkflowRun(target, await target.start(name, arguments))
+
+    def get_run(self, workflow: Callable[..., Awaitable[_Result]], /, id: str | UUID | int) -> WorkflowRun[_Result]:
+        """Return the handle of a run, as in `get_run(order.fulfil, "order-77")`. This does not call the actor."""
+        return WorkflowRun(target_of(workflow), run_id(id))
+
     @overload
     def find(self, actor: type[_Durable[_State]], /, **conditions: object) -> Query[_State]: ...
 
@@ -367,7 +389,83 @@ class ActorContext(ActorAccess):
 
     async def recorded(self) -> Sequence[RecordedCall]:
         """Return the actor's recorded calls, without those of the running method."""
-        return await self._recorder().scheduled()
+        return [one for one in await self._recorder().scheduled() if one.call.method != WORKFLOW]
+
+    # ------------------------------------------------------------ workflows
+
+    @overload
+    def step(
+        self,
+        name: str,
+        function: Callable[..., Awaitable[_Result]],
+        /,
+        *args: object,
+        retries: int = ...,
+        backoff: Duration = ...,
+        timeout: Duration | None = ...,
+    ) -> Coroutine[Any, Any, _Result]: ...
+
+    @overload
+    def step(
+        self,
+        name: str,
+        function: Callable[..., _Result],
+        /,
+        *args: object,
+        retries: int = ...,
+        backoff: Duration = ...,
+        timeout: Duration | None = ...,
+    ) -> Coroutine[Any, Any, _Result]: ...
+
+    def step(
+        self,
+        name: str,
+        function: Callable[..., object],
+        /,
+        *args: object,
+        retries: int = 0,
+        backoff: Duration = 1.0,
+        timeout: Duration | None = None,
+    ) -> Coroutine[Any, Any, Any]:
+        """In a workflow, run `function(*args)` and save its result or exception. Once saved, it never runs again.
+
+        A method of this actor or another one, and `self.context.transact`, take effect exactly once. A workflow runs as
+        a child. Any other function runs at least once, on a thread if it is no `async def`; see `step_key`.
+
+        Args:
+            name: finds the saved step again. It may repeat, as in a loop.
+            function: its return annotation says how the result is saved.
+            retries: further attempts after an exception. backoff: the pause before the first; each next one doubles.
+            timeout: for each attempt. By default none, and five minutes for a step that holds actors.
+        """
+        return requests.step(self, name, function, args, retries=retries, backoff=backoff, timeout=limit_of(timeout))
+
+    def sleep(self, duration: Duration) -> Coroutine[Any, Any, None]:
+        """In a workflow, wait for a time, such as "3d". A crash does not change when it is up."""
+        return requests.sleep(duration)
+
+    def wait(self, name: str, *, timeout: Duration | None = None, type: Any = Any) -> Coroutine[Any, Any, Any]:
+        """In a workflow, return the value of the next `signal` of this name, or None if the time runs out.
+
+        type: the value's class, if it is no JSON value.
+        """
+        return requests.wait(name, timeout, type)
+
+    def signal(self, name: str, value: object = True, *, run: str | UUID | int | None = None) -> None:
+        """Send a value to this actor's runs that are open now, or to the one with the id `run`.
+
+        It is saved with the running method's changes, or not at all. Each run keeps it until it calls `wait`.
+        """
+        self._runs().send(requests.signal(name, value, "" if run is None else run_id(run)))
+
+    def start_over(self, *args: object) -> NoReturn:
+        """In a workflow, forget the run's steps, and begin it again with these arguments. It keeps its signals."""
+        requests.start_over(args)
+
+    def _runs(self) -> Any:
+        if self.recorder is None:
+            raise ConfigurationError(f"{self.reference.addressable_type} has no method with @workflow")
+        return self.recorder.runs or cast(Any, self._caller)._workflows.runs_of(self.recorder)
 
     def publish(self, event: object) -> None:
         """Add an event for the actor's subscribers. It is saved with the state that the method leaves, or not at all.

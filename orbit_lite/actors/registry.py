@@ -14,6 +14,7 @@ from functools import partial
 from types import FunctionType
 from typing import Any, TypedDict, TypeVar, Unpack, cast
 
+from orbit_lite.actors._workflows.declaring import is_workflow, workflow_calls
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.config import Duration
 from orbit_lite.durable._declaring import check_collections, construct, declare_collections, empty_state
@@ -74,6 +75,8 @@ class ActorType:
     make: Callable[[], Any] = object
     _events: Form | None = None
     _keep_events: int = EVENTS_KEPT
+    #: The names of its workflows, and of the calls about their runs.
+    _workflow_calls: frozenset[str] = frozenset()
 
     def registered(self, given: Mapping[str, Any]) -> ActorType:
         """Return the type as a node hosts it. given: constructor arguments. Raises ConfigurationError."""
@@ -90,17 +93,20 @@ class ActorType:
         if (state := self._state_type(given)) is None:
             return replace(self, methods=methods, make=make)
         methods[PREPARE] = prepare_method(self.name, dict(methods))
-        return replace(self, methods=methods, state=state, make=make)
+        added = {method.name: method for method in workflow_calls(self.name, methods)}
+        calls = frozenset([*added, *(name for name, method in methods.items() if is_workflow(method.function))])
+        return replace(self, methods=methods | added, state=state, make=make, _workflow_calls=calls)
 
     def _state_type(self, given: Mapping[str, Any]) -> StateType | None:
         state = state_type(self.cls, self.upgrades, given)
-        return empty_state(self.cls, self.upgrades) if state is None and check_collections(self.cls) else state
+        has_rows = state is None and (check_collections(self.cls) or _has_workflows(self))
+        return empty_state(self.cls, self.upgrades) if has_rows else state
 
     def method(self, name: str) -> Method:
         """Return a method by its name. Raises InvocationFailed (UNIMPLEMENTED, not executed) if there is none."""
         method = self.methods.get(name)
         if method is None:
-            names = sorted(self.methods.keys() - {PREPARE})
+            names = sorted(known for known in self.methods if "$" not in known)
             close = difflib.get_close_matches(name[:100], names, 1)
             hint = f"did you mean {close[0]}? " if close else ""
             there = ", ".join(names) or "none"
@@ -189,7 +195,8 @@ def actor(
     def decorate(cls: _Class) -> _Class:
         found = replace(_inspect(name, cls, key, read), _events=form_of(events), _keep_events=keep_events)
         collections = declare_collections(cls)
-        if reentrant and (collections or any("state" in inspect.get_annotations(base) for base in cls.__mro__)):
+        has_rows = collections or _has_workflows(found)
+        if reentrant and (has_rows or any("state" in inspect.get_annotations(base) for base in cls.__mro__)):
             raise ConfigurationError(
                 f"actor {name}: what has a `state` or a collection cannot be reentrant: nobody could undo one method"
             )
@@ -213,6 +220,9 @@ def _inspect(name: str, cls: type, key: KeyKind | None, options: ActorOptions) -
     for hook in _HOOKS:
         if hook in functions and not inspect.iscoroutinefunction(functions[hook]):
             raise ConfigurationError(f"actor {name}: {hook} must be an `async def`")
+    for function_name, function in functions.items():
+        if is_workflow(function) and (function_name.startswith("_") or function_name in _HOOKS):
+            raise ConfigurationError(f"actor {name}: {function_name} cannot be a workflow: it is no public method")
     methods = {
         function_name: Method.of(name, function_name, function)
         for function_name, function in functions.items()
@@ -227,6 +237,10 @@ def _inspect(name: str, cls: type, key: KeyKind | None, options: ActorOptions) -
         activates="on_activate" in functions,
         deactivates="on_deactivate" in functions,
     )
+
+
+def _has_workflows(actor_type: ActorType) -> bool:
+    return any(is_workflow(method.function) for method in actor_type.methods.values())
 
 
 def _can_be_called(function: FunctionType) -> bool:

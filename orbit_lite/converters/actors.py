@@ -31,7 +31,7 @@ from orbit_lite.model import (
     NoKey,
     StringKey,
 )
-from orbit_lite.model.messages import PREPARE
+from orbit_lite.model.messages import PREPARE, WORKFLOW
 from orbit_proto.orbit.lite import ActorHome, InvokeRequest, InvokeResponse
 
 __all__ = [
@@ -154,7 +154,7 @@ def _read_any(data: bytes) -> tuple[InvocationRequest, int]:
     state = raw_state(_read_request(data))  # holds only fields that are set, with the right types
     addressable_type, method = state.get("type", ""), state.get("method", "")
     reference = domain("type", AddressableReference.of, addressable_type, state.get("key") or _key(state))
-    if FAST and len(data) <= _SHORT and method != PREPARE:
+    if FAST and len(data) <= _SHORT and method not in (PREPARE, WORKFLOW):
         if len(_KNOWN) >= _REMEMBERED:
             _KNOWN.clear()
         _KNOWN[_named(reference, method)] = reference, method

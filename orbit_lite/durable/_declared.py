@@ -32,7 +32,7 @@ _LONGEST_SAMPLE = 200
 
 
 class Misuse(BadState, TypeError):
-    """A collection is used in a way that cannot work. The message says what to write, and reaches the caller."""
+    """A collection or workflow is used wrongly. The message says what to write, and reaches callers."""
 
 
 def key_of_position(position: int) -> bytes:

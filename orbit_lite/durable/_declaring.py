@@ -155,7 +155,9 @@ def empty_state(cls: type, upgrades: Sequence[Upgrade]) -> StateType:
     found = inspect.getattr_static(cls, "state", MISSING)
     is_annotated = any("state" in annotations_of(base) for base in cls.__mro__)
     if is_annotated or sets_state(members) or not (found is MISSING or inspect.isdatadescriptor(found)):
-        problem = "an actor with collections saves its `state`, too: annotate it with a dataclass, or rename it"
+        problem = (
+            "an actor with collections or workflows saves its `state`, too: annotate it with a dataclass, or rename it"
+        )
     elif upgrades:
         problem = "it has no `state` to upgrade. For values, write `items: … = DurableList(upgrades=[…])`"
     elif found is MISSING and not any("__dict__" in vars(base) for base in cls.__mro__):

@@ -30,6 +30,8 @@ class Pending(Coroutine[Any, Any, _T]):
 
     __slots__ = ("_begin", "_form", "_name", "_work")
 
+    _why = "reads from the store"
+
     def __init__(self, name: str, form: str, begin: Callable[[], Coroutine[Any, Any, _T]]) -> None:
         self._name = name
         self._form = form
@@ -63,7 +65,7 @@ class Pending(Coroutine[Any, Any, _T]):
         return f"write `await {self._text}`"
 
     def _refuse(self, *_: object) -> NoReturn:
-        raise Misuse(f"`{self._text}` reads from the store: {self._orbit_advice}")
+        raise Misuse(f"`{self._text}` {self._why}: {self._orbit_advice}")
 
     def _refuse_update(self, _: object) -> NoReturn:
         row = f"self.{self._name}[key]"

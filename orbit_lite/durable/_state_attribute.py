@@ -5,7 +5,9 @@ from __future__ import annotations
 import inspect
 from typing import Any
 
+from orbit_lite.durable._declared import Misuse
 from orbit_lite.durable._frozen import refuse_change
+from orbit_lite.durable._runs import open_runs
 from orbit_lite.durable._scope import current_scope
 from orbit_lite.durable._turns import Turns, current_turn
 
@@ -53,6 +55,8 @@ class StateAttribute:
     def __delete__(self, instance: Any) -> None:
         if (turns := turns_of(instance)) is not None and not turns.admit(is_deleting=True):
             refuse_change()
+        if turns is not None and (count := open_runs(turns)):
+            raise Misuse(f"`del self.state` would delete the actor's open runs of workflows ({count}): end them first")
         if not self._is_in_dict:
             self._inner.__delete__(instance)
         elif vars(instance).pop("state", _ABSENT) is _ABSENT:

@@ -22,6 +22,7 @@ from threading import get_ident
 from typing import Any, Protocol
 from weakref import ref
 
+from orbit_lite.durable._declared import Misuse
 from orbit_lite.durable._feed import Feed
 from orbit_lite.durable._frozen import freeze, refuse_change
 from orbit_lite.durable._host import Call, Host
@@ -33,7 +34,7 @@ from orbit_lite.model import Change, ChangeSet, LaterCall, RecordedCall, Records
 from orbit_lite.model._limits import LARGEST_ROWS
 from orbit_lite.values._methods import Method
 
-__all__ = ["Turn", "Turns", "current_turn"]
+__all__ = ["Turn", "Turns", "current_turn", "current_workflow"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -41,6 +42,10 @@ _log = logging.getLogger("orbit_lite.actors")
 _FIRST_PAUSE, _LONGEST_PAUSE, _PER_BYTE = 0.05, 1.0, 1e-5
 #: Seconds between the attempts of a commit that waits for a unique index.
 _WHILE_FILLING = (0.05, 0.1, 0.2, 0.4, 0.75, 1.5, 2.0)
+_NOT_IN_WORKFLOW = (
+    "a workflow can use its actor's state, collections, signals, events and scheduled calls only in a step that is a "
+    "method of the actor: write `await self.context.step(name, self.method, *arguments)`"
+)
 
 
 class Turn:
@@ -100,6 +105,8 @@ class OwnTransaction(Protocol):
 
 #: The turn to which the running code belongs. It stays in the tasks that the turn leaves behind.
 current_turn: ContextVar[Turn | None] = ContextVar("orbit_lite.turn", default=None)
+#: The actor whose workflow the running code belongs to: its own code, or that of a step.
+current_workflow: ContextVar[Turns | None] = ContextVar("orbit_lite.workflow", default=None)
 
 
 class Turns:
@@ -108,6 +115,7 @@ class Turns:
     is_alive: the activation lasts. last_commit: the last one, until it is durable. undecided: a commit that the store
     may yet refuse for a unique key. running: the turns in progress; several only if they read. enlistment: the
     transaction that one of them runs. is_shared: a running turn must ask `admit`, too. thread: the event loop's.
+    runs: those of its workflows, once they are used.
     """
 
     __slots__ = (
@@ -129,6 +137,7 @@ class Turns:
         "last_commit",
         "records",
         "running",
+        "runs",
         "state",
         "thread",
         "undecided",
@@ -146,6 +155,7 @@ class Turns:
         self.running: list[Turn] = []
         self.enlistment: OwnTransaction | None = None
         self.feed: Feed | None = None  # from the first subscriber on
+        self.runs: Any = None
         self.is_shared = False
         self._is_touched = False  # by a task outside the running turns, since the last `save`
         self._may_differ = False  # a task may have used a kept reference since the last `compare`
@@ -314,6 +324,8 @@ class Turns:
         """Return whether the running code may change the actor now. If so, its change will be saved or rolled back."""
         turn = current_turn.get()
         if turn is None or turn.turns is not self:  # such as a thread of an executor, which has no context
+            if current_workflow.get() is self:
+                raise Misuse(_NOT_IN_WORKFLOW)
             turn = self.running[0] if self.running else None
         scope = scope_of(self._owner)
         if scope is not None and scope.has_ended:
@@ -443,6 +455,8 @@ class Turns:
     def close(self) -> None:
         """Commit what tasks have changed through `self.state`, and stop watching."""
         self.catch_up()
+        if self.runs is not None:
+            self.runs.close()
         if self.state.rows is not None:
             self.state.rows.close()
         if self._timer is not None:

@@ -42,6 +42,13 @@ LARGEST_ROWS: Final = 8 << 20
 LARGEST_IN_FLIGHT: Final = 64 << 20
 #: Bytes of an entry, for stores without `max_entry_bytes`. A call's result is kept for retries if it fits into one.
 LARGEST_ENTRY: Final = 3 << 19
+#: Bytes of a run's id, and of its arguments, its result, a step's result or a signal, each of which is a row.
+LONGEST_RUN_ID: Final = 512
+LARGEST_RUN_VALUE: Final = 900_000
+#: Steps, sleeps and waits of a run since it last started over. A node replays all of them when the run wakes.
+MOST_STEPS: Final = 100_000
+#: Seconds for a step that holds actors. The log refuses a transaction that began more than ten minutes ago.
+LONGEST_SHARED_STEP: Final = 300.0
 #: Conditions in a query. A node reads a page for each of them in one step of its event loop.
 MOST_CONDITIONS: Final = 32
 #: Bytes of an event or a draft as JSON, and how many of its newest events an actor keeps unless its class says more.

@@ -39,6 +39,8 @@ JsonText: TypeAlias = str | bytes
 PREPARE: Final = "$prepare"
 #: Stands for a subscription to an actor's events where a method is named, as in the rules for callers.
 EVENTS_METHOD: Final = "$events"
+#: The name on the wire of the calls by which nodes drive the workflows of an actor.
+WORKFLOW: Final = "$workflow"
 
 _INT64 = 1 << 63
 
@@ -117,8 +119,8 @@ class InvocationRequest:
 
 
 def is_internal(request: InvocationRequest) -> bool:
-    """Return whether only a node may make the call: it is scheduled, or prepares its actor for a two-phase commit."""
-    return is_scheduled(request.call_id) or request.method == PREPARE
+    """Return whether only a node may make the call: it is scheduled, or for a two-phase commit or a workflow."""
+    return is_scheduled(request.call_id) or request.method in (PREPARE, WORKFLOW)
 
 
 @dataclass(frozen=True, slots=True)

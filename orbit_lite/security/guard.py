@@ -113,7 +113,7 @@ class Guard:
 
         A node always may: it has applied the rules to its clients, and what an actor calls is the actor's decision.
         """
-        self._check_rules(actor, method)
+        self._check_rules(actor, method.partition("$")[0] or method)  # the calls about a workflow's runs count as it
 
     def _check_rules(self, actor: str, method: str | None = None) -> None:
         """Check a call of a method, or without one a query."""

@@ -6,10 +6,10 @@ import asyncio
 import builtins
 import random
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import lru_cache
 from types import SimpleNamespace
-from typing import Any, Protocol, TypeVar, cast, get_type_hints
+from typing import Any, Protocol, TypeVar, cast, get_args, get_origin, get_type_hints
 
 from orbit_lite.backoff import Backoff
 from orbit_lite.durable._scope import Joined, Scope, current_scope
@@ -235,7 +235,8 @@ def _result_form(function: Callable[..., object]) -> Form | None:
 def _form_in(module: str, annotation: Any) -> Form | None:
     """Return the form of an annotation, which may be text that names things of this module."""
     names = {"Json": Any, **getattr(sys.modules.get(module), "__dict__", {})}
-    return form_of(get_type_hints(SimpleNamespace(__annotations__={"return": annotation}), names)["return"])
+    hint = get_type_hints(SimpleNamespace(__annotations__={"return": annotation}), names)["return"]
+    return form_of(get_args(hint)[-1] if get_origin(hint) in (Awaitable, Coroutine) else hint)
 
 
 def _write(result: object, form: Form | None) -> str:

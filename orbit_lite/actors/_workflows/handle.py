@@ -1,0 +1,156 @@
+"""A caller's side of a run. It makes only ordinary calls, so it is the same for nodes, clients and actors."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar, cast
+from uuid import UUID
+
+from orbit_lite.actors.ports import ActorCaller
+from orbit_lite.actors.raised import read_exception
+from orbit_lite.config import Duration, limit_of
+from orbit_lite.durable._runs import ENDED
+from orbit_lite.durable._schedule import arguments_for
+from orbit_lite.errors import Executed, InvocationFailed, ParseError, TimeoutError, WorkflowCancelled, quote
+from orbit_lite.model import AddressableReference
+from orbit_lite.model._idempotency import keyed_id
+from orbit_lite.model._limits import LONGEST_RUN_ID
+from orbit_lite.values._arguments import json_copy, parse_result
+from orbit_lite.values._methods import Method
+
+__all__ = ["RunStatus", "Target", "WorkflowRun", "failure_of", "run_id"]
+
+_Result = TypeVar("_Result")
+
+#: Seconds for one call that waits for a run, at first and at most. The node answers after half of them.
+_FIRST_WAIT, _LONGEST_WAIT = 60.0, 3_600.0
+
+
+def run_id(id: object) -> str:
+    """Return the text of a run's id. Raises OrbitError."""
+    if isinstance(id, UUID) or type(id) is int:
+        id = str(id)
+    if not isinstance(id, str) or not id:
+        raise ParseError(f"a run's id is a UUID, an integer, or text that is not empty: got {quote(repr(id))}")
+    text = cast(str, json_copy(id, "a run's id"))
+    if (size := len(text.encode())) > LONGEST_RUN_ID:
+        raise ParseError(f"{size:,} bytes in a run's id are past the limit of {LONGEST_RUN_ID:,}")
+    return text
+
+
+def failure_of(view: Mapping[str, Any], errors: Sequence[type[Exception]]) -> BaseException:
+    """Return the exception for a run that has ended without a result. errors: those that its actor registers."""
+    failed = (WorkflowCancelled if view["status"] == "cancelled" else InvocationFailed)(view["problem"])
+    failed.complete()
+    failed.raised = view["raised"]
+    if (raised := read_exception(failed.raised, errors)) is None:
+        return failed
+    object.__setattr__(raised, "__cause__", failed)
+    return raised
+
+
+class RunStatus(str):
+    """One of "running", "waiting", "paused", "completed", "failed" and "cancelled".
+
+    problem: why the run is paused or has failed.
+    """
+
+    __slots__ = ("problem",)
+
+    problem: str
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A workflow of one actor. errors: the exceptions that its class registers. timeout, key: those of the proxy."""
+
+    caller: ActorCaller
+    reference: AddressableReference
+    method: Method
+    errors: Sequence[type[Exception]] = ()
+    timeout: float | None = None
+    key: str = ""
+
+    async def start(self, id: str | None, arguments: str) -> str:
+        """Start a run, unless there is one of this id. Return its id."""
+        name = f"{self.method.name}$start"
+        options = {"keyed_id": keyed_id(self.key, name, f"[{json.dumps(id)},{arguments}]")} if self.key else {}
+        view = await self.caller.invoke(self.reference, name, (id, arguments), timeout=self.timeout, **options)
+        return cast("dict[str, str]", view)["id"]
+
+    async def ask(self, operation: str, id: str, *, timeout: float | None = None) -> dict[str, Any]:
+        """Make one of the workflow's calls, and return `RunRow.view`."""
+        name = f"{self.method.name}${operation}"
+        view = await self.caller.invoke(self.reference, name, (id,), timeout=timeout or self.timeout)
+        return cast("dict[str, Any]", view)
+
+    async def call(self, args: Sequence[object]) -> Any:
+        """Start a run, and return its result."""
+        return await WorkflowRun(self, await self.start(None, arguments_for(self.method, args))).result(self.timeout)
+
+    async def end_of(self, id: str) -> dict[str, Any]:
+        """Wait until a run has ended, and return `RunRow.view`."""
+        limit = _FIRST_WAIT
+        while (view := await self.ask("wait", id, timeout=limit))["status"] not in ENDED:
+            limit = min(2 * limit, _LONGEST_WAIT)
+        return view
+
+
+class WorkflowRun(Generic[_Result]):
+    """One run of a workflow; `launch` and `get_run` return it. id: its name among the runs of its actor.
+
+    Each method raises InvocationFailed (NOT_FOUND) if there is no such run, or it has expired.
+    """
+
+    __slots__ = ("_target", "id")
+
+    def __init__(self, target: Target, id: str) -> None:
+        self._target = target
+        self.id = id
+
+    async def result(self, timeout: Duration | None = None) -> _Result:
+        """Wait until the run has ended, and return its result. timeout: None = for any time.
+
+        Raises what a call of the method would, WorkflowCancelled, or TimeoutError, after which the run goes on.
+        """
+        limit = asyncio.timeout(seconds := limit_of(timeout))
+        try:
+            async with limit:
+                view = await self._target.end_of(self.id)
+        except builtins.TimeoutError as error:
+            if not limit.expired():
+                raise
+            problem = f"{self._name} did not end in {seconds:g} s, and goes on"
+            raise TimeoutError(problem, executed=Executed.YES, retryable=False) from error
+        if view["status"] != "completed":
+            raise failure_of(view, self._target.errors)
+        return cast(_Result, self._target.method.read_result(parse_result(view["result"])))
+
+    async def status(self) -> RunStatus:
+        """Return how far the run is."""
+        view = await self._target.ask("status", self.id)
+        status = RunStatus(view["status"])
+        status.problem = view["problem"]
+        return status
+
+    async def cancel(self) -> None:
+        """Have the workflow raise `asyncio.CancelledError` where it waits. Return once that is saved.
+
+        It has no effect on a run that has ended.
+        """
+        await self._target.ask("cancel", self.id)
+
+    async def resume(self) -> None:
+        """Let a paused run try again, with the code that is deployed now."""
+        await self._target.ask("resume", self.id)
+
+    @property
+    def _name(self) -> str:
+        return f"run {quote(self.id)!r} of {quote(str(self._target.reference))}.{self._target.method.name}"
+
+    def __repr__(self) -> str:
+        return f"<WorkflowRun: {self._name}>"

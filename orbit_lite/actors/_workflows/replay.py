@@ -1,0 +1,261 @@
+"""Runs a workflow's own code against the saved steps of a run. It does no I/O.
+
+The code makes requests: for a step, a signal or a time. A request is matched to its row by kind, name and count, never
+by position. The code gets one outcome at a time, and runs until all its tasks wait before it gets the next. Outcomes
+come in the order of their rows, so each race has the same winner in every replay.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Sequence
+from contextvars import Context
+from dataclasses import dataclass
+from heapq import heappop, heappush
+from typing import Any
+
+from orbit_lite.actors._workflows.loop import Suspended, WorkflowLoop
+from orbit_lite.actors.raised import read_exception
+from orbit_lite.durable._declared import Misuse
+from orbit_lite.durable._runs import RunRow, StepRow
+from orbit_lite.errors import OrbitError, quote
+from orbit_lite.model._limits import MOST_STEPS
+from orbit_lite.values._arguments import parse_arguments, parse_result
+from orbit_lite.values._forms import Form
+from orbit_lite.values._methods import Method
+
+__all__ = ["Replay", "Request", "StartOver"]
+
+#: Outcomes in a row that `guess` makes up.
+_MOST_GUESSES = 100
+
+
+class StartOver(BaseException):
+    """Unwinds the code of a run that begins again. Its argument is the text of the run's next ones."""
+
+
+@dataclass(eq=False, slots=True)
+class Request:
+    """Something that the code waits for. kind, name, count, digest, began, due: as in `StepRow`.
+
+    Attributes:
+        form: that of its result.
+        work: what a step or a child does.
+        row: its saved row, while that is no outcome.
+        cause: the exception of its last attempt, if that ran in this execution.
+    """
+
+    kind: str
+    name: str
+    count: int
+    future: asyncio.Future[Any]
+    began: int
+    digest: str = ""
+    due: int = 0
+    form: Form | None = None
+    work: Any = None
+    row: StepRow | None = None
+    cause: BaseException | None = None
+
+    def __str__(self) -> str:
+        return _named(self)
+
+
+def _named(step: Request | StepRow) -> str:
+    return f"{step.kind} {quote(step.name)!r}" + (f" (use {step.count})" if step.count > 1 else "")
+
+
+class Replay:
+    """It begins at once. context: for the workflow's code. Raises InvocationFailed if the arguments do not fit.
+
+    Attributes:
+        main: the task of the workflow's method.
+        now: when the run began, and then the time of the last outcome.
+        pending: the requests without an outcome.
+        fresh, dropped: the requests that the code has made and cancelled. The owner empties these lists.
+        misfit: how the code differs from the saved steps.
+        flaw: a mistake in the code, with which the run fails.
+        is_cancelled: the code has got the run's cancellation.
+    """
+
+    def __init__(
+        self, method: Method, instance: object, run: RunRow, history: Sequence[StepRow], context: Context
+    ) -> None:
+        arguments = method.take(parse_arguments(run.arguments))
+        self.method = method
+        self.now = run.began
+        self.pending: dict[Request, None] = {}
+        self.fresh: list[Request] = []
+        self.dropped: list[Request] = []
+        self.misfit = ""
+        self.flaw: Misuse | None = None
+        self.is_cancelled = self._is_closed = False
+        self._unasked = {(row.kind, row.name, row.count): row for row in history if row.kind != "cancel"}
+        self._cancels = deque(row for row in history if row.kind == "cancel")
+        self._outcomes: list[tuple[int, StepRow, Request]] = []  # a heap
+        self._counts = Counter[tuple[str, str]]()
+        self._made = self._guesses = 0
+        self._unawaited: dict[Request, None] = {}
+        self._newest: Request | None = None
+        self._forgotten: Request | None = None
+        self._context = context
+        self._loop = WorkflowLoop(self)
+        self.main = self._loop.create_task(method.function(instance, *arguments), context=context.copy())
+        self._run()
+
+    # ------------------------------------------------------------ for the code
+
+    def make(self, kind: str, name: str) -> Request:
+        """Return a request, which takes effect with `submit`. Raises Misuse."""
+        if self._is_closed:
+            raise Suspended
+        forgotten, self._forgotten = self._forgotten, None
+        if forgotten is not None:
+            del self._unawaited[forgotten]
+            raise _never_awaited(forgotten)
+        self._made += 1
+        if self._made == MOST_STEPS + 1:  # only once, so that `finally` blocks can run their steps
+            raise Misuse(f"a run has at most {MOST_STEPS:,} steps: let its loop call `self.context.start_over(…)`")
+        count = self._counts[kind, name] = self._counts[kind, name] + 1
+        request = self._newest = Request(kind, name, count, self._loop.create_future(), self.now)
+        self._unawaited[request] = None
+        return request
+
+    def note_lost(self, request: Request) -> None:
+        """Note that the code can no longer await a request. An older one may have been dropped by an exception."""
+        if request is self._newest and request in self._unawaited:
+            self._forgotten = request
+
+    def withdraw(self, request: Request) -> None:
+        """Note that a request was awaited or cancelled."""
+        self._unawaited.pop(request, None)
+
+    def submit(self, request: Request) -> asyncio.Future[Any]:
+        """Return the future of a request's outcome."""
+        if self._is_closed:
+            raise Suspended
+        self.withdraw(request)
+        row = self._unasked.pop((request.kind, request.name, request.count), None)
+        if row is not None and row.digest != request.digest:
+            self.misfit = self.misfit or f"the {request} has other arguments than when it ran"
+        elif row is not None and row.is_outcome:
+            self.offer(request, row)
+        else:
+            if row is not None:
+                request.row, request.due = row, row.due
+            self.pending[request] = None
+            self.fresh.append(request)
+            request.future.add_done_callback(lambda _: self._note_end(request))
+        return request.future
+
+    def _note_end(self, request: Request) -> None:
+        if request in self.pending:
+            del self.pending[request]
+            self.dropped.append(request)
+
+    def timer(self, due: int) -> asyncio.Future[Any]:
+        """See Clock."""
+        request = self.make("sleep", "asyncio")
+        request.due = max(1, due)
+        return self.submit(request)
+
+    # ------------------------------------------------------------ for the owner
+
+    def offer(self, request: Request | None, row: StepRow) -> None:
+        """Add the outcome of a request, or else a cancellation of the run."""
+        if request is None:
+            self._cancels.append(row)
+        else:
+            self.pending.pop(request, None)
+            heappush(self._outcomes, (row.number, row, request))
+
+    def advance(self) -> bool:
+        """Give the code the next outcome. Return False if there is none for it."""
+        if self.main.done() or self.misfit or self.flaw:
+            return False
+        if self._cancels and self._is_next(self._cancels[0]):
+            self.now, self.is_cancelled = max(self.now, self._cancels.popleft().at), True
+            self.main.cancel()
+        elif self._outcomes:
+            _, row, request = heappop(self._outcomes)
+            if not request.future.done():
+                self.now = max(self.now, row.at)
+                self._resolve(request, row)
+        else:
+            return False
+        self._guesses = 0
+        self._run()
+        return True
+
+    def _is_next(self, cancel: StepRow) -> bool:
+        rivals = self._outcomes[0][1] if self._outcomes else None, self.unasked()
+        return all(row is None or row.number > cancel.number for row in rivals)
+
+    def _resolve(self, request: Request, row: StepRow) -> None:
+        if row.status == "failed":
+            # Also the first time: the code must not see more of the exception than a replay will.
+            error = read_exception(row.error, [Exception]) or Exception(row.problem)
+            object.__setattr__(error, "__cause__", request.cause)
+            request.future.set_exception(RuntimeError(row.problem) if isinstance(error, StopIteration) else error)
+            return
+        try:
+            value = parse_result(row.result) if row.result else None
+            if row.result and request.form is not None:
+                value = request.form.load(value, f"the result of the {request}")
+        except OrbitError as error:
+            if request.kind == "wait":  # the sender is to blame
+                request.future.set_exception(error)
+            else:
+                self.misfit = error.message
+        else:
+            request.future.set_result(value)
+
+    def _run(self) -> None:
+        self._newest = None
+        if not self._loop.run_ready():
+            self.flaw = Misuse("the workflow runs on without ever waiting for a step")
+        elif self.main.done():
+            if self._unawaited and not self.main.cancelled() and self.main.exception() is None:
+                self.flaw = _never_awaited(next(iter(self._unawaited)))
+        elif not (self.pending or self._outcomes or self.misfit):
+            self.flaw = Misuse("the workflow waits for something that is no step, sleep or signal, and never comes")
+
+    @property
+    def next_arguments(self) -> str | None:
+        """The arguments with which the code has started over, if it has."""
+        error = self.main.exception() if self.main.done() and not self.main.cancelled() else None
+        while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:  # inside a TaskGroup
+            error = error.exceptions[0]
+        return error.args[0] if isinstance(error, StartOver) else None
+
+    def unasked(self) -> StepRow | None:
+        """Return the first saved step or signal that the code has not asked for."""
+        rows = self._unasked.values()
+        return next((row for row in rows if row.kind != "sleep" and (row.is_outcome or row.kind != "wait")), None)
+
+    def note_unasked(self) -> None:
+        """Set `misfit` if the code has not asked for all that is saved."""
+        if not self.misfit and (row := self.unasked()) is not None:
+            instead = f"asks for the {next(iter(self.pending))}" if self.pending else "ends"
+            self.misfit = f"the run has saved the {_named(row)}, but the code {instead} instead"
+
+    def guess(self) -> bool:
+        """Answer the oldest pending request with None, to see what the code asks next. Return False if that is vain."""
+        if not self.pending or self.main.done() or self.misfit or self.flaw or self._guesses == _MOST_GUESSES:
+            return False
+        del self.pending[request := next(iter(self.pending))]
+        request.future.set_result(None)
+        self._guesses += 1
+        self._run()
+        return True
+
+    def close(self) -> None:
+        """Drop the code. From now on each of its requests raises `Suspended`."""
+        self._is_closed = True
+        self._context.copy().run(self._loop.unwind)
+
+
+def _never_awaited(request: Request) -> Misuse:
+    method = "step" if request.kind == "child" else request.kind
+    return Misuse(f"the {request} has done nothing: write `await self.context.{method}(…)`")

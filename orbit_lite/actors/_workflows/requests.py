@@ -1,0 +1,247 @@
+"""What a workflow's code can wait for: `ActorContext.step`, `sleep` and `wait`. Their arguments are checked here."""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import inspect
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass
+from datetime import date, time, timedelta
+from decimal import Decimal
+from functools import partial
+from hashlib import sha256
+from typing import Any, NoReturn, cast
+from uuid import UUID
+
+from orbit_lite.actors._workflows.declaring import is_workflow
+from orbit_lite.actors._workflows.handle import Target
+from orbit_lite.actors._workflows.loop import running_workflow
+from orbit_lite.actors._workflows.replay import Replay, Request, StartOver
+from orbit_lite.actors.proxy import Proxy, target_of
+from orbit_lite.actors.transactions.running import _result_form
+from orbit_lite.backoff import Backoff
+from orbit_lite.config import Duration, limit_of, seconds_of
+from orbit_lite.durable._declared import Misuse
+from orbit_lite.durable._pending import Pending
+from orbit_lite.durable._runs import Signal
+from orbit_lite.durable._schedule import arguments_for, first_time
+from orbit_lite.errors import ConfigurationError, SerializationError, quote
+from orbit_lite.model._limits import LARGEST_RUN_VALUE, LONGEST_NAME, LONGEST_SHARED_STEP
+from orbit_lite.values._arguments import json_copy, render_json
+from orbit_lite.values._forms import Form, form_of
+
+__all__ = [
+    "Child",
+    "Place",
+    "Step",
+    "check_name",
+    "check_size",
+    "signal",
+    "sleep",
+    "start_over",
+    "step",
+    "text_of",
+    "wait",
+]
+
+#: Seconds between two attempts at most, unless `backoff` itself is longer.
+_LONGEST_PAUSE = 3_600.0
+#: Levels of an argument that its digest covers.
+_DEPTH = 8
+
+
+class Place(enum.Enum):
+    """Where a step runs."""
+
+    OUTSIDE = "beside the actor; a later turn saves its result"
+    TURN = "in a turn, which saves its result"
+    TRANSACTION = "in a turn, as a transaction that saves its result"
+    CALL = "beside the actor, as a transaction whose last call saves its result"
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A function with its arguments. timeout: seconds for each attempt, if the workflow has given any."""
+
+    place: Place
+    call: Callable[[], Any]
+    retries: int
+    backoff: Backoff
+    timeout: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class Child:
+    """A run of another workflow."""
+
+    target: Target
+    arguments: str
+
+
+class _Requested(Pending[Any]):
+    """Refuses every use but `await`, and tells the replay if it is dropped without one."""
+
+    __slots__ = ("_replay", "_request")
+
+    _why = "has no result yet"
+
+    def __init__(self, replay: Replay, request: Request, method: str) -> None:
+        async def outcome() -> Any:
+            return await replay.submit(request)
+
+        def begin() -> Coroutine[Any, Any, Any]:
+            replay.withdraw(request)
+            return outcome()
+
+        super().__init__("context", f"{{}}.{method}(…)", begin)
+        self._replay, self._request = replay, request
+
+    def __del__(self) -> None:
+        self._replay.note_lost(self._request)
+
+
+def running_replay(method: str) -> Replay:
+    """Return the replay to which the running code belongs. Raises Misuse."""
+    if (loop := running_workflow()) is None:
+        raise Misuse(f"`self.context.{method}` works only in a method with @workflow, and not inside one of its steps")
+    return cast(Replay, loop.clock)
+
+
+def check_name(name: object, what: str) -> str:
+    """Return the name of a step or signal. Raises OrbitError."""
+    if not isinstance(name, str) or not 0 < len(name) <= LONGEST_NAME or "\0" in name:
+        raise Misuse(
+            f"the first argument is the {what}'s name, of 1 to {LONGEST_NAME} characters: got {quote(repr(name))}"
+        )
+    return cast(str, json_copy(name, f"the {what}'s name"))
+
+
+def check_size(text: str, what: str) -> str:
+    """Return the JSON text of a value if a run can save it. Raises SerializationError."""
+    if len(text) > LARGEST_RUN_VALUE // 4 and (size := len(text.encode())) > LARGEST_RUN_VALUE:
+        raise SerializationError(f"{size:,} bytes in {what} are past the limit of {LARGEST_RUN_VALUE:,}")
+    return text
+
+
+def text_of(value: object, form: Form | None, what: str) -> str:
+    """Return the JSON text of a value. Raises SerializationError if a run cannot save it."""
+    return check_size(render_json(value if form is None else form.dump(value, what), what), what)
+
+
+def sleep(duration: Duration) -> Coroutine[Any, Any, None]:
+    """See `ActorContext.sleep`."""
+    replay = running_replay("sleep")
+    due = first_time(replay.now, seconds_of(duration, "duration"), None, "")
+    request = replay.make("sleep", "sleep")
+    request.due = max(1, due)
+    return _Requested(replay, request, "sleep")
+
+
+def wait(name: str, timeout: Duration | None, annotation: Any) -> Coroutine[Any, Any, Any]:
+    """See `ActorContext.wait`."""
+    replay, form, limit = running_replay("wait"), form_of(annotation), limit_of(timeout)
+    due = 0 if limit is None else first_time(replay.now, max(0.0, limit), None, "")
+    request = replay.make("wait", check_name(name, "signal"))
+    request.due, request.form = due, form
+    return _Requested(replay, request, "wait")
+
+
+def signal(name: str, value: object, run: str) -> Signal:
+    """Return what `ActorContext.signal` sends. Raises OrbitError."""
+    form = None if isinstance(value, list | tuple | dict | None) else form_of(type(value))
+    return Signal(check_name(name, "signal"), text_of(value, form, f"the value of the signal {quote(name)!r}"), run=run)
+
+
+def start_over(args: Sequence[object]) -> NoReturn:
+    """See `ActorContext.start_over`."""
+    replay = running_replay("start_over")
+    if asyncio.current_task() is not replay.main:
+        raise Misuse("`self.context.start_over` works only in the workflow's own task")
+    raise StartOver(check_size(arguments_for(replay.method, args), "the arguments of a run"))
+
+
+def step(
+    context: Any,
+    name: str,
+    function: Any,
+    args: Sequence[Any],
+    *,
+    retries: int,
+    backoff: Duration,
+    timeout: float | None,
+) -> Coroutine[Any, Any, Any]:
+    """See `ActorContext.step`."""
+    replay, named = running_replay("step"), dict[str, Any]()
+    name = check_name(name, "step")
+    while isinstance(function, partial):
+        function, args, named = function.func, (*function.args, *args), function.keywords | named
+    if not callable(function) or inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function):
+        if asyncio.iscoroutine(function):
+            function.close()
+        raise Misuse(f"a step takes a function without `yield` and its arguments, as in step({name!r}, charge, 500)")
+    if type(retries) is not int or retries < 0 or (timeout is not None and timeout <= 0):
+        raise Misuse(f"step {name!r}: `retries` is a whole number from 0, and `timeout` more than 0")
+    digest = sha256(repr(_plain([args, named], _DEPTH)).encode(errors="backslashreplace")).hexdigest()[:12]
+    work: Step | Child
+    if is_workflow(function):
+        if retries or timeout is not None or named:
+            raise Misuse(
+                f"step {name!r}: a child run takes only positional arguments; for a limit, use asyncio.timeout"
+            )
+        target = target_of(function)
+        work = Child(target, check_size(arguments_for(target.method, args), "the arguments of a run"))
+        kind, form = "child", target.method.result
+    else:
+        place = _place_of(context, function)
+        if place in (Place.CALL, Place.TRANSACTION) and (timeout or 0) > LONGEST_SHARED_STEP:
+            raise Misuse(f"step {name!r} is a transaction, whose `timeout` is at most {LONGEST_SHARED_STEP:g} s")
+        kind, form = "step", _form_of_step(name, args[0] if place is Place.TRANSACTION and args else function)
+        if place is Place.CALL:
+            function = _with_time(function)
+        pause = max(0.0, seconds_of(backoff, "backoff"))
+        pauses = Backoff(pause, max(pause, _LONGEST_PAUSE), growth=2.0)
+        work = Step(place, partial(function, *args, **named), retries, pauses, timeout)
+    request = replay.make(kind, name)
+    request.digest, request.form, request.work = digest, form, work
+    return _Requested(replay, request, "step")
+
+
+def _form_of_step(name: str, function: Any) -> Form | None:
+    try:
+        return None if getattr(function, "__qualname__", "") == "ActorRef.invoke" else _result_form(function)
+    except ConfigurationError as error:
+        raise Misuse(f"the result of the step {name!r} cannot be saved: {error.message}") from error
+
+
+def _place_of(context: Any, function: Any) -> Place:
+    owner = getattr(function, "__self__", None)
+    if owner is context:
+        return Place.TRANSACTION if function.__name__ == "transact" else Place.TURN
+    if owner is context.recorder.host.instance:
+        return Place.TURN
+    return Place.CALL if getattr(owner, "_caller", None) is context._caller else Place.OUTSIDE
+
+
+def _with_time(method: Any) -> Any:
+    """Return the method of a proxy or an ActorRef, with the step's time limit instead of a call's default."""
+    if not isinstance(proxy := method.__self__, Proxy):
+        return partial(method, timeout=2 * LONGEST_SHARED_STEP)
+    limit = proxy._timeout or 2 * LONGEST_SHARED_STEP
+    return getattr(type(proxy)(proxy._caller, proxy._reference, limit), method.__name__)
+
+
+def _plain(value: object, depth: int) -> object:
+    """Return the part of an argument that is the same in every process, and after a class has got a new field."""
+    if isinstance(value, enum.Enum):
+        value = value.value
+    if value is None or type(value) in (bool, int, float, str, bytes):
+        return value
+    if isinstance(value, UUID | Decimal | date | time | timedelta):
+        return str(value)
+    if depth and isinstance(value, list | tuple):
+        return [_plain(item, depth - 1) for item in value]
+    if depth and isinstance(value, dict | set | frozenset):
+        items = value.items() if isinstance(value, dict) else value
+        return sorted(repr(_plain(item, depth - 1)) for item in items)
+    return ...
