@@ -402,16 +402,23 @@ class RaftConsensus:
 
         Raises StoreFailed or the like when this node has left consensus.
         """
+        answer = self._running().exchange.expect()
+        try:
+            self._receive(request, answer, transfer=transfer)
+            return await answer
+        finally:
+            answer.cancel()  # if the request was refused
+
+    def _receive(self, request: Request, token: object, *, transfer: bool = False) -> None:
+        """Do the same as `handle` without waiting: `Exchange.answer` hands the answer to the token."""
         driver = self._running()
         if isinstance(request, AppendEntriesRequest) and request.entries:
             driver.replica.check_room()  # the leader treats an error as a lost request, and retries
-        answer = driver.exchange.expect()
-        driver.core.receive(request, token=answer, now=driver.now(), transfer=transfer)
+        driver.core.receive(request, token=token, now=driver.now(), transfer=transfer)
         if isinstance(request, AppendEntriesRequest):
             driver.turn_now()
         else:  # above all snapshots: read the one that is being restored before the next one replaces it
             driver.wake()
-        return await answer
 
     async def propose_forwarded(self, commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
         """Append commands for a follower, and return (term, index of the first).

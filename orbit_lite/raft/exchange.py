@@ -1,7 +1,7 @@
 """Requests to peers, and answers to theirs: tasks that carry the core's duties over the transport.
 
-Each request is its own task, so a slow or dead peer delays no other. The number of unanswered requests to a peer is
-limited; further ones fail at once, as the core may lose any request.
+A request goes on the transport's stream to its peer, or else is a task of its own. So a slow or dead peer delays no
+other. The number of unanswered requests to a peer is limited; further ones fail at once, as the core may lose any.
 """
 
 from __future__ import annotations
@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
-from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, Protocol, TypeVar, runtime_checkable
 
 from orbit_lite.errors import ConnectionLost, Executed, InternalError, NetworkError, OrbitError, OverloadedError
-from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, VoteRequest
+from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LiteCommand, NodeId, VoteRequest
 from orbit_lite.raft.core.log import wire_bytes
 from orbit_lite.raft.core.messages import (
     Answer,
@@ -27,6 +28,7 @@ from orbit_lite.raft.core.messages import (
 )
 from orbit_lite.raft.metrics import RaftMetrics
 from orbit_lite.raft.ports import LiteRaftTransport, LogStore, RaftTransport
+from orbit_lite.telemetry.tracing import moment
 
 __all__ = ["Exchange"]
 
@@ -40,6 +42,35 @@ _MOST_OPEN = 128
 _BATCH = 256
 #: Most bytes of them on the wire, where a message has at most 4 MiB. max_entry_bytes limits a single one.
 _BATCH_BYTES = 3 * 1024 * 1024
+
+_Forwarded = tuple[LiteCommand, asyncio.Future[tuple[int, int]]]
+
+
+@runtime_checkable
+class StreamingTransport(Protocol):
+    """A transport that can send the requests of every commit without a task.
+
+    Both methods return False if they have sent nothing. Otherwise `answered` is called later, once. None tells it that
+    the request has had no effect. In both cases the transport's ordinary method must make the request.
+    """
+
+    def _post_entries(
+        self,
+        target: NodeId,
+        request: AppendEntriesRequest,
+        answered: Callable[[AppendEntriesResponse | OrbitError | None], None] | None,
+    ) -> bool:
+        """See `send_append_entries`. answered: None if no answer is wanted."""
+        ...
+
+    def _post_proposal(
+        self,
+        target: NodeId,
+        commands: Sequence[LiteCommand],
+        answered: Callable[[tuple[int, int] | OrbitError | None], None],
+    ) -> bool:
+        """See `forward_proposal`."""
+        ...
 
 
 class Exchange:
@@ -59,13 +90,16 @@ class Exchange:
         self._metrics = metrics
         self._transport = transport
         self._lite = transport if isinstance(transport, LiteRaftTransport) else None
+        self._streams = transport if isinstance(transport, StreamingTransport) else None
+        self._loop = asyncio.get_running_loop()
+        self._is_closed = False
         self._in_thread = in_thread
         self._store = store
         self._chunk_bytes = chunk_bytes
         self._tasks: set[asyncio.Task[None]] = set()
         self._open: dict[NodeId, int] = {}
         self._expected: set[asyncio.Future[Response]] = set()
-        self._forwards: dict[NodeId, list[tuple[LiteCommand, asyncio.Future[tuple[int, int]]]]] = {}
+        self._forwards: dict[NodeId, list[_Forwarded]] = {}
         self._reads: dict[NodeId, list[asyncio.Future[int | None]]] = {}
         self._leader: NodeId | None = None
         #: Forwarded proposals and reads without an answer, each with the leader that was asked.
@@ -78,10 +112,14 @@ class Exchange:
 
     async def close(self) -> None:
         """Cancel the requests that are under way."""
+        self._is_closed = True
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        for answer, leader in list(self._awaited.items()):
+            if not answer.done():  # its request is on a stream
+                answer.set_exception(NetworkError(f"the request to {leader} was given up"))
 
     def _spawn(self, work: Any) -> None:
         task = asyncio.get_running_loop().create_task(work)
@@ -97,8 +135,37 @@ class Exchange:
             error = OverloadedError(f"{open_now} requests to {sent.to} are unanswered", peer=str(sent.to))
             asyncio.get_running_loop().call_soon(answered, sent, error)
             return
+        streams, request = self._streams, sent.request
+        if streams is None or type(request) is not AppendEntriesRequest:
+            is_posted = False
+        elif not sent._is_notice:
+            is_posted = streams._post_entries(
+                sent.to, request, partial(self._posted, sent, answered, self._loop.time())
+            )
+        elif is_posted := streams._post_entries(sent.to, request, None):
+            return
         self._open[sent.to] = open_now + 1
-        self._spawn(self._carry(sent, answered))
+        if not is_posted:
+            self._spawn(self._carry(sent, answered))
+
+    def _posted(
+        self,
+        sent: Outgoing,
+        answered: Callable[[Outgoing, Response | OrbitError], None],
+        began: float,
+        outcome: Response | OrbitError | None,
+    ) -> None:
+        if self._is_closed:
+            return
+        if outcome is None:
+            self._spawn(self._carry(sent, answered))
+            return
+        self._open[sent.to] -= 1
+        if isinstance(outcome, OrbitError):
+            self._metrics.heartbeat_send_failures += 1
+        else:
+            self._metrics.round_trip(sent.to, self._loop.time() - began)
+        answered(sent, outcome)
 
     async def _carry(self, sent: Outgoing, answered: Callable[[Outgoing, Response | OrbitError], None]) -> None:
         outcome: Response | OrbitError
@@ -192,50 +259,62 @@ class Exchange:
 
     # ------------------------------------------------------------ proposals for the leader
 
-    async def forward(self, leader: NodeId, command: LiteCommand) -> tuple[int, int]:
+    def forward(self, leader: NodeId, command: LiteCommand) -> asyncio.Future[tuple[int, int]]:
         """Forward the command, and return its (term, index) there. Commands of one turn of the loop travel together."""
-        position: asyncio.Future[tuple[int, int]] = asyncio.get_running_loop().create_future()
+        position: asyncio.Future[tuple[int, int]] = self._loop.create_future()
         self._await(leader, position)
         waiting = self._forwards.setdefault(leader, [])
         waiting.append((command, position))
         if len(waiting) == 1:
-            asyncio.get_running_loop().call_soon(self._forward_all, leader)
-        return await position
+            self._loop.call_soon(self._forward_all, leader)
+        return position
 
     def _forward_all(self, leader: NodeId) -> None:
-        batch: list[tuple[LiteCommand, asyncio.Future[tuple[int, int]]]] = []
+        batch: list[_Forwarded] = []
         size = 0
         for item in self._forwards.pop(leader, []):
             if item[1].done():
                 continue
             item_size = wire_bytes(item[0])
             if batch and (len(batch) >= _BATCH or size + item_size > _BATCH_BYTES):
-                self._spawn(self._forward_some(leader, batch))
+                self._forward_some(leader, batch)
                 batch, size = [], 0
             batch.append(item)
             size += item_size
         if batch:
-            self._spawn(self._forward_some(leader, batch))
+            self._forward_some(leader, batch)
 
-    async def _forward_some(
-        self, leader: NodeId, waiting: list[tuple[LiteCommand, asyncio.Future[tuple[int, int]]]]
-    ) -> None:
-        lite = self._lite
+    def _forward_some(self, leader: NodeId, batch: list[_Forwarded]) -> None:
+        """Send commands on the stream, unless they are traced: only a call carries a trace."""
+        streams, commands = self._streams, [command for command, _ in batch]
+        placed = partial(self._placed, leader, batch)
+        if streams is None or moment() is not None or not streams._post_proposal(leader, commands, placed):
+            placed(None)
+
+    def _placed(self, leader: NodeId, batch: list[_Forwarded], outcome: tuple[int, int] | OrbitError | None) -> None:
+        """Tell the proposers where their commands are. outcome: None if the leader has yet to be asked by a call."""
+        if outcome is None:
+            if not self._is_closed:
+                self._spawn(self._forward_by_call(leader, batch))
+            return
+        for at, (_, position) in enumerate(batch):
+            if position.done():
+                continue
+            if isinstance(outcome, OrbitError):
+                position.set_exception(outcome)
+            else:
+                position.set_result((outcome[0], outcome[1] + at))
+
+    async def _forward_by_call(self, leader: NodeId, batch: list[_Forwarded]) -> None:
+        outcome: tuple[int, int] | OrbitError = NetworkError(f"forwarding to {leader} was given up")
         try:
-            if lite is None:
+            if self._lite is None:
                 raise InternalError("forwarding needs a LiteRaftTransport")
-            term, first = await lite.forward_proposal(leader, [command for command, _ in waiting])
-        except BaseException as error:
-            cause = error if isinstance(error, OrbitError) else NetworkError(f"forwarding to {leader} was given up")
-            for _, position in waiting:
-                if not position.done():
-                    position.set_exception(cause)
-            if isinstance(error, OrbitError):
-                return
-            raise
-        for at, (_, position) in enumerate(waiting):
-            if not position.done():
-                position.set_result((term, first + at))
+            outcome = await self._lite.forward_proposal(leader, [command for command, _ in batch])
+        except OrbitError as error:
+            outcome = error
+        finally:
+            self._placed(leader, batch, outcome)
 
     # ------------------------------------------------------------ reads of followers
 

@@ -3,14 +3,62 @@
 from __future__ import annotations
 
 import asyncio
+import math
+from contextvars import Context
+from typing import Any, TypeVar
 
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.raft.core.errors import ProposalLost
 
-__all__ = ["Proposals"]
+__all__ = ["Overdue", "Proposals"]
+
+_T = TypeVar("_T")
 
 #: Results kept for callers that learn their entry's index only after it was applied here.
 _RECENT = 4096
+
+
+class Deadlines:
+    """The deadlines of many futures on one timer: nearly none is reached, and a timer for each would cost more."""
+
+    def __init__(self) -> None:
+        self._deadlines: dict[asyncio.Future[Any], float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._due = math.inf
+
+    async def wait(self, future: asyncio.Future[_T], deadline: float) -> _T:
+        """Return the future's result. Raises Overdue at the deadline, a time of the event loop."""
+        self._deadlines[future] = deadline
+        if deadline < self._due:
+            self._arm(deadline)
+        try:
+            return await future
+        finally:
+            del self._deadlines[future]
+
+    def _arm(self, due: float) -> None:
+        self.stop()
+        self._due = due
+        self._timer = asyncio.get_running_loop().call_at(due, self._expire, context=Context())
+
+    def _expire(self) -> None:
+        now = max(self._due, asyncio.get_running_loop().time())
+        self.stop()
+        for future, deadline in self._deadlines.items():
+            if deadline <= now and not future.done():
+                future.set_exception(Overdue())
+        if (due := min((due for due in self._deadlines.values() if due > now), default=math.inf)) < math.inf:
+            self._arm(due)
+
+    def stop(self) -> None:
+        """Cancel the timer until the next `wait`."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._due = None, math.inf
+
+
+class Overdue(Exception):
+    """The deadline of a wait has passed."""
 
 
 class Proposals:
@@ -21,6 +69,7 @@ class Proposals:
     """
 
     def __init__(self) -> None:
+        self.deadlines = Deadlines()
         self._term = 0  # the last applied entry's term
         self._waiting: dict[int, list[tuple[int, asyncio.Future[bytes]]]] = {}
         self._recent: dict[int, tuple[int, bytes | OrbitError]] = {}
@@ -86,6 +135,7 @@ class Proposals:
     def fail_all(self, error: OrbitError) -> None:
         """Fail all callers, later ones too, because nothing will be applied any more."""
         self._end = error
+        self.deadlines.stop()
         waiting, self._waiting = self._waiting, {}
         for results in waiting.values():
             for _, result in results:

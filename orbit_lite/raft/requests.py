@@ -11,6 +11,7 @@ from orbit_lite.model import LiteCommand, LiteKind
 from orbit_lite.raft.core.errors import MachineMissing, NotLeader, ProposalDropped, ProposalLost
 from orbit_lite.raft.core.messages import Role
 from orbit_lite.raft.driver import Driver, unix_ms
+from orbit_lite.raft.proposals import Overdue
 
 __all__ = ["PAUSE", "Requests", "check_size"]
 
@@ -111,9 +112,8 @@ class Requests:
             reason = f"{self._core.node_id} does not lead, and knows no leader to ask"
             raise NotLeader(reason, leader=leader)
         try:
-            async with asyncio.timeout_at(deadline):
-                return await exchange.forward(leader, command)
-        except TimeoutError as error:
+            return await self._driver.proposals.deadlines.wait(exchange.forward(leader, command), deadline)
+        except (Overdue, TimeoutError) as error:
             raise ProposalLost(f"{leader} did not say in time whether it took the proposal") from error
         except OrbitError as error:
             if error.executed is Executed.MAYBE:
@@ -125,11 +125,9 @@ class Requests:
         proposals = self._driver.proposals
         result = proposals.wait(term, index, applied=self._driver.replica.machines.index)
         try:
-            async with asyncio.timeout_at(deadline):
-                return await result
-        except TimeoutError as error:
-            if isinstance(error, OrbitError):
-                raise
+            return await proposals.deadlines.wait(result, deadline)
+        except Overdue as error:
+            proposals.forget(index, result)
             raise ProposalLost(f"entry {index} of term {term} was not committed in time", retryable=False) from error
         finally:
             if result.cancelled():

@@ -520,10 +520,10 @@ async def test_a_leader_that_is_busy_lets_a_follower_finish_its_snapshot(lab: La
         await leader.propose("data", b"%064d" % number)
     lab.network.heal()
     proposals = 0
-    while not follower.metrics.snapshots_restored:  # it takes as long as about fifty proposals
+    while not follower.metrics.snapshots_restored:  # it begins after a heartbeat, and takes a hundred proposals
         await leader.propose("data", b"more")
         proposals += 1
-        assert proposals < 7 * CONFIG.snapshot_entries
+        assert proposals < 12 * CONFIG.snapshot_entries
     for _ in range(CONFIG.snapshot_entries):
         await leader.propose("data", b"and more")
     await lab.check()

@@ -150,6 +150,7 @@ def begin_rounds_and_replicate(raft: RaftState) -> None:
             if is_leaving or raft.commit >= leadership.released or raft.now >= leadership.release_due:
                 leadership.released = raft.log.last_index
                 leadership.release_due = raft.now + raft.config.heartbeat_interval * _TOGETHER
+                raft.next_deadline = leadership.heartbeat_due  # these entries report the commit
             else:
                 raft.next_deadline = min(raft.next_deadline, leadership.release_due)
         for progress in leadership.progress.values():
@@ -159,7 +160,7 @@ def begin_rounds_and_replicate(raft: RaftState) -> None:
                 progress.commit_sent < min(progress.awaited, raft.commit, progress.match_index)
                 and progress.match_index >= raft.log.base_index
             ):
-                replication.heartbeat(raft, progress)
+                replication.heartbeat(raft, progress, is_notice=True)
 
 
 def wants_to_send(raft: RaftState) -> bool:
@@ -302,7 +303,7 @@ def _complete_change(raft: RaftState, leadership: Leadership) -> None:
 def _tell_commit(raft: RaftState, leadership: Leadership) -> None:
     for progress in leadership.progress.values():
         if not progress.inflight_appends and progress.commit_sent < min(raft.commit, progress.match_index):
-            replication.heartbeat(raft, progress)
+            replication.heartbeat(raft, progress, is_notice=True)
     _wait_for_heartbeat(raft, leadership)
 
 

@@ -255,6 +255,7 @@ class Outgoing:
     request: Request
     round: int = 0
     transfer: bool = False
+    _is_notice: bool = field(default=False, repr=False, compare=False)  # it only reports a commit: no answer is needed
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,8 +10,11 @@ from orbit_lite.raft.core.state import RaftState
 __all__ = ["appended", "farewell", "heartbeat", "installed", "replicate", "unreached"]
 
 
-def heartbeat(raft: RaftState, progress: Progress) -> None:
-    """Send an AppendEntries without entries. Followers accept it, because it builds on an entry that they hold."""
+def heartbeat(raft: RaftState, progress: Progress, *, is_notice: bool = False) -> None:
+    """Send an AppendEntries without entries. Followers accept it, because it builds on an entry that they hold.
+
+    is_notice: it only reports a commit, and needs no answer.
+    """
     log, match = raft.log, progress.match_index
     term = log.term(match)
     prev_log_index, prev_log_term = (match, term) if term is not None else (0, 0)
@@ -19,6 +22,7 @@ def heartbeat(raft: RaftState, progress: Progress) -> None:
     raft.send(
         progress.node_id,
         AppendEntriesRequest(raft.term, raft.node_id, prev_log_index, prev_log_term, (), commit),
+        is_notice=is_notice,
     )
 
 

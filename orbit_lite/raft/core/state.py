@@ -203,9 +203,9 @@ class RaftState:
 
     # ------------------------------------------------------------ duties
 
-    def send(self, to: NodeId, request: Request, *, transfer: bool = False) -> None:
+    def send(self, to: NodeId, request: Request, *, transfer: bool = False, is_notice: bool = False) -> None:
         number = self.leadership.rounds.current if self.leadership is not None else 0
-        self.duties.outgoing.append(Outgoing(to, request, number, transfer))
+        self.duties.outgoing.append(Outgoing(to, request, number, transfer, is_notice))
 
     def answer(self, token: object, response: Response, *, write: int = 0) -> None:
         self.duties.answer(Answer(token, response), write)

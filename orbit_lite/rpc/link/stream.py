@@ -315,7 +315,14 @@ class Stream:
         connection.outbox.sent()
         return True
 
-    def send_now(self, data: bytes) -> bool:
+    def send_alone(self, data: bytes) -> bool:
+        """Do the same as `send_now` for a message that no other follows: it leaves at once, and uses no turn."""
+        turns, self.turns = self.turns, 1
+        is_sent = self.send_now(data, is_alone=True)
+        self.turns = turns
+        return is_sent
+
+    def send_now(self, data: bytes, is_alone: bool = False) -> bool:
         """Send a small message and return True; return False if it would have to wait or other tasks need a turn.
 
         After False, call `share` and `send_data`, which also raise any error.
@@ -337,7 +344,10 @@ class Stream:
             return False
         self.turns -= 1
         engine.send_data(h2, data)
-        connection.outbox.sent_message()
+        if is_alone:
+            connection.outbox.flush()
+        else:
+            connection.outbox.sent_message()
         return True
 
     async def send_data(self, data: bytes, *, end: bool = False) -> None:

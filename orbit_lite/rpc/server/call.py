@@ -115,6 +115,7 @@ class ServerCall(Generic[Q, R]):
         "_has_initial_metadata",
         "_head",
         "_head_sent",
+        "_is_standing",
         "_may_send_now",
         "_on_abandoned",
         "_ready",
@@ -167,6 +168,7 @@ class ServerCall(Generic[Q, R]):
         #: The caller's identity. A guard sets it if the peer's certificate has none.
         self.identity: Caller | None = None
         self._reply: bytes | None = None
+        self._is_standing = False  # a handler sets it on a stream that never ends by itself: no drain waits for that
         self._may_send_now = False  # whether the stream is open and no task is in the middle of a message
         self._ready: Sequence[bytes] | deque[bytes] = ()  # complete messages that the handler has not received yet
         self._context: CallContext | None = None
@@ -380,6 +382,10 @@ class ServerCall(Generic[Q, R]):
             except _BROKEN as error:
                 raise self._over() from error
             self._may_send_now = self.method.server_streaming
+
+    def _send_now(self, message: R) -> bool:
+        """Send a stream's reply at once, or return False: use `send_message` then. Raises as that does."""
+        return self._may_send_now and self.stream.send_alone(self._frame(message))
 
     def hold(self, message: R) -> bool:
         """Keep a unary reply until the handler ends, since the caller cannot use it before the status.

@@ -451,7 +451,9 @@ class Server:
             connection.go_away(final=False)
         if self._reporter is not None:
             self._reporter.stop()
-        running = set(self._calls)
+        standing = [task for task, call in self._calls.items() if call._is_standing]
+        running = set(self._calls).difference(standing)
+        self._end_calls(standing, "the server is shutting down")
         if running:
             _, late = await asyncio.wait(running, timeout=grace)
         else:

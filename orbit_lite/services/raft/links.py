@@ -15,6 +15,7 @@ import asyncio
 import enum
 import logging
 from collections.abc import AsyncGenerator, Awaitable
+from functools import partial
 from typing import Any, TypeVar
 
 from orbit_lite.converters.raft_lite import IntroductionConverter
@@ -32,6 +33,7 @@ from orbit_lite.raft.trust import (
     without_future,
 )
 from orbit_lite.rpc import Cardinality, Channel, ConnectionPool, Metadata, Peer, TransportConfig, deadline_scope
+from orbit_lite.services.raft._streams import FORWARD, REPLICATE, RequestStream
 from orbit_lite.services.raft.service import IDENTIFY
 from orbit_proto.orbit import lite
 
@@ -70,6 +72,11 @@ class Lane:
         self.identified_on = 0  # number of the connection on which the peer identified itself; 0 = none
         self.identifying = asyncio.Lock()
         self.open_requests = 0
+        self.stream: RequestStream | None = None
+
+    def is_current(self, introduction: Metadata) -> bool:
+        """Whether the identity check that led to this introduction still holds, on an open connection."""
+        return introduction is self.introduction and self.is_identified and self.channel.is_connected
 
     @property
     def is_identified(self) -> bool:
@@ -90,6 +97,8 @@ class PeerLink:
         self._is_foreign = False
         #: The peer's introduction from its last identity check.
         self.identified_as: Introduction | None = None
+        #: The tasks of the streams. They end with their connections.
+        self.streams: set[asyncio.Task[None]] = set()
         self._complaint = ""
         self._is_closed = False
 
@@ -136,6 +145,32 @@ class PeerLink:
                     yield reply
         finally:
             self._drop(lane)  # it is rarely needed
+
+    def request_stream(self, purpose: Purpose) -> RequestStream | None:
+        """Return the stream for entries or for proposals; None until a call has connected and checked the peer.
+
+        A peer that has refused the stream, as an older release does, is not asked again on the same connection.
+        """
+        if (lane := self._lanes.get(purpose)) is None:
+            return None
+        stream = lane.stream
+        if stream is None or not stream.is_wanted() or (stream.was_accepted and stream.task.done()):
+            if not lane.is_current(lane.introduction):
+                return None
+            path = REPLICATE if purpose is Purpose.CONSENSUS else FORWARD
+            types = lite.StreamRequest, lite.StreamAnswer
+            with deadline_scope(None, inherit=False):
+                call = lane.channel.request(path, Cardinality.STREAM_STREAM, *types, metadata=lane.introduction)
+            stream = lane.stream = RequestStream(
+                call,
+                self.node_id,
+                timeout=self._config.request_timeout,
+                is_wanted=partial(lane.is_current, lane.introduction),
+                on_silence=partial(self._drop, lane),
+            )
+            self.streams.add(stream.task)
+            stream.task.add_done_callback(self.streams.discard)
+        return stream
 
     async def _prepare(self, lane: Lane, us: RaftConsensus | None) -> None:
         """Connect the lane, and make sure that the right node is at its end."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Container, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Sequence
+from contextlib import aclosing, closing
+from functools import partial
 from typing import Any
 
 from orbit_lite.converters import (
@@ -15,7 +16,7 @@ from orbit_lite.converters import (
 )
 from orbit_lite.converters import raft_lite as convert
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
-from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, VoteRequest
+from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand, VoteRequest
 from orbit_lite.raft import (
     ClusterMismatch,
     InstallSnapshotRequest,
@@ -31,7 +32,9 @@ from orbit_lite.raft import (
 from orbit_lite.raft.trust import check_receiver, check_sender, is_news, store_name
 from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, current_call
 from orbit_lite.services.callers import check_name, check_voter
+from orbit_lite.services.raft._streams import FORWARD, REPLICATE, Reply, Sender, append_of, command_of
 from orbit_lite.services.streaming import ClosingService
+from orbit_lite.telemetry.tracing import untraced
 from orbit_proto.orbit import consensus, lite
 
 __all__ = ["IDENTIFY", "MAX_RAFT_MESSAGE", "RaftServer", "raft_services", "start_raft_server"]
@@ -110,6 +113,14 @@ class _Gate:
             raise
         return sender
 
+    def member(self, call: CallContext) -> NodeId:
+        """Return the caller of a stream if `guard` and `check` would pass it now, and at once. Raises OrbitError."""
+        sender, store = self._introduced(call)
+        self.node.admit(sender, store)
+        if is_news(self.node.store.peers().get(sender), store):
+            raise ClusterMismatch(f"the store of {sender} is not noted yet", retryable=True)
+        return sender
+
     def _introduced(self, call: CallContext) -> tuple[NodeId, str]:
         """Return the caller's node and store if its introduction is valid. The same introduction is checked once."""
         node, words = self.node, call.metadata.items()
@@ -175,6 +186,44 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
         if call.method.path != IDENTIFY:
             self._gate.guard(call.context)
 
+    def __mapping__(self) -> dict[str, Any]:
+        mapping = super().__mapping__()
+        takers = {REPLICATE: self._take_entries, FORWARD: self._take_proposals}
+        return mapping | {
+            path: mapping[path]._replace(func=partial(self._serve, take)) for path, take in takers.items()
+        }
+
+    async def _serve(
+        self,
+        take: Callable[[lite.StreamRequest, NodeId, Sender], Awaitable[None]],
+        call: ServerCall[lite.StreamRequest, lite.StreamAnswer],
+    ) -> None:
+        """Serve a stream. A caller may lose its place in the cluster meanwhile, so each request is checked."""
+        call.may_be_left = call._is_standing = True
+        await call.send_initial_metadata()
+        context = call.context
+        with untraced(), closing(Sender(call)) as sender:
+            async for request in call:
+                try:
+                    await take(request, self._gate.member(context), sender)
+                except OrbitError:
+                    if request.number:
+                        sender.send(lite.StreamAnswer(request.number, is_declined=True))
+
+    async def _take_entries(self, request: lite.StreamRequest, leader: NodeId, sender: Sender) -> None:
+        self._gate.node._receive(append_of(request, leader), Reply(sender, request.number))
+
+    async def _take_proposals(self, request: lite.StreamRequest, follower: NodeId, sender: Sender) -> None:
+        commands = [command_of(entry) for entry in request.entries]
+        self._check_role(commands)
+        term, index = await self._gate.node.propose_forwarded(commands, follower)
+        sender.send(lite.StreamAnswer(request.number, term, index))
+
+    def _check_role(self, commands: Sequence[RaftCommand]) -> None:
+        for command in commands:
+            if isinstance(command, LiteCommand) and command.kind in self._voters_only:
+                check_voter(f"change the cluster's {command.kind} state")
+
     async def identify(self, identify_request: lite.IdentifyRequest) -> lite.IdentifyResponse:
         return convert.IntroductionConverter.to_proto(self._gate.node.introduction())
 
@@ -210,9 +259,7 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
     async def propose(self, propose_request: lite.ProposeRequest) -> lite.ProposeResponse:
         commands = convert.CommandsConverter.from_proto(propose_request)
         sender = await self._gate.check(None)
-        for command in commands:
-            if isinstance(command, LiteCommand) and command.kind in self._voters_only:
-                check_voter(f"change the cluster's {command.kind} state")
+        self._check_role(commands)
         try:
             term, index = await self._gate.node.propose_forwarded(commands, sender)
         except NotLeader as error:

@@ -7,7 +7,7 @@ does that itself, and limits the requests to a peer.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from typing import Any, TypeVar
@@ -24,6 +24,7 @@ from orbit_lite.errors import ConfigurationError, NodeNotFound, OrbitError
 from orbit_lite.model import (
     AppendEntriesRequest,
     AppendEntriesResponse,
+    LiteCommand,
     NodeId,
     RaftCommand,
     VoteRequest,
@@ -46,6 +47,7 @@ from orbit_lite.raft import (
 from orbit_lite.raft.pieces import StatePiece
 from orbit_lite.raft.trust import Introduction
 from orbit_lite.rpc import ConnectionPool
+from orbit_lite.services.raft._streams import RequestStream, entries_of
 from orbit_lite.services.raft.links import PeerLink, Purpose
 from orbit_lite.services.raft.service import MAX_RAFT_MESSAGE
 from orbit_proto.orbit import consensus, lite
@@ -103,8 +105,11 @@ class GrpcRaftTransport:
     async def close(self) -> None:
         """Close all connections. Open and later requests fail. A second call has no effect."""
         self._is_closed = True
+        streams = [task for link in self._links.values() for task in link.streams]
         while self._links:
             self._links.popitem()[1].close()
+        if streams:
+            await asyncio.wait(streams)
         if self._owns_pool:
             await self.pool.close()
 
@@ -170,6 +175,55 @@ class GrpcRaftTransport:
         """Raise ClusterMismatch if an answer names a node other than the one that was asked."""
         if self._require_identity and name != target:
             raise ClusterMismatch(f"{target} answers in the name of {name}", peer=str(target))
+
+    # ------------------------------------------------------------ streams: see `StreamingTransport`
+
+    def _stream_to(self, target: NodeId, purpose: Purpose) -> RequestStream | None:
+        link = self._links.get(target)
+        return None if link is None else link.request_stream(purpose)
+
+    def _post_entries(
+        self,
+        target: NodeId,
+        request: AppendEntriesRequest,
+        answered: Callable[[AppendEntriesResponse | OrbitError | None], None] | None,
+    ) -> bool:
+        stream = self._stream_to(target, Purpose.CONSENSUS)
+        if stream is None or (entries := entries_of(request.entries)) is None:
+            return False
+        message = lite.StreamRequest(
+            0, entries, request.term, request.prev_log_index, request.prev_log_term, request.leader_commit
+        )
+        if answered is None:
+            return stream.post(message, None)
+
+        def read(answer: lite.StreamAnswer | OrbitError) -> None:
+            if isinstance(answer, OrbitError):
+                answered(answer)
+            elif answer.is_declined:
+                answered(None)
+            else:
+                answered(AppendEntriesResponse(answer.term, answer.success, target, answer.index))
+
+        return stream.post(message, read)
+
+    def _post_proposal(
+        self,
+        target: NodeId,
+        commands: Sequence[LiteCommand],
+        answered: Callable[[tuple[int, int] | OrbitError | None], None],
+    ) -> bool:
+        if (stream := self._stream_to(target, Purpose.CLIENTS)) is None:
+            return False
+
+        def read(answer: lite.StreamAnswer | OrbitError) -> None:
+            if isinstance(answer, OrbitError):
+                answered(answer)
+            else:
+                answered(None if answer.is_declined else (answer.term, answer.index))
+
+        entries = [lite.StreamEntry(each.kind, each.client, each.seq, each.data, each.since) for each in commands]
+        return stream.post(lite.StreamRequest(0, entries), read)
 
     # ------------------------------------------------------------ orbit.consensus
 

@@ -10,7 +10,7 @@ import dataclasses
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
-from typing import Protocol
+from typing import Any, Protocol
 
 import pytest
 
@@ -26,6 +26,9 @@ from orbit_lite.errors import (
 from orbit_lite.model import (
     AppendEntriesRequest,
     AppendEntriesResponse,
+    HeartBeat,
+    LiteCommand,
+    LogEntry,
     NodeId,
     RaftCommand,
     VoteRequest,
@@ -54,6 +57,7 @@ from orbit_lite.raft.trust import Introduction
 from orbit_lite.rpc import (
     Channel,
     Deadline,
+    DrainResult,
     FailedPrecondition,
     Server,
     ServerConfig,
@@ -97,12 +101,16 @@ class Node:
         self.store: LogStore = MemoryLogStore(store_id)
         self._handle = handle
         self.clients: list[str] = []  # the connection of each request
+        self.streamed: list[tuple[Request, Any]] = []  # the requests from streams, with their tokens
 
     async def handle(self, request: Request, *, transfer: bool = False) -> Response:
         call = current_call()
         assert call is not None
         self.clients.append(str(call.peer))
         return await self._handle(request)
+
+    def _receive(self, request: Request, token: Any) -> None:
+        self.streamed.append((request, token))
 
     def send_state(self, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
         raise NotImplementedError
@@ -654,6 +662,139 @@ async def test_cancelling_a_request_leaves_the_connection_to_the_others(listen: 
     answer.set()
     assert await kept == BEATEN
     assert len(set(node.clients)) == 1
+
+
+# ---------------------------------------------------------------- streams
+
+
+def post(transport: GrpcRaftTransport, request: AppendEntriesRequest = BEAT) -> asyncio.Future[Any] | None:
+    """Return the future outcome of a request on the stream; None if that does not take it."""
+    outcome = asyncio.get_running_loop().create_future()
+    return outcome if transport._post_entries(OTHER, request, outcome.set_result) else None
+
+
+async def open_stream(transport: GrpcRaftTransport, purpose: Purpose = Purpose.CONSENSUS) -> bool:
+    """Return whether the peer accepts a stream."""
+    if purpose is Purpose.CONSENSUS:
+        await transport.send_append_entries(OTHER, BEAT)
+    else:
+        await transport.forward_proposal(OTHER, ())
+    stream = transport._stream_to(OTHER, purpose)
+    while not stream.was_accepted and not stream.task.done():  # noqa: ASYNC110
+        await asyncio.sleep(0.001)
+    return stream.was_accepted
+
+
+async def arrived(node: Node, count: int) -> None:
+    while len(node.streamed) < count:  # noqa: ASYNC110
+        await asyncio.sleep(0.001)
+
+
+async def test_requests_on_a_stream_arrive_whole_and_in_order_and_answers_in_any(listen: Listen, speak: Speak) -> None:
+    node = Node()
+    transport = speak((await listen(node)).address)
+    assert post(transport) is None, "nobody has checked the peer"
+    assert await open_stream(transport)
+    commands = [
+        LiteCommand("data", "é", (1 << 64) - 1, bytes([size % 7]) * size, 3) for size in (0, 2 << 20, 1, 1 << 20)
+    ]
+    requests = [
+        AppendEntriesRequest(2, ME, 4, 1, (LogEntry(1, 5, each, -5), LogEntry(2, 6, commands[0])), 3)
+        for each in commands
+    ]
+    outcomes = [post(transport, request) for request in requests]
+    assert transport._post_entries(OTHER, BEAT, None)
+    await arrived(node, 5)
+    assert [request for request, _ in node.streamed] == [*requests, BEAT]
+    assert [token.done() for _, token in node.streamed] == [False] * 4 + [True]
+    answers = [AppendEntriesResponse(2 + at, bool(at % 2), OTHER, at) for at in range(4)]
+    for at in (2, 0, 3, 1):
+        node.streamed[at][1].set_result(answers[at])
+    assert await asyncio.gather(*outcomes) == answers
+    assert post(transport, AppendEntriesRequest(2, ME, 4, 1, (LogEntry(2, 5, HeartBeat()),), 4)) is None
+
+
+async def test_a_peer_without_streams_is_asked_for_one_once(stack: AsyncExitStack, speak: Speak) -> None:
+    class Older(lite.RaftPeerBase):
+        async def identify(self, identify_request: lite.IdentifyRequest) -> lite.IdentifyResponse:
+            return lite.IdentifyResponse("(default:other)", "default", "a store")
+
+    server = await stack.enter_async_context(Server([Older(), OrbitRs()]))
+    await server.start("127.0.0.1", 0)
+    transport = speak(f"127.0.0.1:{server.port}")
+    assert not await open_stream(transport)
+    refused = transport._stream_to(OTHER, Purpose.CONSENSUS)
+    assert post(transport) is None
+    assert (await transport.send_append_entries(OTHER, BEAT)).success
+    assert transport._stream_to(OTHER, Purpose.CONSENSUS) is refused
+
+
+@pytest.mark.parametrize("change", ["removed", "wiped", "not noted", "no name of a machine"])
+async def test_an_open_stream_declines_what_a_call_would_refuse(listen: Listen, speak: Speak, change: str) -> None:
+    def refuse(node_id: NodeId, store: str) -> None:
+        raise ClusterMismatch("no member")
+
+    node, request = Node(), BEAT
+    node._receive = lambda request, token: token.set_result(BEATEN)
+    transport = speak((await listen(node)).address)
+    assert await open_stream(transport)
+    assert await post(transport) == BEATEN
+    if change == "removed":
+        node.admit = refuse
+    elif change == "no name of a machine":
+        request = AppendEntriesRequest(2, ME, 4, 1, (LogEntry(2, 5, LiteCommand('"', "", 0, b"")),), 4)
+    else:
+        node.store = MemoryLogStore("a store")
+        if change == "wiped":
+            node.store.remember_peer(ME, "an earlier one")
+    assert await post(transport, request) is None
+
+
+async def test_a_stream_declines_proposals_that_need_another_role(
+    stack: AsyncExitStack, speak: Speak, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def no_voter(what: str) -> None:
+        raise ClusterMismatch(f"only voters may {what}")
+
+    monkeypatch.setattr("orbit_lite.services.raft.service.check_voter", no_voter)
+    server = await stack.enter_async_context(Server(raft_services(Node(), voters_only={"guarded"})))
+    await server.start("127.0.0.1", 0)
+    transport = speak(f"127.0.0.1:{server.port}")
+    assert await open_stream(transport, Purpose.CLIENTS)
+    for kind, expected in (("guarded", None), ("data", (2, 5))):
+        outcome = asyncio.get_running_loop().create_future()
+        assert transport._post_proposal(OTHER, [LiteCommand(kind, "", 0, b"")], outcome.set_result)
+        assert await outcome == expected
+
+
+async def test_no_stream_is_used_on_another_connection_than_the_identified_one(listen: Listen, speak: Speak) -> None:
+    transport = speak((await listen(Node())).address)
+    assert await open_stream(transport)
+    transport._links[OTHER]._lanes[Purpose.CONSENSUS].channel.connections_made += 1
+    assert transport._stream_to(OTHER, Purpose.CONSENSUS) is None
+    assert await open_stream(transport)
+
+
+@pytest.mark.parametrize("end", ["silence", "drain"])
+async def test_a_request_on_a_stream_that_ends_may_have_run(stack: AsyncExitStack, speak: Speak, end: str) -> None:
+    node = Node()
+    server = await stack.enter_async_context(Server(raft_services(node)))
+    await server.start("127.0.0.1", 0)
+    transport = speak(f"127.0.0.1:{server.port}")
+    assert await open_stream(transport)
+    if end == "silence":
+        transport._stream_to(OTHER, Purpose.CONSENSUS)._timeout = 0.01
+    outcome = post(transport)
+    if end == "drain":
+        await arrived(node, 1)
+        assert await server.drain(3600) == DrainResult(0, 0)
+    error = await outcome
+    assert isinstance(error, TimeoutError if end == "silence" else ConnectionLost)
+    assert error.executed is Executed.MAYBE
+    assert post(transport) is None
+    if end == "silence":
+        assert await open_stream(transport)
+        assert len(set(node.clients)) == 2
 
 
 # ---------------------------------------------------------------- the server's side

@@ -7,10 +7,13 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import (
     TYPE_CHECKING,
+    AsyncIterable,
     AsyncIterator,
     Dict,
+    Iterable,
     List,
     Optional,
+    Union,
 )
 
 import betterproto
@@ -1251,6 +1254,49 @@ class FieldIndex(orbit_lite.codec.Message):
 
     duplicates: List["FindMatch"] = betterproto.message_field(5)
     """Up to 100 pairs, as a flat list. Only their keys are set."""
+
+
+@dataclass(eq=False, repr=False)
+class StreamRequest(orbit_lite.codec.Message):
+    """
+    number: new on this stream; 0: no answer is wanted. Forward has only number and entries.
+    """
+
+    number: int = betterproto.uint64_field(1)
+    entries: List["StreamEntry"] = betterproto.message_field(2)
+    term: int = betterproto.uint64_field(3)
+    prev_log_index: int = betterproto.uint64_field(4)
+    prev_log_term: int = betterproto.uint64_field(5)
+    leader_commit: int = betterproto.uint64_field(6)
+
+
+@dataclass(eq=False, repr=False)
+class StreamEntry(orbit_lite.codec.Message):
+    """
+    A command of the variant Lite. Its index follows from its position. Forward has no term and no timestamp.
+    """
+
+    kind: str = betterproto.string_field(1)
+    client: str = betterproto.string_field(2)
+    seq: int = betterproto.uint64_field(3)
+    data: bytes = betterproto.bytes_field(4)
+    since: int = betterproto.uint64_field(5)
+    term: int = betterproto.uint64_field(6)
+    timestamp: int = betterproto.int64_field(7)
+
+
+@dataclass(eq=False, repr=False)
+class StreamAnswer(orbit_lite.codec.Message):
+    """
+    index: the follower's last_log_index; for Forward, the index of the first command.
+     is_declined: the request had no effect. Make it as a call, which says why if it fails, too.
+    """
+
+    number: int = betterproto.uint64_field(1)
+    term: int = betterproto.uint64_field(2)
+    index: int = betterproto.uint64_field(3)
+    success: bool = betterproto.bool_field(4)
+    is_declined: bool = betterproto.bool_field(5)
 
 
 @dataclass(eq=False, repr=False)
@@ -2703,6 +2749,52 @@ class RaftPeerStub(orbit_lite.codec.ServiceStub):
             metadata=metadata,
         )
 
+    async def replicate(
+        self,
+        stream_request_iterator: Union[
+            AsyncIterable[StreamRequest], Iterable[StreamRequest]
+        ],
+        *,
+        timeout: Optional[float] = None,
+        deadline: Optional["Deadline"] = None,
+        metadata: Optional["MetadataLike"] = None
+    ) -> AsyncIterator[StreamAnswer]:
+        responses = self._stream_stream(
+            "/orbit.lite.RaftPeer/Replicate",
+            stream_request_iterator,
+            StreamRequest,
+            StreamAnswer,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+        async with aclosing(responses):
+            async for response in responses:
+                yield response
+
+    async def forward(
+        self,
+        stream_request_iterator: Union[
+            AsyncIterable[StreamRequest], Iterable[StreamRequest]
+        ],
+        *,
+        timeout: Optional[float] = None,
+        deadline: Optional["Deadline"] = None,
+        metadata: Optional["MetadataLike"] = None
+    ) -> AsyncIterator[StreamAnswer]:
+        responses = self._stream_stream(
+            "/orbit.lite.RaftPeer/Forward",
+            stream_request_iterator,
+            StreamRequest,
+            StreamAnswer,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+        async with aclosing(responses):
+            async for response in responses:
+                yield response
+
 
 class RaftMembershipStub(orbit_lite.codec.ServiceStub):
     async def join(
@@ -3931,6 +4023,18 @@ class RaftPeerBase(ServiceBase):
     async def propose(self, propose_request: "ProposeRequest") -> "ProposeResponse":
         raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
 
+    async def replicate(
+        self, stream_request_iterator: AsyncIterator[StreamRequest]
+    ) -> AsyncIterator[StreamAnswer]:
+        raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
+        yield StreamAnswer()
+
+    async def forward(
+        self, stream_request_iterator: AsyncIterator[StreamRequest]
+    ) -> AsyncIterator[StreamAnswer]:
+        raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
+        yield StreamAnswer()
+
     async def __rpc_identify(
         self, stream: "grpclib.server.Stream[IdentifyRequest, IdentifyResponse]"
     ) -> None:
@@ -3991,6 +4095,26 @@ class RaftPeerBase(ServiceBase):
         response = await self.propose(request)
         await stream.send_message(response)
 
+    async def __rpc_replicate(
+        self, stream: "grpclib.server.Stream[StreamRequest, StreamAnswer]"
+    ) -> None:
+        request = stream.__aiter__()
+        await self._call_rpc_handler_server_stream(
+            self.replicate,
+            stream,
+            request,
+        )
+
+    async def __rpc_forward(
+        self, stream: "grpclib.server.Stream[StreamRequest, StreamAnswer]"
+    ) -> None:
+        request = stream.__aiter__()
+        await self._call_rpc_handler_server_stream(
+            self.forward,
+            stream,
+            request,
+        )
+
     def __mapping__(self) -> Dict[str, grpclib.const.Handler]:
         return {
             "/orbit.lite.RaftPeer/Identify": grpclib.const.Handler(
@@ -4040,6 +4164,18 @@ class RaftPeerBase(ServiceBase):
                 grpclib.const.Cardinality.UNARY_UNARY,
                 ProposeRequest,
                 ProposeResponse,
+            ),
+            "/orbit.lite.RaftPeer/Replicate": grpclib.const.Handler(
+                self.__rpc_replicate,
+                grpclib.const.Cardinality.STREAM_STREAM,
+                StreamRequest,
+                StreamAnswer,
+            ),
+            "/orbit.lite.RaftPeer/Forward": grpclib.const.Handler(
+                self.__rpc_forward,
+                grpclib.const.Cardinality.STREAM_STREAM,
+                StreamRequest,
+                StreamAnswer,
             ),
         }
 
