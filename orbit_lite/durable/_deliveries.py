@@ -8,7 +8,6 @@ then parked: kept, but no longer retried. An operator can start another round of
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import random
 from collections.abc import Callable
@@ -39,8 +38,10 @@ _MOST: Final = 1_000
 _LONGEST_PAUSE: Final = 60.0
 #: Seconds between a follower's checks of whether it has become leader.
 _TURN: Final = 1.0
-#: Seconds from a notification to the scan of calls, so that a busy cluster does not scan once per call.
+#: Least seconds between two scans of calls, so that a busy cluster does not scan once per entry. It counts as busy with
+#: so many calls under way, or after so many scans in a row that began no call. Otherwise news is scanned at once.
 _GATHER: Final = 0.005
+_BUSY: Final = 4
 #: Milliseconds by which a call may be due before this node has its entry, and the least between two leaders.
 _LAG_MS, _TAKEOVER_MS = 1_000, 150
 #: Maximum length of a stored problem.
@@ -70,6 +71,7 @@ class Deliveries:
         # Calls that turn up although they were due before this time were another node's, which had `_MOST` at most.
         self._missed: int | None = None
         self._doubts = _MOST
+        self._begun = 0  # attempts so far
 
     def start(self, calls: InvocationHandler) -> None:
         """Begin. calls: makes a call wherever the actor lives."""
@@ -85,8 +87,11 @@ class Deliveries:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _work(self, calls: InvocationHandler) -> None:
+        loop = asyncio.get_running_loop()
+        scanned, vain = loop.time(), 0
         while True:
             self._news.clear()
+            begun = self._begun
             try:
                 if self._leads():
                     pause = await self._begin_due(calls)
@@ -95,10 +100,16 @@ class Deliveries:
             except OrbitError as error:  # the store cannot be read, perhaps for a while
                 _log.error("recorded calls wait: %s", error)
                 pause = self._longest_pause
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause):
-                    await self._news.wait()
-                    await asyncio.sleep(_GATHER)
+            # In virtual time, an endless chain of calls must not stop the clock.
+            vain = 0 if self._begun > begun and loop.time() > scanned else vain + 1
+            scanned = loop.time()
+            timer = loop.call_later(pause, self._news.set)
+            try:
+                await self._news.wait()
+            finally:
+                timer.cancel()
+            if max(vain, len(self._quick)) >= _BUSY:
+                await asyncio.sleep(min(pause, _GATHER) - (loop.time() - scanned))
 
     async def _begin_due(self, calls: InvocationHandler) -> float:
         """Begin the calls that are due. Return the seconds until the next one."""
@@ -116,6 +127,7 @@ class Deliveries:
             if call.at_ms > now:
                 return min(self._longest_pause, (call.at_ms - now) / 1000)
             self._quick[call.number] = moment
+            self._begun += 1
             self._doubts -= call.at_ms < missed
             had_no_answer = bool(call.problem) and not call.problem.startswith(InvocationFailed.prefix)
             was_lost = had_no_answer or (call.at_ms < missed and self._doubts >= 0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import sqlite3
 import threading
 import time
@@ -150,7 +151,7 @@ class RecordsMachine:
 
     async def take_due(self, now_ms: int, limit: int, under_way: Container[int]) -> list[StoredCall]:
         """See Store."""
-        return self.due(limit, under_way) if limit else []
+        return self.due(limit, under_way, now_ms) if limit else []
 
     def is_alive(self, actor: str, epoch: int) -> bool:
         """See Store."""
@@ -170,9 +171,9 @@ class RecordsMachine:
         """Return the kept result of an actor's call, or of a transaction. Raises as `apply` does."""
         return self.ask(lambda state: state.result(call, actor))
 
-    def due(self, limit: int, skip: Container[int] = ()) -> list[StoredCall]:
+    def due(self, limit: int, skip: Container[int] = (), until_ms: float = math.inf) -> list[StoredCall]:
         """See `RecordsState.due`. Raises as `apply` does."""
-        return self.ask(lambda state: state.due(limit, skip))
+        return self.ask(lambda state: state.due(limit, skip, until_ms))
 
     def calls_of(self, actor: str) -> list[lite.RecordedCall]:
         """See `RecordsState.calls_of`. Raises as `apply` does."""

@@ -14,6 +14,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Container
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -143,15 +144,21 @@ class RecordsState(Layers):
         stored = self.call(number)
         return number <= self.head.last_number if stored is None else stored[1].due_ms > due_ms
 
-    def due(self, limit: int, skip: Container[int] = ()) -> list[StoredCall]:
-        """Return the recorded calls that are to be tried next, the earliest first. skip: numbers to leave out."""
+    def due(self, limit: int, skip: Container[int] = (), until_ms: float = math.inf) -> list[StoredCall]:
+        """Return the recorded calls that are to be tried next, the earliest first.
+
+        skip: numbers to leave out. until_ms: the first call after this time is the last one.
+        """
+        for times in (self.before.times, self.recent.times):  # else each scan would pass all calls that have ended
+            while times and ((first := self.call(times[0][1])) is None or first[1].at_ms != times[0][0]):
+                del times[0]
         found = dict[int, StoredCall]()
         with closing(self.tables.due()) as written:
             for at_ms, number in merge(written, self.before.times, self.recent.times):
                 stored = None if number in found or number in skip else self.call(number)
                 if stored is not None and stored[1].at_ms == at_ms:  # else it was rescheduled
                     found[number] = stored
-                    if len(found) == limit:
+                    if len(found) == limit or at_ms > until_ms:
                         break
         return list(found.values())
 

@@ -228,6 +228,30 @@ async def test_calls_that_were_made_do_not_hide_those_behind_them(world: World) 
     assert len(await world.at(world.now + DAY)) == 150
 
 
+async def test_a_call_that_is_due_at_once_waits_for_no_timer(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deliveries_module, "_GATHER", 3600.0)
+    for number in range(10):
+        await world.commit(later(f"step{number}", world.now))
+        assert await world.soon() == [f"step{number}"]
+
+
+async def test_calls_for_much_later_do_not_cause_a_scan_each(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deliveries_module, "_GATHER", 3600.0)
+    monkeypatch.setattr(world.machine, "due", scan := Mock(wraps=world.machine.due))
+    for number in range(10):
+        await world.commit(later(f"c-{number}", world.now + DAY))
+        await world.soon()
+    assert 0 < scan.call_count <= 4
+
+
+async def test_a_scan_passes_neither_calls_that_ended_nor_those_of_tomorrow(world: World) -> None:
+    await world.commit(*(later(f"c-{number}", world.now) for number in range(20)))
+    await world.commit(*(later(f"d-{number}", world.now + DAY) for number in range(20)))
+    await world.soon()
+    assert len(await world.machine.take_due(world.now, 64, ())) == 1
+    assert len(world.machine.state.recent.times) == 20
+
+
 async def test_an_error_while_calls_are_looked_for_does_not_end_the_search(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
