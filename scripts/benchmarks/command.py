@@ -20,6 +20,7 @@ from benchmarks import report, summary
 from benchmarks.actors import actors
 from benchmarks.balancing import balancing
 from benchmarks.codec import codec
+from benchmarks.commit import commit, release, stages
 from benchmarks.directory import directory
 from benchmarks.durable import durable, records, state_in_database, transactions
 from benchmarks.etcd import etcd
@@ -57,6 +58,9 @@ SCENARIOS = {
     "actors": actors,
     "shards": shards,
     "durable": durable,
+    "commit": commit,
+    "release": release,
+    "stages": stages,
     "transactions": transactions,
     "records": records,
     "rows": rows,
@@ -80,6 +84,7 @@ def arguments() -> argparse.Namespace:
     add("scenarios", nargs="*", metavar="SCENARIO", help="only these; the same as --scenario")
     add("--contender", action="append", choices=(OURS, *PEERS), metavar="NAME", help="only this, may be repeated")
     add("--python", action="append", default=[], metavar="PATH", help="orbit-lite on this interpreter too")
+    add("--against", metavar="PYTHON", help="compare `release` and the idle cluster with this interpreter's orbit-lite")
     add("--etcd", type=Path, metavar="PATH", help="the program for `raft`, `etcd` and `failover` (default: from PATH)")
     add("--repeats", type=int, default=5, metavar="N", help="interleaved repeats of everything (default: %(default)s)")
     add("--seconds", type=float, default=1.0, metavar="S", help="of each measurement (default: %(default)s)")
@@ -91,7 +96,6 @@ def arguments() -> argparse.Namespace:
     add("--case", action="append", default=[], metavar="TEXT", help="only cases with this in their name")
     add("--tls", action="store_true", help="nodes and clients use certificates")
     add("--load-minutes", type=float, default=1.0, metavar="M", help="of the case with load (default: %(default)s)")
-    add("--against", metavar="PYTHON", help="compare the idle cluster with that of this interpreter's orbit-lite")
     found = parser.parse_args()
     if found.repeats < 1 or found.seconds <= 0 or found.load_minutes <= 0:
         parser.error("--repeats, --seconds and --load-minutes must be positive")

@@ -1,6 +1,6 @@
 """PostgreSQL as a contender: a server in a temporary folder with default settings, and a client of asyncpg.
 
-python -m benchmarks.postgres     the client, which takes commands as benchmarks.side does
+python -m benchmarks.postgres [counters]     a client, which takes commands as benchmarks.side does
 """
 
 from __future__ import annotations
@@ -72,8 +72,35 @@ class Client:
         return transfer
 
 
+class Counters:
+    """Makes the calls of `commit_side.Client` with one update each, through a pool of TCP connections."""
+
+    def commands(self) -> dict[str, Command]:
+        return {"connect": self.connect, "run": self.run, "check": self.check}
+
+    async def connect(self, url: str, keys: int, connections: int) -> None:
+        async def keep(connection: object) -> None:
+            """Do nothing: the pool's own reset would add a round trip to each statement."""
+
+        create_pool = importlib.import_module(DRIVER).create_pool
+        self._pool = await create_pool(url, min_size=connections, max_size=connections, reset=keep)
+        await self._pool.execute("CREATE TABLE accounts (id int PRIMARY KEY, cents bigint NOT NULL)")
+        await self._pool.execute("INSERT INTO accounts SELECT id, 0 FROM generate_series(0, $1::int - 1) AS id", keys)
+        self._keys, self._added = keys, 0
+
+    async def run(self, work: str, in_flight: int, seconds: float) -> dict[str, float]:
+        return await load.closed_loop([self._call], in_flight, seconds)
+
+    async def _call(self) -> None:
+        self._added += 1
+        await self._pool.fetchval(UPDATE, self._added % self._keys, 1)
+
+    async def check(self) -> None:
+        works.check(await self._pool.fetchval("SELECT sum(cents) FROM accounts") == self._added)
+
+
 async def main() -> None:
-    await serve(Client().commands())
+    await serve((Counters() if sys.argv[1:] == ["counters"] else Client()).commands())
     sys.stdout.flush()
     os._exit(0)
 

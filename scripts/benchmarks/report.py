@@ -13,6 +13,7 @@ from importlib import metadata
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.commit import COUNTS
 from benchmarks.processes import available, halves
 from benchmarks.results import Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
@@ -75,6 +76,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("failed", "failed calls", 0),
         ("lost", "leases that healthy nodes lost", 0),
     ),
+    "stages": tuple((metric, heading, 0 if metric == "python_calls" else 1) for metric, heading in COUNTS.items()),
     "idle": (("percent", "% of a core", 2),),
     "records": (("mib", "MiB", 1), ("s", "restart, s", 2)),
     "rows": (("figure", "ratio, or MiB", 2), ("ours_us", "CPU µs", 1), ("theirs_us", "against, µs", 1)),
@@ -103,10 +105,24 @@ PEER = {
     "actors": "ray",
     "idle": "the other installation",
     "durable": "a put",
+    "commit": "PostgreSQL",
+    "release": "the other installation",
     "transactions": "PostgreSQL",
 }
 #: Scenarios without a peer.
-ALONE = {"balancing", "commands", "failover", "page", "layers", "records", "rows", "shards", "state", "telemetry"}
+ALONE = {
+    "balancing",
+    "commands",
+    "failover",
+    "page",
+    "layers",
+    "records",
+    "rows",
+    "shards",
+    "stages",
+    "state",
+    "telemetry",
+}
 MOST_WARNINGS = 8
 #: A run counts as disturbed if other processes use more cores; kernel threads and the progress line need some.
 FOREIGN = 0.15

@@ -37,8 +37,9 @@ class Run:
     cases: Sequence[str] = ()
     tls: bool = False
     load_minutes: float = 1.0
+    """These three are the options of the scenario `failover`."""
     against: str | None = None
-    """These four are the options of the scenario `failover`."""
+    """The interpreter of another installation of orbit-lite."""
     closing: list[Callable[[], None]] = field(default_factory=list)
     """Functions that end scenarios which were interrupted; a second call must have no effect."""
 

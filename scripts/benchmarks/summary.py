@@ -24,19 +24,21 @@ from benchmarks import (
     tls,
     unary,
 )
+from benchmarks.commit import CALLS, COMMIT, COUNTS, RELEASE, STAGES, WORKS
 from benchmarks.results import Results
 from benchmarks.run import OURS, REFERENCE, Run
 
 
 @dataclass(frozen=True, slots=True)
 class Figure:
-    """A row. peers: the contenders to show beside ours."""
+    """A row. peers: the contenders to show beside ours. has_ratio: with ours divided by theirs."""
 
     text: str
     scenario: str
     case: object
     metric: str = "calls_per_s"
     peers: tuple[str, ...] = ()
+    has_ratio: bool = False
 
 
 _GRPC, _RAY = (REFERENCE, "grpclib"), (actors.RAY,)
@@ -71,6 +73,11 @@ TABLES = {
         *(Figure(case.text, rows.SCENARIO, case.text, "figure") for case in rows.CASES),
         Figure(f"{rows.MEMORY}, MiB", rows.SCENARIO, rows.MEMORY, "figure"),
     ),
+    COMMIT: tuple(
+        Figure(f"calls/s, {case}", COMMIT, case, peers=(durable.POSTGRES,), has_ratio=True) for case in CALLS
+    ),
+    RELEASE: tuple(Figure(f"{case}, per s", RELEASE, case, peers=(failover.OTHER,), has_ratio=True) for case in WORKS),
+    STAGES: (Figure("all", STAGES, "all", "python_calls"),),
     "failover": (
         *(Figure(f"{case}, s", "failover", case, "s") for case in failover.WAITS),
         Figure("calls that failed, in all trials", "failover", failover.ALL, "failed"),
@@ -130,7 +137,8 @@ def renewed(page: str, run: Run, caption: str) -> str:
         if not any(run.results.get(each.scenario, str(each.case), OURS, each.metric) for each in figures):
             return marked[0]  # --case has left them out
         others = [each.name for each in run.of_kind(OURS) if each.name != OURS]
-        lines = "".join(f"| {' | '.join(row)} |\n" for row in _rows(figures, run.results, others))
+        cells = _stage_rows(run.results) if marked[2] == STAGES else _rows(figures, run.results, others)
+        lines = "".join(f"| {' | '.join(row)} |\n" for row in cells)
         return f"{marked[1]}\n{lines}\n{_caption_of(figures, caption)}\n\n{marked[3]}"
 
     return _MARKED.sub(replace, page)
@@ -140,6 +148,8 @@ def _caption_of(figures: Sequence[Figure], caption: str) -> str:
     """Return the caption with only what the command needs to measure these figures."""
     scenarios = " ".join(dict.fromkeys(figure.scenario.replace("idle", failover.SCENARIO) for figure in figures))
     shortened = re.sub(r" --(contender|markdown) [^ `]+", "", caption)
+    is_compared = any(failover.OTHER in figure.peers for figure in figures)
+    shortened = re.sub(r" --against [^ `]+", " --against PYTHON" * is_compared, shortened)
     return re.sub(r"(?<=scripts/bench )[a-z ]+(?= --|`)", scenarios, shortened)
 
 
@@ -150,6 +160,11 @@ def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) ->
         for name in contenders:
             if found := results.spread(figure.scenario, str(figure.case), name, figure.metric):
                 yield name, _rounded(found.median)
+
+    def beside(figure: Figure) -> Iterator[str]:
+        for name, median in medians(figure, figure.peers):
+            ratio = results.ratio(figure.scenario, str(figure.case), figure.metric, OURS, name)
+            yield f"{name}: {median}" + (f" (ratio {ratio.median:.2f})" if figure.has_ratio and ratio else "")
 
     compares = any(figure.peers for figure in figures)
     yield ["figure", "median", "range", *(name.removeprefix(f"{OURS}, ") for name in others), *["beside"] * compares]
@@ -162,8 +177,16 @@ def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) ->
                 _rounded(ours.median),
                 f"{_rounded(ours.low)}–{_rounded(ours.high)}",
                 *(elsewhere.get(name, "") for name in others),
-                *[", ".join(f"{name}: {median}" for name, median in medians(figure, figure.peers))] * compares,
+                *[", ".join(beside(figure))] * compares,
             ]
+
+
+def _stage_rows(results: Results) -> Iterator[list[str]]:
+    yield ["stage", *COUNTS.values()]
+    yield ["---", *["---:"] * len(COUNTS)]
+    for stage in results.cases(STAGES):
+        counts = (results.get(STAGES, stage, OURS, metric)[0] for metric in COUNTS)
+        yield [stage, *(_rounded(round(count, 1)) for count in counts)]
 
 
 def _rounded(value: float) -> str:

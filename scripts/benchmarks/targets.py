@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks import balancing, failover, rows, shards
+from benchmarks import balancing, commit, failover, rows, shards
 from benchmarks.operating import PAGE
 from benchmarks.results import Results, Spread, ratio_of
 from benchmarks.run import FLOOR, OURS, REFERENCE
@@ -239,6 +239,11 @@ def operating_targets() -> Iterator[Target]:
 
 
 def durable_targets() -> Iterator[Target]:
+    for case, (_, _, least, goal) in commit.CALLS.items():
+        beside = times(commit.COMMIT, case, theirs="PostgreSQL")
+        yield Target(f"durable calls, {case}, against an UPDATE of PostgreSQL", beside, least, goal)
+    for case, (_, _, least, goal) in commit.WORKS.items():
+        yield Target(f"{case}, against c440b405", times(commit.RELEASE, case, theirs=failover.OTHER), least, goal)
     for text, least, goal in (("different actors", 2.5, 5), ("one actor", 1.5, 4)):
         found = thousands("durable", f"{text}, 64 in flight")
         yield Target(f"durable calls of {text}, 64 in flight", found, least, goal, unit="thousand/s")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import re
+import sys
 from collections.abc import Sequence
 from itertools import islice
 from pathlib import Path
@@ -13,12 +14,26 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks import durable, durable_side, foreign, postgres, raft, raft_side, report, rows, summary, targets, works
+from benchmarks import (
+    commit,
+    durable,
+    durable_side,
+    foreign,
+    postgres,
+    raft,
+    raft_side,
+    report,
+    rows,
+    summary,
+    targets,
+    works,
+)
 from benchmarks.load import turns
 from benchmarks.plot import svg
 from benchmarks.processes import Contender, halves
 from benchmarks.results import Results, Spread, percentile, ratio_of
 from benchmarks.run import Run
+from orbit_lite.fast import FAST
 
 OURS, REFERENCE = "orbit-lite", "grpc.aio"
 TINY = "tiny, 16 in flight"
@@ -217,6 +232,31 @@ def test_a_quick_run_of_rows_measures_all_its_targets() -> None:
         run.end()
     measured = [each.target.name for each in targets.verdicts(run.results) if each.found is not None]
     assert measured == [*(case.text for case in rows.CASES), rows.MEMORY]
+
+
+@pytest.mark.slow
+def test_the_work_of_a_lone_durable_call_is_bounded() -> None:
+    found = commit.count_stages()["all"]
+    assert found["entries"] == 1
+    assert found["messages"] <= 8.5  # with the client's request
+    assert found["syncs"] <= 3
+    assert found["hand_overs"] <= 3
+    assert found["tasks"] <= 1.5 or not FAST
+    assert found["python_calls"] <= 2_600 or not FAST or sys.implementation.name != "cpython"
+
+
+@pytest.mark.slow
+def test_a_quick_run_of_release_measures_all_its_targets() -> None:
+    run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True)
+    try:
+        for _, step in commit.release(run):
+            step()
+    finally:
+        run.end()
+    for case in commit.WORKS:
+        run.results.add(commit.RELEASE, case, "the other installation", {"calls_per_s": 1})
+    measured = [each.target.name for each in targets.verdicts(run.results) if each.found is not None]
+    assert measured == [f"{case}, against c440b405" for case in commit.WORKS]
 
 
 def test_the_log_of_h2load_gives_speed_and_percentiles() -> None:
