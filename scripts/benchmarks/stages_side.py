@@ -23,10 +23,12 @@ from typing import Any
 from benchmarks import commit_side
 from benchmarks.contender import HOST
 from orbit_lite import NodeId, OrbitNode
+from orbit_lite.raft import RaftConfig, store_thread
 
 #: The calls that are counted. Each goes to another actor, and a third of these live on the leader.
 CALLS = 24
 ALL = "all"
+PATIENCE = 120.0  # seconds
 #: A function belongs to the first stage that has a part of its file's path.
 STAGES = {
     "log": ("orbit_lite/storage/", "raft/store_thread"),
@@ -91,12 +93,18 @@ class Tally:
 async def start(folder: str) -> list[OrbitNode]:
     """Return three nodes that all vote. The first one leads."""
     nodes: list[OrbitNode] = []
+    settings: dict[str, Any] = {
+        "bind": HOST,
+        "port": 0,
+        "actors": [commit_side.Counter, commit_side.Chain, commit_side.Desk],
+        # Without a clock, nothing would replace a lease or a leader that a slow machine has cost.
+        "failover_timeout": PATIENCE,
+        "lease_duration": PATIENCE,
+        "consensus": RaftConfig(election_timeout_min=PATIENCE, election_timeout_max=PATIENCE),
+    }
     for name in "abc":
         way: dict[str, Any] = {"join": [f"{HOST}:{nodes[0].port}"]} if nodes else {"new_cluster": True}
-        actors = [commit_side.Counter, commit_side.Chain, commit_side.Desk]
-        nodes.append(
-            OrbitNode(node_id=NodeId(name), bind=HOST, port=0, data_dir=f"{folder}/{name}", actors=actors, **way)
-        )
+        nodes.append(OrbitNode(node_id=NodeId(name), data_dir=f"{folder}/{name}", **settings, **way))
         await nodes[-1].start()
     for node in nodes:
         await node.wait_for_members(len(nodes))
@@ -131,6 +139,7 @@ async def count(nodes: list[OrbitNode], call: Callable[[], Awaitable[object]], t
 
 
 async def main(folder: str, loop: StoppingLoop) -> None:
+    store_thread._PATIENCE = PATIENCE  # count as on a fast disk, for which the loop waits
     tally = Tally()
     threading.setprofile(tally)
     nodes = await start(folder)
