@@ -88,6 +88,8 @@ class Subscribers:
             error.retryable = False  # the node's own program has no other node to ask
             raise error
         self._check(topic)
+        if system._is_cut_off():  # another node may serve the subscriber at once
+            raise system._ownership.refusal(topic.actor)
         call = system._call(None, topic.actor, topic.method or EVENTS_METHOD, (), None)
         try:
             place = await system._locator.find(call, forwards, is_own=True, is_retry=False)

@@ -83,7 +83,7 @@ async def follow(subscribe: Callable[[Topic], Attempt], topic: Topic, *, is_pati
                 raise SubscriberTooSlow(f"{problem}. Start again, or raise `keep_events`") from error
             if not (has_begun and is_passing(error) and (is_patient or reached is not None)):
                 raise
-            level = logging.WARNING if reached is None else logging.DEBUG
+            level = logging.WARNING if reached is None and not has_failed else logging.DEBUG
             _log.log(level, "a subscription to %s is tried again: %s", quote(str(topic.actor)), error)
             has_failed = reached is None
             failures = 1 if reached is not None and clock() - reached > _LASTING else failures + 1

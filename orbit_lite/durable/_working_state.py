@@ -128,6 +128,7 @@ class WorkingState:
     def return_to(self, savepoint: Savepoint) -> None:
         """Undo what the running method has done since a savepoint."""
         self.activation.forget_recorded(savepoint.recorded)
+        self.last_events = None
         self.activation.buffer.return_to(self.activation.buffer.kept if savepoint.rows is None else savepoint.rows)
         if self.rows is not None:
             self.rows.end(None, has_failed=True)

@@ -16,14 +16,11 @@ import asyncio
 import itertools
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Sequence
-from contextlib import aclosing
 from functools import partial
 from typing import Any, TypeVar, cast
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem, render_arguments
-from orbit_lite.actors._subscription import relay
 from orbit_lite.actors._threads import has_working_threads
-from orbit_lite.durable._feed import Inbox
 from orbit_lite.durable._find import ListIndexes, Search
 from orbit_lite.durable._scope import current_scope, refuse_query, refuse_stream
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
@@ -31,7 +28,7 @@ from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, J
 from orbit_lite.model._updates import Topic, Update
 from orbit_lite.testing.clock import Deadlock
 from orbit_lite.testing.simulation.actors.log import Log
-from orbit_lite.testing.simulation.actors.member import Member, call_actor, subscribe_at
+from orbit_lite.testing.simulation.actors.member import Member, call_actor, subscribe_at_any
 from orbit_lite.testing.simulation.actors.network import Carried, Network
 from orbit_lite.testing.simulation.process import Process, repeatable
 from orbit_lite.testing.simulation.world import World
@@ -237,26 +234,12 @@ class _Client:
         """See ActorCaller."""
         raise NotImplementedError("a MemoryCluster has no streams: test them on a MemoryNode")
 
-    async def _subscribe(self, topic: Topic) -> AsyncGenerator[Sequence[Update], None]:
+    def _subscribe(self, topic: Topic) -> AsyncGenerator[Sequence[Update], None]:
         """See ActorCaller."""
         if (scope := current_scope.get()) is not None:
             refuse_stream(scope.run.owner, topic.actor, topic.method or "events")
         self._ensure_started()
-        clock, has_begun = asyncio.get_running_loop().time, False
-        deadline = clock() + _PATIENCE
-        while True:
-            try:
-                async with aclosing(
-                    relay(subscribe_at(self._network, self, next(self._nodes), topic), Inbox())
-                ) as each:
-                    async for updates in each:
-                        has_begun = True
-                        yield updates
-                return
-            except OrbitError as error:
-                if has_begun or not error.retryable or clock() >= deadline:
-                    raise
-            await asyncio.sleep(_PAUSE)
+        return subscribe_at_any(self._network, self, self._nodes, topic)
 
     async def run_transaction(
         self,

@@ -27,6 +27,7 @@ from benchmarks.etcd import etcd
 from benchmarks.failover import CASES, failover
 from benchmarks.foreign import foreign
 from benchmarks.layers import layers
+from benchmarks.live import live
 from benchmarks.memory import memory
 from benchmarks.operating import commands, page
 from benchmarks.plot import svg
@@ -64,6 +65,7 @@ SCENARIOS = {
     "transactions": transactions,
     "records": records,
     "rows": rows,
+    "live": live,
     "state": state_in_database,
     "failover": failover,
     "foreign": foreign,

@@ -79,6 +79,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     "stages": tuple((metric, heading, 0 if metric == "python_calls" else 1) for metric, heading in COUNTS.items()),
     "idle": (("percent", "% of a core", 2),),
     "records": (("mib", "MiB", 1), ("s", "restart, s", 2)),
+    "live": (("figure", "ratio", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
     "rows": (("figure", "ratio, or MiB", 2), ("ours_us", "CPU µs", 1), ("theirs_us", "against, µs", 1)),
     "scaling": (
         ("cpu_us", "CPU µs/call", 1),
@@ -116,6 +117,7 @@ ALONE = {
     "failover",
     "page",
     "layers",
+    "live",
     "records",
     "rows",
     "shards",

@@ -15,6 +15,7 @@ from benchmarks import (
     durable,
     etcd,
     failover,
+    live,
     memory,
     raft,
     rows,
@@ -69,6 +70,7 @@ TABLES = {
         Figure("transactions/s across two nodes", "transactions", durable.UNIFORM, peers=(durable.POSTGRES,)),
         Figure("transactions/s with 10 % on one hot actor", "transactions", durable.HOT, peers=(durable.POSTGRES,)),
     ),
+    "live": tuple(Figure(case, live.SCENARIO, case, "figure") for case in (live.WAY, *live.DELIVERIES.values())),
     "rows": (
         *(Figure(case.text, rows.SCENARIO, case.text, "figure") for case in rows.CASES),
         Figure(f"{rows.MEMORY}, MiB", rows.SCENARIO, rows.MEMORY, "figure"),

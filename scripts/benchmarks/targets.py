@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks import balancing, commit, failover, rows, shards
+from benchmarks import balancing, commit, failover, live, rows, shards
 from benchmarks.operating import PAGE
 from benchmarks.results import Results, Spread, ratio_of
 from benchmarks.run import FLOOR, OURS, REFERENCE
@@ -104,6 +104,12 @@ def _row_targets() -> Iterator[Target]:
     yield Target(rows.MEMORY, value(rows.SCENARIO, rows.MEMORY, "figure"), 100, 40, more=False, unit="MiB")
 
 
+def _live_targets() -> Iterator[Target]:
+    yield Target(live.WAY, value(live.SCENARIO, live.WAY, "figure"), 1.5, 1.1, more=False)
+    for case in live.DELIVERIES.values():
+        yield Target(case, value(live.SCENARIO, case, "figure"), 1, 3)
+
+
 def _shard_targets() -> Iterator[Target]:
     count, (many, one) = shards.MANY, map(str, shards.SHORT)
     cost = against("shards", many, one, "server_us")
@@ -187,6 +193,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield from directory_targets()
     yield from durable_targets()
     yield from _row_targets()
+    yield from _live_targets()
     yield from _shard_targets()
     yield from _balancing_targets()
     metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from orbit_lite import ActorContext, actor, read_only
+from orbit_lite.rpc import current_call
 
 
 @dataclass
@@ -33,3 +34,7 @@ class Auction:
     @read_only
     async def highest(self) -> int:
         return self.state.highest
+
+    @read_only
+    async def viewer(self) -> str:
+        return f"{current_call().identity.name} sees {self.state.highest}"

@@ -83,6 +83,10 @@ class Room:
         self.state = Board()
         await self.say("hello")
 
+    async def reopen(self, name: str) -> None:
+        await self.close("bye")
+        self.state = Board(name=name)
+
     async def close_and_say(self) -> None:
         del self.state
         self.context.publish("late")
@@ -288,6 +292,15 @@ async def test_a_new_state_in_the_same_turn_begins_a_new_history(node, room):
         with pytest.raises(CursorExpired):
             await anext(events)
     assert await take(node.events(room), 1) == ["hello"]
+
+
+@virtual_time
+async def test_the_last_events_of_a_deletion_that_is_refused_stay_unseen(node, room):
+    await node.actor(Room, "hall").rename("taken")
+    async with node.events(room) as events:
+        with pytest.raises(UniqueViolation):
+            await node.actor(Room, "lobby", idempotency_key="once").reopen("taken")
+        assert await is_silent(events)
 
 
 @virtual_time

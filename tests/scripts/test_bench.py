@@ -19,6 +19,7 @@ from benchmarks import (
     durable,
     durable_side,
     foreign,
+    live,
     postgres,
     raft,
     raft_side,
@@ -257,6 +258,15 @@ def test_a_quick_run_of_release_measures_all_its_targets() -> None:
         run.results.add(commit.RELEASE, case, "the other installation", {"calls_per_s": 1})
     measured = [each.target.name for each in targets.verdicts(run.results) if each.found is not None]
     assert measured == [f"{case}, against c440b405" for case in commit.WORKS]
+
+
+@pytest.mark.slow
+def test_a_quick_run_of_live_updates_measures_all_its_targets() -> None:
+    run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True)
+    for _, step in live.live(run):
+        step()
+    measured = [each.target.name for each in targets.verdicts(run.results) if each.found is not None]
+    assert measured == [live.WAY, *live.DELIVERIES.values()]
 
 
 def test_the_log_of_h2load_gives_speed_and_percentiles() -> None:

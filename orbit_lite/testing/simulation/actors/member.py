@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextvars
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar, cast
 
 from orbit_lite.actors import ActorRegistry
-from orbit_lite.actors._subscription import follow
+from orbit_lite.actors._subscription import follow, relay
 from orbit_lite.actors.transactions.coordinator import State
+from orbit_lite.durable._feed import Inbox
 from orbit_lite.durable._machine import RecordsMachine
 from orbit_lite.errors import OrbitError, from_description
 from orbit_lite.model import (
@@ -42,7 +44,7 @@ from orbit_lite.testing.simulation.process import Process
 from orbit_lite.two_phase._driver import TwoPhaseCommit
 from orbit_lite.two_phase._ports import Resource
 
-__all__ = ["Member", "call_actor", "stream_actor"]
+__all__ = ["Member", "call_actor", "stream_actor", "subscribe_at_any"]
 
 _Result = TypeVar("_Result")
 
@@ -52,6 +54,8 @@ LEASE = 2.0
 _PATIENCE, _REQUEST_TIMEOUT = 2.0, 30.0
 #: Longer than any run.
 _NO_LIMIT = 1e6
+#: Seconds before a subscriber asks the next node.
+_PAUSE = 0.1
 
 
 async def call_actor(member: Member, request: InvocationRequest, attempts: int, timeout: float) -> JsonText:
@@ -85,7 +89,7 @@ def stream_actor(
     return network.stream(source, node_id, serve, timeout=timeout)
 
 
-async def subscribe_at(
+async def _subscribe_at(
     network: Network[Member], source: Host, node_id: NodeId, topic: Topic, forwards: int = 0
 ) -> AsyncGenerator[Update, None]:
     """Subscribe through a node as `SubscriptionsService` lets a caller, and yield the updates."""
@@ -100,6 +104,24 @@ async def subscribe_at(
         async for updates in batches:
             for update in updates:
                 yield update
+
+
+async def subscribe_at_any(
+    network: Network[Member], source: Host, nodes: Iterator[NodeId], topic: Topic
+) -> AsyncGenerator[Sequence[Update], None]:
+    """Make one attempt of a client's subscription, at the first of these nodes that lets it begin."""
+    has_begun, deadline = False, network.world.now + _REQUEST_TIMEOUT
+    while True:
+        try:
+            async with aclosing(relay(_subscribe_at(network, source, next(nodes), topic), Inbox())) as attempt:
+                async for updates in attempt:
+                    has_begun = True
+                    yield updates
+            return
+        except OrbitError as error:
+            if has_begun or not error.retryable or network.world.now >= deadline:
+                raise
+        await asyncio.sleep(_PAUSE)
 
 
 class Calls:
@@ -132,7 +154,7 @@ class Calls:
 
     def subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
         """See OtherNodes."""
-        return subscribe_at(self._network, self._member, node_id, topic, forwards)
+        return _subscribe_at(self._network, self._member, node_id, topic, forwards)
 
     async def take_part(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float

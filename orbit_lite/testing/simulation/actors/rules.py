@@ -24,6 +24,7 @@ BANK_RULES = {
     "once": "no call counts twice",
     "money": "no money appears or disappears",
     "serializability": "all answers fit one order of the operations, which is that of the log and fits real time",
+    "subscriptions": "a subscriber gets all that is committed and nothing else, in order, and once",
     "liveness": "without faults, everything is answered, no lock stays, and all recorded calls are made",
     "convergence": "all replicas end in the same state",
     "no crash": "no part of a node fails by a defect",

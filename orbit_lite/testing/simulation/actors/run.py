@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import NodeId
+from orbit_lite.testing.simulation.actors._audience import Audience, LiveAccount
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
 from orbit_lite.testing.simulation.actors.bank import BOOK, Account, IndexedAccount, Operation
 from orbit_lite.testing.simulation.actors.customers import TILL, VAULT, Customers
@@ -26,6 +27,8 @@ BANK_FAULTS = {**FAULTS, "ambush at the vault": 2}
 _ABROAD = 0.35
 #: Share of those whose accounts have a collection and indexes.
 _INDEXED = 0.5
+#: Share of those again with subscribers.
+_LIVE = 0.5
 
 
 def run_bank(
@@ -50,6 +53,8 @@ class BankSimulation(ClusterSimulation):
         self._vault, self._till = Vault(self.world, "vault"), Vault(self.world, "till")
         self._has_indexes = self.world.stream("indexes").random() < _INDEXED
         self._witness = Witness(self.world, self._operations, has_indexes=self._has_indexes)
+        self._is_live = self._has_indexes and self.world.stream("live").random() < _LIVE
+        self._audience: Audience | None = None
         abroad = NodeId("abroad") if self._random.random() < _ABROAD else None
         if abroad is not None:
             self._logs[abroad] = Log(self._network, [abroad], lambda *_: None)
@@ -67,12 +72,14 @@ class BankSimulation(ClusterSimulation):
     def _begin(self) -> None:
         super()._begin()
         self._customers.begin(self.plan.clients)
+        if self._is_live:
+            self._audience = Audience(self._network, self._customers, self._nodes, self._witness.books)
 
     def _new_member(self, node_id: NodeId, *, incarnation: int, replayed: int) -> Member:
         log = self._logs[node_id]
         registry = ActorRegistry()
         if (is_ours := log is self._log) and self._has_indexes:
-            registry.register(IndexedAccount, operations=self._operations)
+            registry.register(LiveAccount if self._is_live else IndexedAccount, operations=self._operations)
         elif is_ours:
             registry.register(Account)
         return Member(
@@ -107,7 +114,7 @@ class BankSimulation(ClusterSimulation):
         if self._customers.at_work:
             waiting = [str(operation) for operation in self._operations.values() if operation.end is None]
             return f"{self._customers.at_work} customers wait: {waiting[-self._customers.at_work :]}"
-        return ""
+        return "" if self._audience is None else self._audience.behind()
 
     def _check_results(self) -> None:
         for vault in (self._vault, self._till):

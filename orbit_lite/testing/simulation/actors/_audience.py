@@ -1,0 +1,98 @@
+"""Subscribers of the simulated bank. Each entry of a book is an event, so the books say what they may get."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import aclosing
+from functools import partial
+
+from orbit_lite.actors import actor, read_only
+from orbit_lite.actors._subscription import follow, is_passing
+from orbit_lite.durable._events import number_of
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.model._updates import Kind, Topic, Update
+from orbit_lite.testing.simulation.actors.bank import ACCOUNTS, BOOK, IndexedAccount
+from orbit_lite.testing.simulation.actors.member import Member, subscribe_at_any
+from orbit_lite.testing.simulation.actors.network import Host, Network
+from orbit_lite.testing.simulation.world import Violation
+
+__all__ = ["Audience", "LiveAccount"]
+
+#: Seconds within which the subscribers come.
+_ARRIVAL = 8.0
+
+
+@actor(BOOK)
+class LiveAccount(IndexedAccount):
+    """An account with subscribers."""
+
+    async def move(self, number: int, cents: int) -> int:
+        self.context.publish(number)  # first, so that each refusal must take it back
+        return await super().move(number, cents)
+
+    @read_only
+    async def length(self) -> int:
+        return len(self.state.entries)
+
+
+class Audience:
+    """For each account, a subscriber of its events and one of its length. books: see `Witness`."""
+
+    def __init__(
+        self,
+        network: Network[Member],
+        host: Host,
+        nodes: Sequence[NodeId],
+        books: Mapping[str, list[tuple[int, float]]],
+    ) -> None:
+        self._world = network.world
+        self._random = self._world.stream("audience")
+        self._subscribe = partial(subscribe_at_any, network, host, iter(lambda: self._random.choice(nodes), None))
+        self._books = books
+        #: By account and method, how many entries a subscriber has seen; -1: nothing yet.
+        self._seen = {(name, method): -1 if method else 0 for name in ACCOUNTS for method in ("", "length")}
+        self._tasks: list[asyncio.Task[None]] = []
+        host.process.post(self._begin)
+
+    def _begin(self) -> None:
+        self._tasks += [asyncio.create_task(self._listen(name, method)) for name, method in self._seen]
+
+    def behind(self) -> str:
+        """Return a subscriber that has not seen all that is committed; empty: there is none."""
+        for (name, method), seen in self._seen.items():
+            if seen < len(self._books[name]):
+                return f"a subscriber of {name} {method} has seen {seen} of {len(self._books[name])} entries"
+        return ""
+
+    async def _listen(self, name: str, method: str) -> None:
+        await asyncio.sleep(self._random.uniform(0.0, _ARRIVAL) * self._random.randint(0, 1))
+        topic, problem, has_begun = Topic(AddressableReference.of(BOOK, name), method), "", False
+        while not problem:
+            try:
+                async with aclosing(follow(self._subscribe, topic, is_patient=True)) as batches:
+                    async for updates in batches:
+                        has_begun = True
+                        for update in updates:
+                            if problem := self._check(name, method, update):
+                                break
+                        if problem:
+                            break
+            except OrbitError as error:
+                problem = f"ended with {error!r}" if has_begun or not is_passing(error) else ""
+        problem = f"a subscriber of {name} {method} {problem}; the book has {[one for one, _ in self._books[name]]}"
+        self._world.broken.append(Violation("subscriptions", problem, time=self._world.now))
+
+    def _check(self, name: str, method: str, update: Update) -> str:
+        """Note an update, and return what is wrong with it."""
+        if update.kind is Kind.BEGIN:
+            return ""
+        book, before, value = self._books[name], self._seen[name, method], int(update.text)
+        seen = self._seen[name, method] = value if method else before + 1
+        if self._world.trace is not None:
+            self._world.note("client", f"a subscriber of {name} {method} got {value} at {update.cursor}")
+        is_right = before < seen <= len(book) and number_of(update.cursor) == seen
+        if is_right and (method or book[seen - 1][0] == value):
+            return ""
+        return f"got {value} at {update.cursor} after {before} entries"

@@ -1,0 +1,124 @@
+"""The node or the client of the scenario `live`, which takes commands as benchmarks.side does.
+
+python -m benchmarks.live_side
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from dataclasses import dataclass
+from statistics import median
+from time import perf_counter
+from typing import Any
+
+from benchmarks import load, works
+from benchmarks.contender import HOST
+from benchmarks.side import serve
+from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
+from orbit_lite.cli.pauses import limit_pauses
+
+PLAIN_IN_FLIGHT = 64
+
+
+@dataclass
+class Count:
+    events: int = 0
+
+
+@actor("Ticker")
+class Ticker:
+    state: Count
+    context: ActorContext
+
+    async def tick(self) -> int:
+        self.state.events += 1
+        self.context.publish(self.state.events)
+        return self.state.events
+
+
+@actor("Plain")
+class Plain:
+    async def one(self) -> int:
+        return 1
+
+
+class Side:
+    async def start(self, folder: str) -> str:
+        self.node = OrbitNode(bind=HOST, port=0, data_dir=folder, actors=[Ticker, Plain])
+        await self.node.start()
+        return self.node.url
+
+    async def connect(self, url: str) -> None:
+        self.client = OrbitClient(url)
+        self.popular = self.client.actor(Ticker, "popular")
+
+    async def way(self, seconds: float) -> tuple[float, float]:
+        """Return the median microseconds from the start of a call until its event, and until its reply."""
+
+        async def timed(work: Any) -> tuple[float, Any]:
+            result = await work
+            return perf_counter(), result
+
+        ticker, events, replies = self.client.actor(Ticker, "lone"), list[float](), list[float]()
+        async with self.client.events(ticker, after="now") as subscription:
+            end = perf_counter() + seconds
+            while (began := perf_counter()) < end or not events:
+                (heard, (_, event)), (answered, reply) = await asyncio.gather(
+                    timed(anext(subscription)), timed(ticker.tick())
+                )
+                works.check(event == reply)
+                events.append(heard - began)
+                replies.append(answered - began)
+        return median(events) * 1e6, median(replies) * 1e6
+
+    async def plain(self, seconds: float) -> float:
+        """Return the calls a second of an actor without a state."""
+        one = self.client.actor(Plain, "one").one
+
+        async def call() -> None:
+            works.check(await one() == 1)
+
+        return (await load.closed_loop([call], PLAIN_IN_FLIGHT, seconds))["calls_per_s"]
+
+    async def subscribe(self, count: int) -> None:
+        async def listen(subscription: Any) -> None:
+            expected = 0
+            async for _, event in subscription:
+                works.check(event == (expected := expected + 1))
+                self.delivered += 1
+                if self.delivered == self.due:
+                    self.is_level.set()
+
+        self.delivered, self.due, self.is_level = 0, -1, asyncio.Event()
+        subscriptions = await asyncio.gather(*(self.client.events(self.popular).__aenter__() for _ in range(count)))
+        self.listeners = [asyncio.create_task(listen(subscription)) for subscription in subscriptions]
+
+    async def deliver(self, in_flight: int, seconds: float) -> float:
+        """Return the events a second that all subscribers together have got, up to the last one."""
+
+        async def publish() -> int:
+            last = await self.popular.tick()
+            while perf_counter() < began + seconds:
+                last = await self.popular.tick()
+            return last
+
+        began, before = perf_counter(), self.delivered
+        self.due = max(await asyncio.gather(*(publish() for _ in range(in_flight)))) * len(self.listeners)
+        if self.delivered < self.due:
+            self.is_level.clear()
+            await asyncio.wait_for(self.is_level.wait(), 60)
+        return (self.delivered - before) / (perf_counter() - began)
+
+
+async def main() -> None:
+    side = Side()
+    await serve({name: getattr(side, name) for name in ("start", "connect", "way", "plain", "subscribe", "deliver")})
+    sys.stdout.flush()
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    limit_pauses()
+    asyncio.run(main())
