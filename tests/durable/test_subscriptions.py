@@ -20,6 +20,7 @@ from orbit_lite import (
     actor,
     blocking,
     read_only,
+    workflow,
 )
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
@@ -68,6 +69,16 @@ class Room:
         await asyncio.sleep(seconds)
         self.context.draft("ah")
         await self.say("done")
+
+    @workflow
+    async def answer(self) -> None:
+        await self.context.step("think", self._tokens)
+        await self.context.step("first", self.say, "first")
+        await self.context.sleep("1h")
+        await self.context.step("second", self.say, "second")
+
+    async def _tokens(self) -> None:
+        self.context.draft("token")
 
     @blocking
     def grind(self) -> None:
@@ -319,6 +330,17 @@ async def test_drafts_go_out_during_the_turn_to_those_who_ask_and_are_not_saved(
             (False, "ground"),
         ]
         assert await take(events, 2) == await take(node.events(room, drafts=True), 2) == ["done", "ground"]
+
+
+@virtual_time
+async def test_the_steps_of_a_workflow_send_drafts_and_publish_once(node, room):
+    async with node.events(room, drafts=True) as events:
+        run = await node.launch(room.answer)
+        assert await take(events, 2) == ["token", "first"]
+        await node.restart()
+        assert await take(events, 1) == ["second"]
+        await run.result()
+        assert await is_silent(events)
 
 
 # ---------------------------------------------------------------- values
