@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+from collections import deque
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
-from typing import Any, Generic, Self, TypeAlias, TypeVar
+from typing import Any, Generic, Self, TypeAlias, TypeVar, cast
 
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.proxy import _raise_original
@@ -113,17 +114,58 @@ async def relay(source: AsyncGenerator[Update, None], inbox: Inbox) -> Attempt:
         task.cancel()
 
 
-async def _next(batches: Attempt) -> Sequence[Update] | None:
-    return await anext(batches, None)
+class _Reader:
+    """Reads one batch ahead in a task, so that a subscriber who gives up waiting loses nothing."""
+
+    def __init__(self, batches: Attempt) -> None:
+        self.updates: deque[Update] = deque()
+        self._loop = asyncio.get_running_loop()
+        self._waiter: asyncio.Future[None] | None = None  # the subscriber's
+        self._room: asyncio.Future[None] | None = None
+        self.task = self._loop.create_task(self._read(batches), name="subscription")
+        self.task.add_done_callback(self._ended)
+
+    async def _read(self, batches: Attempt) -> None:
+        async with aclosing(batches):
+            async for updates in batches:
+                if updates[0].kind is Kind.VALUE:
+                    self.updates.clear()
+                elif self.updates:
+                    self._room = self._loop.create_future()
+                    await self._room
+                self.updates += updates
+                _wake(self._waiter)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled():
+            task.exception()  # else asyncio would log it, if the subscriber has left
+        _wake(self._waiter)
+
+    async def wait(self) -> bool:
+        """Wait for updates. Return False at the end, or raise the error that ended them."""
+        if self._waiter is not None:
+            raise RuntimeError("another task waits for this subscription: give each its own")
+        while not self.updates:
+            if self.task.done():
+                if not self.task.cancelled():
+                    self.task.result()
+                return False
+            _wake(self._room)
+            self._waiter = self._loop.create_future()
+            try:
+                await self._waiter
+            finally:
+                self._waiter = None
+        return True
 
 
-def _give_up(reading: asyncio.Task[Any]) -> None:
-    if not reading.cancel() and not reading.cancelled():
-        reading.exception()  # else asyncio would log it
+def _wake(waiter: asyncio.Future[None] | None) -> None:
+    if waiter is not None and not waiter.done():
+        waiter.set_result(None)
 
 
 class Subscription(Generic[_Item]):
-    """What `watch` and `events` return. Use it with `async for`, and leave the loop to end it.
+    """What `watch` and `events` return. Use it with `async for`; it ends when nothing refers to it any more.
 
     It begins with the first item, or at once with `async with`, which also ends it at once.
 
@@ -135,70 +177,58 @@ class Subscription(Generic[_Item]):
         self, caller: ActorCaller, topic: Topic, form: Form | None = None, errors: Sequence[type[Exception]] = ()
     ) -> None:
         self.cursor: str | None = None
+        self._reader: _Reader | None = None
         self._topic = topic
         self._form = form
         self._errors = errors
         self._batches = follow(caller._subscribe, topic, is_patient=True)
-        self._ready: list[Update] = []  # the next one last
-        self._reading: asyncio.Task[Sequence[Update] | None] | None = None
-        self._has_begun = self._is_awaited = False
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> _Item:
-        while not self._ready:
-            if not await self._read():
+        while (reader := self._reader) is None or not reader.updates or self._take_begin(reader):
+            if not await self._wait():
                 raise StopAsyncIteration
-        update = self._ready.pop()
+        update = reader.updates.popleft()
         value: Any = parse_result(update.text)
         if update.kind is not Kind.DRAFT:
             self.cursor = update.cursor
             if self._form is not None:
                 value = self._form.load(value, "the result" if self._topic.method else f"the event {update.cursor}")
-        item: _Item = value if self._topic.method else (update.cursor or None, value)  # type: ignore[assignment]
-        return item
+        return cast("_Item", value if self._topic.method else (update.cursor or None, value))
 
-    async def _read(self) -> bool:
-        """Wait for the next batch, and return False at the end. A task reads it, which outlasts a `wait_for`."""
-        reading = self._reading = self._reading or asyncio.create_task(_next(self._batches), name="subscription")
-        if self._is_awaited:
-            raise RuntimeError("another task waits for this subscription: give each its own")
-        self._is_awaited = True
+    def _take_begin(self, reader: _Reader) -> bool:
+        """Take the next update if it is BEGIN, and return whether it was."""
+        if is_begin := reader.updates[0].kind is Kind.BEGIN:
+            self.cursor = reader.updates.popleft().cursor or None
+        return is_begin
+
+    async def _wait(self) -> bool:
+        reader = self._reader = self._reader or _Reader(self._batches)
         try:
-            await asyncio.wait([reading])
-        finally:
-            self._is_awaited = False
-        self._reading = None
-        try:
-            updates = None if reading.cancelled() else reading.result()
+            return await reader.wait()
         except InvocationFailed as failed:
             _raise_original(failed, self._errors)
             raise
-        if updates is None:
-            return False
-        self._has_begun, self._ready = True, list(reversed(updates))
-        if updates[0].kind is Kind.BEGIN:
-            self.cursor = self._ready.pop().cursor or None
-        return True
 
     async def aclose(self) -> None:
         """End the subscription."""
-        self._ready = []
-        if (reading := self._reading) is not None:
-            _give_up(reading)
-            await asyncio.wait([reading])
-            self._reading = None
-        await self._batches.aclose()
+        if self._reader is None:
+            await self._batches.aclose()
+        else:
+            self._reader.task.cancel()
+            await asyncio.wait([self._reader.task])
+            self._reader.updates.clear()
 
     def __del__(self) -> None:
-        if (reading := self._reading) is not None:
+        if self._reader is not None and not (task := self._reader.task).done():
             with suppress(RuntimeError):  # its loop is closed
-                reading.get_loop().call_soon_threadsafe(_give_up, reading)
+                task.get_loop().call_soon_threadsafe(task.cancel)
 
     async def __aenter__(self) -> Self:
-        if not self._has_begun:
-            await self._read()
+        if self._reader is None and await self._wait():
+            self._take_begin(cast(_Reader, self._reader))
         return self
 
     async def __aexit__(self, *_: object) -> None:
