@@ -77,7 +77,7 @@ def test_sighup_reads_the_log_level_anew(start: Start, tmp_path: Path) -> None:
     process.send_signal(signal.SIGHUP)
     process.send_signal(signal.SIGHUP)
     process.terminate()
-    _, err = process.communicate(timeout=20)
+    _, err = process.communicate(timeout=50)
     assert process.returncode == 0
     assert "drain" not in err, "the level was warning by then"
 

@@ -208,6 +208,8 @@ async def test_a_leader_sends_no_more_entries_to_a_revoked_node(founder: OrbitNo
             name = "orbit_pool_reserved_connections"
             return [sample.labels["endpoint"] for sample in founder.samples() if sample.name == name]
 
+        while not lanes():  # noqa: ASYNC110  (a new connection is no event)
+            await asyncio.sleep(0.01)
         assert lanes() == [stolen.url.replace("http:", "https:")]
         async with ConnectionPool(ssl=shown) as pool:
             assert await EnrolmentClient(pool.channel(founder.url)).revoke("stolen") == 1

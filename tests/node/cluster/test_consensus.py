@@ -217,9 +217,9 @@ async def test_the_store_is_closed_whatever_goes_wrong_before(tmp_path: Path, mo
         raise RuntimeError("no farewell")
 
     config = NodeConfig(node_id=NodeId("n"), bind="127.0.0.1", port=0, data_dir=tmp_path, new_cluster=True)
+    monkeypatch.setattr(ReplicatedDirectory, "stop", fail)
     node = OrbitNode(config)
     await node.start()
-    monkeypatch.setattr(ReplicatedDirectory, "stop", fail)
     with pytest.raises(RuntimeError, match="no farewell"):
         await node.stop()
     monkeypatch.undo()

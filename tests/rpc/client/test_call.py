@@ -504,7 +504,7 @@ async def test_a_deadline_ends_the_call_whatever_the_server_does(raw_server: Raw
     channel = await raw_server(script)
     await channel.connect()
     with pytest.raises(DeadlineExceeded) as caught:
-        await unary(channel, timeout=0.05)
+        await unary(channel, timeout=0.5)
     assert caught.value.executed is Executed.MAYBE
     assert isinstance(caught.value, TimeoutError)
     assert await reset == 8
