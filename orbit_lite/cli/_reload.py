@@ -97,7 +97,7 @@ class Reloader:
         except ConfigurationError as error:
             self.files.add_failure(error)
             Problem.of(error).show(as_json=as_json)
-            print("the node starts again when a file changes", file=sys.stderr)
+            print("the node starts again when a Python file changes", file=sys.stderr)
         else:
             if not self._has_changed.is_set():
                 return

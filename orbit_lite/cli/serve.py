@@ -81,6 +81,8 @@ def serve_node(
         return load(options).config
 
     config = _invited(reload())
+    if reloader is not None:
+        config = _with_disk(config)
     configure_logging(config.log_level, config.log_format)
     sys.path.insert(0, str(Path.cwd()))  # users keep their actors there; `python -m` does the same
     if die_with_parent:
@@ -104,6 +106,15 @@ def serve_node(
             tasks.spawn(_tell_how_to_join(node), "invitation")
 
     run(node.serve_forever(reload, on_ready=ready))
+
+
+def _with_disk(config: NodeConfig) -> NodeConfig:
+    """Return the configuration with a folder, if the node is alone and a restart would lose its state."""
+    if config.raft or config.data_dir or config.state or config.seed_nodes or config.directory:
+        return config
+    folder = Path(f"reload-{config.port}.orbit")
+    print(f"the state of actors is kept in {folder}: delete it to start afresh", file=sys.stderr)
+    return replace(config, data_dir=folder)
 
 
 def _invited(config: NodeConfig) -> NodeConfig:

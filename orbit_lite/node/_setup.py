@@ -73,7 +73,7 @@ class Setup:
     async def _close(self) -> None:
         try:
             await self._open.aclose()
-        except Exception:
+        except Exception:  # noqa: BLE001  # the node has stopped, so nobody could handle it
             _log.exception("the clean-up of a setup function failed")
 
 

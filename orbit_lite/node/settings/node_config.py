@@ -116,7 +116,7 @@ class NodeConfig(Config):
     always work."""
 
     actor_modules: tuple[str, ...] = setting((), NAMES, key="actor_system.modules")
-    """Python modules whose actor classes this node hosts."""
+    """Python modules whose actor classes this node hosts, or `module:function` for a function that registers them."""
 
     actor_system: ActorConfig = section(ActorConfig, key="actor_system", prefix="ORBIT_ACTOR_")
 
