@@ -25,12 +25,12 @@ from orbit_lite.actors import ActorAccess, ActorRef
 from orbit_lite.actors.proxy import Proxy
 from orbit_lite.background import in_forked_child
 from orbit_lite.client._client import OrbitClient
-from orbit_lite.config import Duration
+from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConnectionLost, Executed
 from orbit_lite.rpc.client._loop_thread import LoopThread, refuse_fork
 from orbit_lite.rpc.client.handover import PATIENCE
 
-__all__ = ["INSTEAD", "BlockingClient"]
+__all__ = ["BlockingClient", "blocking_client"]
 
 _P = ParamSpec("_P")
 _Args = TypeVarTuple("_Args")
@@ -39,7 +39,7 @@ _Result = TypeVar("_Result")
 #: What a waiting thread runs for the event loop; None: its call has ended.
 _Jobs: TypeAlias = "Queue[Callable[[], None] | None]"
 
-INSTEAD = (
+_INSTEAD = (
     "use OrbitClient and await its calls, or move the code to a thread, "
     "as FastAPI does with a `def` endpoint and `asyncio.to_thread` with any function"
 )
@@ -188,8 +188,18 @@ class _BlockingIterator(_Blocking):
         return self
 
     def __next__(self) -> Any:
+        return self._take(self._inner.__anext__)
+
+    def next(self, timeout: Duration) -> Any:
+        """Return a subscription's next value. Raises TimeoutError, and goes on, if none comes in so many seconds."""
+        if inspect.isasyncgen(self._inner):
+            raise TypeError("a stream has one time limit for all its values: give it to `actor` or `stream`")
+        seconds = seconds_of(timeout, "timeout")
+        return self._take(lambda: asyncio.wait_for(anext(self._inner), seconds))
+
+    def _take(self, begin: Callable[[], Awaitable[Any]]) -> Any:
         try:
-            return self._wait(self._inner.__anext__)
+            return self._wait(begin)
         except StopAsyncIteration:
             self._loop = None
             raise StopIteration from None
@@ -291,12 +301,8 @@ class BlockingClient:
     def __init__(self, *args: Any, **options: Any) -> None:
         client = OrbitClient(*args, **options)
         self.namespace = client.namespace
-        self._attach(client, partial(LoopThread, client, "client", client._name, INSTEAD))
-
-    def _attach(self, client: ActorAccess, make_thread: Callable[[], LoopThread]) -> Self:
-        self._client = client
-        self._bridge = _Bridge(make_thread)
-        return self
+        self._client: ActorAccess = client
+        self._bridge = _Bridge(partial(LoopThread, client, "client", client._name, _INSTEAD))
 
     if TYPE_CHECKING:  # the loop behind this class adds the methods
         invoke = _waits(OrbitClient.invoke)
@@ -317,7 +323,7 @@ class BlockingClient:
         def find(self, actor: type | str, /, **conditions: object) -> Any:
             """See `OrbitClient.find`."""
 
-        def __getattr__(self, name: str) -> Any: ...
+        def __getattr__(self, name: str) -> Any: ...  # subscriptions and runs
 
     def transact(
         self,
@@ -361,6 +367,13 @@ class BlockingClient:
 
     def __repr__(self) -> str:
         return repr(_Blocking(self._bridge, self._client))
+
+
+def blocking_client(actors: ActorAccess, make_thread: Callable[[], LoopThread]) -> BlockingClient:
+    """Return a BlockingClient for nodes in memory."""
+    client = BlockingClient.__new__(BlockingClient)
+    client.namespace, client._client, client._bridge = "default", actors, _Bridge(make_thread)
+    return client
 
 
 def _blocking_method(name: str) -> Callable[..., Any]:

@@ -7,7 +7,7 @@ import concurrent.futures
 import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import nullcontext
 from types import FrameType
 from typing import Any, Final, TypeVar
@@ -31,16 +31,13 @@ class NewThreads:
         self._ignored = set(threading.enumerate())
         self._working_since: dict[threading.Thread, float] = {}
 
-    def find(self) -> list[threading.Thread]:
-        """Return those that are alive."""
-        return [one for one in threading.enumerate() if one not in self._ignored and (not one.daemon or _is_anyios(one))]
-
     def do_work(self) -> bool:
         """Return whether any of them runs, or will go on by itself."""
-        if not (threads := self.find()):
+        new = (one for one in threading.enumerate() if one not in self._ignored)
+        if not (threads := [one for one in new if not one.daemon or _is_anyios(one)]):
             return False
         frames, now = sys._current_frames(), time.monotonic()
-        working = [one for one in threads if not _rests(frames.get(one.ident or 0))]
+        working = [one for one in threads if not _rests(frames.get(one.ident or 0), frames.values())]
         self._working_since = {one: self._working_since.get(one, now) for one in working}
         self._ignored.update(
             one for one, since in self._working_since.items() if now - since > _LONGEST_WORK and not _is_anyios(one)
@@ -53,17 +50,21 @@ def _is_anyios(thread: threading.Thread) -> bool:
     return type(thread).__module__.startswith("anyio.")
 
 
-def _rests(frame: FrameType | None) -> bool:
+def _rests(frame: FrameType | None, frames: Iterable[FrameType]) -> bool:
     """Return whether a thread waits without a time limit, and nobody has woken it yet. Python has no API for this."""
     if frame is None:  # it has just begun or ended
         return False
     if frame.f_code is threading.Condition.wait.__code__:  # as queues, events and futures do
         names = frame.f_locals
         return names["timeout"] is None and names.get("waiter") in tuple(names["self"]._waiters)
-    if frame.f_code.co_name == "_worker" and frame.f_globals["__name__"] == "concurrent.futures.thread":
-        # The queue counts a job until the worker has the GIL again, and then the frame has it.
-        return bool(frame.f_locals["work_queue"].empty()) and "work_item" not in frame.f_locals
-    return False
+    if frame.f_code.co_name != "_worker" or frame.f_globals["__name__"] != "concurrent.futures.thread":
+        return False
+    jobs, pool = frame.f_locals["work_queue"], frame.f_locals["executor_reference"]()
+    idle = sum(other.f_code is frame.f_code and other.f_locals["work_queue"] is jobs for other in frames)
+    # From Python 3.13 on, a job may pass the queue by. Then only the pool's count of idle workers shows it.
+    return (
+        jobs.empty() and "work_item" not in frame.f_locals and pool is not None and pool._idle_semaphore._value >= idle
+    )
 
 
 class OnLoop(LoopThread):

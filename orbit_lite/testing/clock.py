@@ -10,8 +10,9 @@ When nothing is left to run, the clock jumps to the next timer. Without a timer 
 raises `Deadlock`. Work for other threads (`run_in_executor`) runs in the loop's own thread, also in virtual time:
 `work_time` seconds after the call, one job at a time per executor. This loop does not support sockets.
 
-`@blocking` methods run on real threads. While one works, a jump takes as much real time as it skips. So a quick method
-takes no virtual time, and a slow one meets its time limit.
+`@blocking` methods and the `def` endpoints of FastAPI run on real threads. While one works, or another thread of the
+test that is no daemon, a jump takes as much real time as it skips. So a quick function takes no virtual time, and a
+slow one meets its time limit.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from functools import partial, wraps
 from typing import Any, ParamSpec, Protocol, TypeVar, TypeVarTuple, runtime_checkable
 
 from orbit_lite.actors._threads import has_working_threads
+from orbit_lite.testing._threads import POLL, NewThreads
 
 __all__ = ["Deadlock", "Stage", "VirtualTimeLoop", "run", "virtual_time"]
 
@@ -44,6 +46,9 @@ class Deadlock(Exception):
 
 class VirtualTimeLoop(asyncio.SelectorEventLoop):
     """work_time: seconds that each job of an executor takes; it may be changed while the loop runs."""
+
+    #: False in a loop that is one of many, for which a simulation does that.
+    _waits_for_new_threads = True
 
     def __init__(self, *, work_time: float = 0.0) -> None:
         self._now = 0.0
@@ -111,15 +116,19 @@ class _Jumps(selectors.DefaultSelector):
     def __init__(self, loop: VirtualTimeLoop) -> None:
         super().__init__()
         self._loop = loop
+        self._new_threads_work = NewThreads().do_work if loop._waits_for_new_threads else lambda: False
         self._waited = 0.0  # real seconds since the last jump
 
     def select(self, timeout: float | None = None) -> Any:
         events = super().select(0)
         if events or timeout == 0:
             return events
-        if has_working_threads(self._loop):
+        while not events and (timeout is None or self._waited < timeout):
+            if not (has_working_threads(self._loop) or self._new_threads_work()):
+                events = super().select(0)  # a thread may have called the loop just before it came to rest
+                break
             began = time.monotonic()
-            events = super().select(None if timeout is None else max(0.0, timeout - self._waited))
+            events = super().select(POLL)
             self._waited += time.monotonic() - began
         if not events:
             self._waited = 0.0

@@ -14,19 +14,25 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
+import threading
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar, cast
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem, render_arguments
 from orbit_lite.actors._threads import has_working_threads
+from orbit_lite.background import start_thread
+from orbit_lite.client._blocking import BlockingClient, blocking_client
 from orbit_lite.durable._find import ListIndexes, Search
 from orbit_lite.durable._scope import current_scope, refuse_query, refuse_stream
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, Json, NodeId, Outcome
 from orbit_lite.model._updates import Topic, Update
-from orbit_lite.testing.clock import Deadlock
+from orbit_lite.testing._threads import POLL, NewThreads, OnLoop
+from orbit_lite.testing.clock import Deadlock, VirtualTimeLoop
 from orbit_lite.testing.simulation.actors.log import Log
 from orbit_lite.testing.simulation.actors.member import Member, call_actor, subscribe_at_any
 from orbit_lite.testing.simulation.actors.network import Carried, Network
@@ -39,8 +45,6 @@ __all__ = ["MemoryCluster"]
 _ActorClass = TypeVar("_ActorClass", bound=type)
 _Result = TypeVar("_Result")
 
-#: Real seconds between two looks at a thread that works.
-_POLL = 0.001
 #: In virtual seconds: the time limit of a test, that of a call, and the pause between attempts.
 _LONGEST, _PATIENCE, _PAUSE = 24 * 3600.0, 30.0, 0.1
 
@@ -61,7 +65,9 @@ class MemoryCluster(ActorAccess):
         self._lives = itertools.count(1)
         self._started: list[Member] = []
         self._client = _Client(self._network, self._names, self._ensure_started)
-        self._has_played = self._is_playing = False
+        self._has_played = self._is_playing = self._may_start = False
+        self._runner: threading.Thread | None = None  # in real time
+        self._lock = threading.RLock()  # keeps it apart from the test
         for cls in actors:
             self.register(cls)
 
@@ -86,17 +92,20 @@ class MemoryCluster(ActorAccess):
         if self._has_played:
             raise ConfigurationError("a MemoryCluster plays once: make a new one")
         self._has_played = self._is_playing = True
-        self._waited = 0.0  # real seconds since the last jump
+        self._waited, self._threads = 0.0, NewThreads()  # real seconds since the last jump
         with repeatable(self._world):
             try:
                 return self._watch(self._client.begin(work))
             finally:
-                self._is_playing = False
-                for member in self._started:
-                    member.process.clean_up()
-                    if hasattr(member, "system"):  # it has started
-                        member.system._threads.close()
-                self._client.process.clean_up()
+                self._clean_up()
+
+    def _clean_up(self) -> None:
+        self._is_playing = False
+        for member in self._started:
+            member.process.clean_up()
+            if hasattr(member, "system"):  # it has started
+                member.system._threads.close()
+        self._client.process.clean_up()
 
     def _watch(self, task: asyncio.Task[_Result]) -> _Result:
         while not task.done():
@@ -107,26 +116,75 @@ class MemoryCluster(ActorAccess):
         return task.result()
 
     def _wait_for_threads(self) -> None:
-        """Let the next jump take real time while `@blocking` methods work, as in `VirtualTimeLoop`."""
-        busy = [one.process for one in self._started if one.process.runs and has_working_threads(one.process.loop)]
-        while busy and self._waited < self._world.until_next:
-            for process in busy:
-                if process.loop._ready:  # type: ignore[attr-defined]  # private to asyncio
-                    process.post(lambda: None)
-                    return
-            time.sleep(_POLL)
-            self._waited += _POLL
-        if self._world.until_next:
-            self._waited = 0.0
+        """Let the next jump take real time while threads work, as in `VirtualTimeLoop`."""
+        if not (jump := self._world.until_next) and self._members:
+            return
+        is_blocking = any(one.process.runs and has_working_threads(one.process.loop) for one in self._started)
+        while True:
+            is_working = is_blocking or self._threads.do_work()
+            if self._take_calls_of_threads():
+                return
+            if not is_working or self._waited >= (jump or math.inf):
+                break
+            time.sleep(POLL)
+            self._waited += POLL
+        self._waited = 0.0
+
+    def _take_calls_of_threads(self) -> bool:
+        """Plan a turn for each process that another thread has called. Return whether there is one."""
+        processes = [self._client.process, *(member.process for member in self._members.values())]
+        called = [one for one in processes if one.runs and one.loop._ready]  # type: ignore[attr-defined]  # private
+        for process in called:
+            process.post(lambda: None)
+        return bool(called)
+
+    def blocking(self) -> BlockingClient:
+        """Return a BlockingClient for this cluster, to give to synchronous code in place of its own."""
+        return blocking_client(self, partial(OnLoop, self._loop_of_test))
+
+    def _loop_of_test(self) -> asyncio.AbstractEventLoop:
+        if not self._is_playing:
+            self._ensure_started()
+        return self._client.process.loop
+
+    # ------------------------------------------------------------ real time
+
+    @contextmanager
+    def _on_demand(self) -> Iterator[None]:
+        """Let the first call start the nodes in real time, unless `play` has begun. Stop them in the end."""
+        self._may_start = True
+        try:
+            yield
+        finally:
+            self._may_start = self._is_playing = False
+            if self._runner is not None:
+                self._runner.join()
+            elif not self._has_played:
+                self._clean_up()
+
+    def _run_in_real_time(self) -> None:
+        began = time.monotonic()
+        while self._is_playing:
+            with self._lock:
+                self._take_calls_of_threads()
+                if is_due := self._world.now + self._world.until_next <= time.monotonic() - began:
+                    is_due = self._world.advance()
+            if not is_due:
+                time.sleep(POLL)
+        self._clean_up()
 
     # ------------------------------------------------------------ faults
 
     def _ensure_started(self) -> None:
-        if not self._is_playing:
-            raise ConfigurationError("nothing runs: call actors in a test with @virtual_time that has the cluster")
-        if not self._members:
-            for name in self._names:
-                self._start(name)
+        with self._lock:
+            if self._may_start and not self._has_played:
+                self._has_played = self._is_playing = True
+                self._runner = start_thread(self._run_in_real_time, "memory cluster")
+            if not self._is_playing:
+                raise ConfigurationError("nothing runs: call actors in a test with @virtual_time that has the cluster")
+            if not self._members:
+                for name in self._names:
+                    self._start(name)
 
     def _start(self, name: NodeId) -> None:
         self._log.restarted(name)
@@ -144,24 +202,28 @@ class MemoryCluster(ActorAccess):
 
     def kill(self, name: str) -> None:
         """Kill a node, as `kill -9` does. Its log stays on its disk."""
-        self._member(name).kill()
-        self._log.look_soon()
+        with self._lock:
+            self._member(name).kill()
+            self._log.look_soon()
 
     def restart(self, name: str) -> None:
         """Restart a node, killing it first if it is running."""
-        self.kill(name)
-        self._start(NodeId(name))
+        with self._lock:
+            self.kill(name)
+            self._start(NodeId(name))
 
     def isolate(self, name: str) -> None:
         """Cut a node off from the others, but not from the test."""
-        self._network.cut |= {frozenset((self._member(name).node_id, other)) for other in self._names}
-        self._network.cut.discard(frozenset((NodeId(name),)))
-        self._log.look_soon()
+        with self._lock:
+            self._network.cut |= {frozenset((self._member(name).node_id, other)) for other in self._names}
+            self._network.cut.discard(frozenset((NodeId(name),)))
+            self._log.look_soon()
 
     def heal(self) -> None:
         """Restore all connections."""
-        self._network.cut.clear()
-        self._log.look_soon()
+        with self._lock:
+            self._network.cut.clear()
+            self._log.look_soon()
 
     def _member(self, name: str) -> Member:
         self._ensure_started()
@@ -189,8 +251,22 @@ class _Client:
         self.process.post(lambda: None)  # so that the loop turns
         return task
 
+    def _is_outside(self) -> bool:
+        """Return whether the running code is in an event loop that the simulation does not run."""
+        return not isinstance(asyncio.get_running_loop(), VirtualTimeLoop)
+
+    async def _inside(self, begin: Callable[[], Awaitable[_Result]]) -> _Result:
+        """Await `begin()` in the test's process, from outside."""
+
+        async def wait() -> _Result:
+            return await begin()
+
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(wait(), self.process.loop))
+
     async def _ask(self, work: Callable[[Attempt, Member], Awaitable[_Result]], timeout: float | None) -> _Result:
         self._ensure_started()
+        if self._is_outside():
+            return await self._inside(partial(self._ask, work, timeout))
         attempt, limit = Attempt.FIRST, _PATIENCE if timeout is None else timeout
         deadline = asyncio.get_running_loop().time() + limit
         while True:
@@ -218,7 +294,7 @@ class _Client:
         """See ActorCaller."""
         scope = current_scope.get()
         if scope is not None and isinstance(node := scope.run.owner, ActorSystem):  # a transaction runs on its node
-            return await node.invoke(reference, method, args, timeout=timeout, keyed_id=keyed_id)
+            return await scope.in_loop(node.invoke(reference, method, args, timeout=timeout, keyed_id=keyed_id))
         text, name = render_arguments(args), keyed_id or f"test-{next(self._numbers)}"
 
         async def call(attempt: Attempt, member: Member) -> Json:
@@ -239,7 +315,13 @@ class _Client:
         if (scope := current_scope.get()) is not None:
             refuse_stream(scope.run.owner, topic.actor, topic.method or "events")
         self._ensure_started()
-        return subscribe_at_any(self._network, self, self._nodes, topic)
+        attempt = subscribe_at_any(self._network, self, self._nodes, topic)
+        return self._from_inside(attempt) if self._is_outside() else attempt
+
+    async def _from_inside(self, values: AsyncGenerator[_Result, None]) -> AsyncGenerator[_Result, None]:
+        """Iterate in the test's process, whose loop closes the generator once it is dropped."""
+        while (value := await self._inside(lambda: anext(values, None))) is not None:
+            yield value
 
     async def run_transaction(
         self,

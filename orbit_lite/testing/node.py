@@ -12,15 +12,18 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import threading
 import time
-from collections.abc import AsyncGenerator, Coroutine, Iterable
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator
+from concurrent.futures import Future
+from contextlib import aclosing, contextmanager
 from functools import partial, partialmethod
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
 from orbit_lite.actors._subscription import Attempt
+from orbit_lite.client._blocking import BlockingClient, blocking_client
 from orbit_lite.durable._machine import RecordsMachine
 from orbit_lite.errors import ConfigurationError, DrainingError
 from orbit_lite.model import (
@@ -34,6 +37,8 @@ from orbit_lite.node._wiring import Wiring
 from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.cluster.storage import Memory
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
+from orbit_lite.rpc.client._loops import before_close
+from orbit_lite.testing._threads import OnLoop
 from orbit_lite.testing.clock import run
 
 __all__ = ["MemoryNode"]
@@ -51,10 +56,14 @@ class _Caller:
     def __init__(self, node: MemoryNode) -> None:
         self._node = node
 
-    def stream(self, *call: Any, **options: Any) -> AsyncGenerator[Json, None]:
-        return self._node.system.stream(*call, **options)
+    async def stream(self, *call: Any, **options: Any) -> AsyncGenerator[Json, None]:
+        await self._node._start_on_demand()
+        async with aclosing(self._node.system.stream(*call, **options)) as values:
+            async for value in values:
+                yield value
 
     async def _subscribe(self, topic: Topic) -> Attempt:
+        await self._node._start_on_demand()
         async with self._node._restarting:
             system = self._node.system
         try:
@@ -66,6 +75,8 @@ class _Caller:
             raise
 
     async def _forward(self, name: str, /, *call: Any, **options: Any) -> Any:
+        if self._node._wiring is None:
+            await self._node._start_on_demand()
         return await getattr(self._node.system, name)(*call, **options)
 
     invoke = partialmethod(_forward, "invoke")
@@ -89,6 +100,12 @@ class MemoryNode(ActorAccess):
         self._wiring: Wiring[GrpcHosting] | None = None
         self._restarting = asyncio.Lock()  # subscribers wait for it
         self._caller = _Caller(self)
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._may_start = False  # a call starts the node
+        self._starting: Future[None] | None = None
+        self._unhook: Callable[[], object] = lambda: None
+        self._lock = threading.Lock()
+        self._blocking: BlockingClient | None = None
         for cls in actors:
             self.register(cls)
 
@@ -112,7 +129,54 @@ class MemoryNode(ActorAccess):
         return self._wiring.hosting.actors
 
     def _now(self) -> int:
-        return int((self._began + self._loop.time()) * 1000)
+        return int((self._began + self._clock()) * 1000)
+
+    def blocking(self) -> BlockingClient:
+        """Return a BlockingClient for this node, to give to synchronous code in place of its own."""
+        if self._blocking is None:
+            self._blocking = blocking_client(self, partial(OnLoop, self._running_loop))
+        return self._blocking
+
+    def _running_loop(self) -> asyncio.AbstractEventLoop | None:
+        return self._loop if self._loop is not None and self._loop.is_running() else None
+
+    @contextmanager
+    def _on_demand(self) -> Iterator[None]:
+        """Let the first call start the node in its event loop, unless `play` has. Stop it in the end."""
+        self._may_start = True
+        try:
+            yield
+        finally:
+            is_ours, self._may_start = self._may_start, False
+            if self._starting is not None and (loop := self._loop) is not None:
+                if loop.is_running():
+                    asyncio.run_coroutine_threadsafe(self._leave_loop(), loop).result()
+                else:
+                    loop.run_until_complete(self._leave_loop())
+            if self._blocking is not None:
+                self._blocking.close()
+            if is_ours:
+                self._machine.close()
+
+    async def _start_on_demand(self) -> None:
+        with self._lock:  # loops of several threads may call at once
+            if self._may_start and self._starting is None:
+                loop = self._enter_loop()
+                self._starting = asyncio.run_coroutine_threadsafe(self._start(), loop)
+                self._unhook = before_close(loop, self._leave_loop)
+        if (starting := self._starting) is not None:
+            await asyncio.shield(asyncio.wrap_future(starting))
+
+    async def _leave_loop(self) -> None:
+        """Stop, but keep the saved state for a call from another event loop."""
+        self._unhook()
+        await self._stop()
+        self._starting, self._loop, self._restarting = None, None, asyncio.Lock()
+
+    def _enter_loop(self) -> asyncio.AbstractEventLoop:
+        loop = self._loop = asyncio.get_running_loop()
+        self._clock, self._began = loop.time, time.time() - loop.time()
+        return loop
 
     def play(self, work: Coroutine[Any, Any, _Result]) -> _Result:
         """Start the node, run a coroutine in virtual time, and return its result."""
@@ -125,6 +189,7 @@ class MemoryNode(ActorAccess):
 
     async def restart(self) -> None:
         """Stop all actors and restart the node. Only saved state survives."""
+        await self._start_on_demand()
         async with self._restarting:
             await self._stop()
             await self._start()
@@ -144,8 +209,8 @@ class MemoryNode(ActorAccess):
             self._wiring = None
 
     async def __aenter__(self) -> Self:
-        self._loop = asyncio.get_running_loop()
-        self._began = time.time() - self._loop.time()
+        self._may_start = False
+        self._enter_loop()
         await self._start()
         return self
 

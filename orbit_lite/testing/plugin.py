@@ -10,25 +10,29 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from orbit_lite.testing import MemoryCluster, MemoryNode
 
 __all__ = ["free_port", "orbit_cluster", "orbit_node"]
 
 
 @pytest.fixture
-def orbit_node() -> MemoryNode:
-    """A node in memory: `register` your actors, then call them. It runs in tests with `@virtual_time`."""
+def orbit_node() -> Iterator[MemoryNode]:
+    """A node in memory: `register` your actors, then call them. It runs in real time, or under `@virtual_time`."""
     from orbit_lite.testing import MemoryNode  # noqa: PLC0415
 
-    return MemoryNode()
+    with (node := MemoryNode())._on_demand():
+        yield node
 
 
 @pytest.fixture
-def orbit_cluster() -> MemoryCluster:
-    """Three nodes in memory, which a test can kill and isolate. They run in tests with `@virtual_time`."""
+def orbit_cluster() -> Iterator[MemoryCluster]:
+    """Three nodes in memory, which a test can kill and isolate. They run in real time, or under `@virtual_time`."""
     from orbit_lite.testing import MemoryCluster  # noqa: PLC0415
 
-    return MemoryCluster()
+    with (cluster := MemoryCluster())._on_demand():
+        yield cluster
 
 
 @pytest.fixture

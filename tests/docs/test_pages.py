@@ -57,6 +57,8 @@ RELEASED = sorted((ROOT / "tests/release/programs").glob("*/*.md"))
 NEEDS = {
     "orbit-lite generate": "grpc_tools",
     "shop_proto": "grpc_tools",
+    "from fastapi": "fastapi",
+    "pytest -q test_web.py": "fastapi",
     "from opentelemetry": "opentelemetry",
     "from prometheus_client": "prometheus_client",
 }

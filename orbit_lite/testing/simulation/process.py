@@ -44,6 +44,8 @@ class _Task(asyncio.Task[Any]):
 
 
 class _Loop(VirtualTimeLoop):
+    _waits_for_new_threads = False
+
     def __init__(self, world: World) -> None:
         self._world = world
         super().__init__()

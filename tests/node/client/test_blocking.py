@@ -59,6 +59,7 @@ class Till:
 
     async def open(self, owner: str) -> None:
         self.state.owner = owner
+        self.context.publish(owner)
 
     async def add(self, amount: Decimal) -> Decimal:
         if self.state.balance + amount < 0:
@@ -167,6 +168,22 @@ def test_a_stream_is_an_iterator_and_leaving_it_ends_the_method(tills, end):
         del values
         gc.collect()
     assert seen.get(timeout=PATIENCE) == "ended"
+
+
+def test_subscriptions_are_iterators_whose_cursor_follows_the_program(orbit, tills):
+    till = tills[0]
+    with orbit.watch(till.balance) as values:
+        assert next(values) == 0
+        with pytest.raises(TimeoutError):
+            values.next(timeout=0.01)
+        till.add(Decimal(1))
+        assert values.next(timeout=PATIENCE) == 1
+    assert list(values) == []
+    for owner in "xyz":
+        till.open(owner)
+    events = orbit.events(till)
+    assert next(events) == (events.cursor, "x")
+    assert next(orbit.events(till, after=events.cursor))[1] == "y"
 
 
 def test_a_transaction_runs_in_the_callers_thread_and_commits_all_or_nothing(orbit, tills):

@@ -1,0 +1,135 @@
+"""The fixtures serve synchronous code and web applications, in virtual and in real time."""
+
+import asyncio
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Annotated
+
+import pytest
+
+from orbit_lite import ActorContext, IdempotencyKeyReused, actor, read_only
+from orbit_lite.testing import _threads, virtual_time
+from orbit_lite.testing.clock import Deadlock
+
+
+@dataclass
+class Count:
+    value: int = 0
+
+
+@actor("Tally")
+class Tally:
+    state: Count
+    context: ActorContext
+
+    async def add(self, amount: int, seconds: float = 0.0) -> int:
+        await asyncio.sleep(seconds)
+        self.state.value += amount
+        self.context.publish(amount)
+        return self.state.value
+
+    @read_only
+    async def value(self) -> int:
+        return self.state.value
+
+
+@pytest.fixture(params=["orbit_node", "orbit_cluster"])
+def stage(request):
+    stage = request.getfixturevalue(request.param)
+    stage.register(Tally)
+    return stage
+
+
+@pytest.fixture
+def app(stage):
+    fastapi = pytest.importorskip("fastapi")
+    app, orbit = fastapi.FastAPI(), stage.blocking()
+
+    @app.post("/add")
+    def add(seconds: float = 0.0, idempotency_key: Annotated[str | None, fastapi.Header()] = None) -> int:
+        time.sleep(0.01)
+        return orbit.actor(Tally, "a", idempotency_key=idempotency_key).add(1, seconds)
+
+    @app.post("/both")
+    def both() -> list[int]:
+        return orbit.transact(lambda: [orbit.actor(Tally, key).add(1) for key in "ab"])
+
+    @app.get("/value")
+    async def value() -> int:
+        return await stage.actor(Tally, "a").value()
+
+    return app
+
+
+@virtual_time
+async def test_def_endpoints_run_in_virtual_time(stage, app):
+    httpx = pytest.importorskip("httpx2")
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://app") as web:
+        answers = await asyncio.gather(*(web.post("/add?seconds=20", headers={"Idempotency-Key": "k"}) for _ in "ab"))
+        assert [answer.json() for answer in answers] == [1, 1]
+        assert asyncio.get_running_loop().time() >= 20
+        await asyncio.sleep(30)  # beside idle workers
+        assert (await web.post("/both")).json() == [2, 1]
+        assert (await web.get("/value")).json() == 2
+
+
+def test_a_test_client_runs_in_real_time_although_each_request_has_its_own_loop(app):
+    from fastapi.testclient import TestClient
+
+    web = TestClient(app)
+    answers = [web.get("/value"), web.post("/add"), web.get("/value"), web.post("/both")]
+    assert [answer.json() for answer in answers] == [0, 1, 1, [2, 1]]
+
+
+async def test_an_async_test_runs_in_real_time(stage):
+    tally, began = stage.actor(Tally, "a"), time.monotonic()
+    assert sorted(await asyncio.gather(tally.add(1, 0.05), stage.transact(tally.add, 1))) == [1, 2]
+    assert time.monotonic() - began >= 0.04
+    if not hasattr(stage, "kill"):
+        await stage.restart()
+    async with stage.watch(tally.value) as values:
+        assert await anext(values) == 2
+        assert await asyncio.to_thread(stage.blocking().actor(Tally, "a").add, 1) == 3
+        assert await anext(values) == 3
+
+
+def test_a_plain_test_loses_a_node_in_real_time(orbit_cluster):
+    orbit_cluster.register(Tally)
+    tally = orbit_cluster.blocking().actor(Tally, "a", idempotency_key="k")
+    assert tally.add(1) == 1
+    orbit_cluster.restart("n2")
+    with pytest.raises(IdempotencyKeyReused):
+        tally.add(2)
+
+
+def test_the_state_outlives_an_event_loop(orbit_node):
+    orbit_node.register(Tally)
+    assert [asyncio.run(orbit_node.actor(Tally, "a").add(1)) for _ in range(2)] == [1, 2]
+
+
+@virtual_time
+async def test_virtual_time_waits_for_a_thread_that_works_but_not_for_one_that_rests():
+    with ThreadPoolExecutor(1) as pool:
+        for _ in range(3):
+            async with asyncio.timeout(3600):
+                await asyncio.wrap_future(pool.submit(time.sleep, 0.01))
+            await asyncio.sleep(86_400)
+    assert asyncio.get_running_loop().time() == pytest.approx(3 * 86_400)
+
+
+def test_a_thread_that_never_rests_does_not_hide_a_deadlock(monkeypatch):
+    monkeypatch.setattr(_threads, "_LONGEST_WORK", 0.01)
+    stop = threading.Event()
+
+    @virtual_time
+    async def scene():
+        threading.Thread(target=stop.wait, args=(600,)).start()
+        await asyncio.Event().wait()
+
+    try:
+        with pytest.raises(Deadlock):
+            scene()
+    finally:
+        stop.set()
