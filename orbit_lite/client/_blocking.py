@@ -309,6 +309,9 @@ class BlockingClient:
         outcome = _waits(OrbitClient.outcome)
         indexes = _waits(OrbitClient.indexes)
         stream = _wraps(OrbitClient.stream)
+        events = _wraps(OrbitClient.events)
+        launch = _wraps(OrbitClient.launch)
+        get_run = _wraps(OrbitClient.get_run)
 
         def actor(
             self,
@@ -323,7 +326,8 @@ class BlockingClient:
         def find(self, actor: type | str, /, **conditions: object) -> Any:
             """See `OrbitClient.find`."""
 
-        def __getattr__(self, name: str) -> Any: ...  # subscriptions and runs
+        def watch(self, method: object, /, *args: object) -> Any:
+            """See `OrbitClient.watch`."""
 
     def transact(
         self,

@@ -59,7 +59,8 @@ def blocking_calls(orbit: BlockingClient) -> None:
     orbit.run(lambda client: client.actor(Account, "alice").debit("x"))  # type: ignore[arg-type]
     assert_type(orbit.transact(len, "abc", id=7), int)
     assert_type(orbit.outcome(7).is_committed, bool)
-    orbit.actor(Account, "alice").debit(Decimal(5))
+    orbit.launch(orbit.actor(Account, "alice").debit, Decimal(5), id=7).result()
+    orbit.events(orbit.actor(Account), since=1)  # type: ignore[call-arg]
 
 
 @actor("Chat")

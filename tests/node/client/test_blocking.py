@@ -5,6 +5,7 @@ import contextvars
 import gc
 import inspect
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -32,8 +33,10 @@ from orbit_lite import (
     OrbitError,
     OrbitNode,
     TransactionAborted,
+    WorkflowCancelled,
     actor,
     read_only,
+    workflow,
 )
 from orbit_lite.rpc.client._loop_thread import LoopThread
 
@@ -70,6 +73,14 @@ class Till:
     @read_only
     async def balance(self) -> Decimal:
         return self.state.balance
+
+    @workflow
+    async def pay_in(self, amount: Decimal) -> Decimal:
+        await self.context.wait("go")
+        return await self.context.step("add", self.add, amount)
+
+    async def go(self) -> None:
+        self.context.signal("go")
 
     async def hang(self) -> None:
         seen.put("begun")
@@ -125,6 +136,15 @@ def test_it_has_all_that_the_asynchronous_client_has_and_nothing_to_await(orbit,
         member = getattr(orbit, name)
         assert callable(member) == callable(getattr(OrbitClient, name, None))
         assert not inspect.iscoroutinefunction(member)
+    declared = inspect.getsource(BlockingClient)
+    assert [name for name in wanted if not re.search(rf"def {name}\(|\b{name} = ", declared)] == [], "for type checkers"
+    # The adapter cannot know what a method does with a function, so a new one needs a decision.
+    methods = {name: inspect.signature(getattr(OrbitClient, name)) for name in wanted - {"namespace"}}
+    assert {name for name, signature in methods.items() if "Callable" in str(signature)} == {
+        "transact",
+        "launch",
+        "get_run",
+    }
     assert inspect.signature(BlockingClient) == inspect.signature(OrbitClient)
 
 
@@ -184,6 +204,19 @@ def test_subscriptions_are_iterators_whose_cursor_follows_the_program(orbit, til
     events = orbit.events(till)
     assert next(events) == (events.cursor, "x")
     assert next(orbit.events(till, after=events.cursor))[1] == "y"
+
+
+def test_runs_are_launched_awaited_and_cancelled(orbit, tills):
+    till = tills[0]
+    run, other = (orbit.launch(till.pay_in, Decimal(2), id=name) for name in ("one", "other"))
+    other.cancel()
+    with pytest.raises(WorkflowCancelled):
+        other.result()
+    till.go()
+    assert repr(orbit.get_run(till.pay_in, run.id).result()) == "Decimal('2')"
+    assert run.status() == "completed"
+    keyed = orbit.actor(Till, "keyed", idempotency_key="k")
+    assert orbit.launch(keyed.pay_in, Decimal(1)).id == orbit.launch(keyed.pay_in, Decimal(1)).id
 
 
 def test_a_transaction_runs_in_the_callers_thread_and_commits_all_or_nothing(orbit, tills):
