@@ -5,6 +5,9 @@ reads when it starts. So we set it and restart the interpreter, in the same proc
 
 CPython looks for garbage after every 700 new objects. A busy node makes them in a few calls, and nearly all are freed
 without the collector.
+
+PyPy compiles a function after 1,619 calls, and lets these counts decay. Most code of a node runs once for each entry of
+the log, which is too rarely: it would stay in the interpreter, which is several times slower than CPython.
 """
 
 from __future__ import annotations
@@ -12,17 +15,23 @@ from __future__ import annotations
 import gc
 import os
 import sys
+from contextlib import suppress
+from importlib import import_module
 from typing import Final
 
 __all__ = ["limit_pauses"]
 
 _NAME, _STEP = "PYPY_GC_INCREMENT_STEP", "1MB"
 _NEW_OBJECTS: Final = 20_000
+_JIT: Final = "decay=0,threshold=300,function_threshold=300,trace_eagerness=60"
 
 
 def limit_pauses() -> None:
-    """Set up the collector for a node. On PyPy, restart the program unless it has its setting."""
+    """Set up the collector for a node, and PyPy's compiler. On PyPy, restart the program unless it has its setting."""
     if sys.implementation.name == "cpython":
         gc.set_threshold(_NEW_OBJECTS, *gc.get_threshold()[1:])
     elif sys.implementation.name == "pypy" and os.name == "posix" and _NAME not in os.environ:
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | {_NAME: _STEP})  # noqa: S606
+    elif sys.implementation.name == "pypy" and not any(word.startswith("--jit") for word in sys.orig_argv):
+        with suppress(ImportError):  # a PyPy without a compiler
+            import_module("pypyjit").set_param(_JIT)

@@ -23,6 +23,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[tuple[list[str], str]]:
     monkeypatch.setattr(sys, "orig_argv", ["python", "-X", "dev", "-m", "orbit_lite", "serve"])
     monkeypatch.setattr(sys, "implementation", SimpleNamespace(name="pypy"))
     monkeypatch.delenv(SETTING, raising=False)
+    monkeypatch.setitem(sys.modules, "pypyjit", None)
     return found
 
 
@@ -35,6 +36,19 @@ def test_a_setting_of_the_user_stays(started: list[tuple[list[str], str]], monke
     monkeypatch.setenv(SETTING, "8MB")
     limit_pauses()
     assert started == []
+
+
+@pytest.mark.usefixtures("started")
+@pytest.mark.parametrize("options", [[], ["--jit", "off"]])
+def test_pypy_compiles_early_unless_the_user_has_set_up_its_compiler(
+    options: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings: list[str] = []
+    monkeypatch.setitem(sys.modules, "pypyjit", SimpleNamespace(set_param=settings.append))
+    monkeypatch.setattr(sys, "orig_argv", ["pypy", *options, "-m", "orbit_lite", "serve"])
+    monkeypatch.setenv(SETTING, "1MB")
+    limit_pauses()
+    assert ["decay=0" in setting for setting in settings] == ([] if options else [True])
 
 
 def test_cpython_collects_less_often(started: list[tuple[list[str], str]], monkeypatch: pytest.MonkeyPatch) -> None:
