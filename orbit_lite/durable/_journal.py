@@ -1,7 +1,8 @@
 """Journal: writes the changes of this node's durable actors into the log.
 
 One entry is in flight at a time. Changes that arrive meanwhile go into the next entry, merged per actor. So a busy node
-needs few entries, and a busy actor is not limited to one call per write.
+needs few entries, and a busy actor is not limited to one call per write. An entry costs as much as ten calls, and a
+quick disk leaves no time for changes to arrive. So a busy journal also waits while they keep coming.
 
 An entry that may have been lost is resent with the same number, so the machine detects duplicates. So a commit is
 either done or refused, unless the cluster does not answer for `_PATIENCE` seconds.
@@ -66,6 +67,8 @@ _LONGEST_QUESTION: Final = LONGEST_ID + 1024
 #: Seconds to wait for the members' versions, and for this node to catch up before a transaction with an id.
 _VERSION_PATIENCE: Final = 10.0
 _READ_PATIENCE: Final = 1.0
+#: Turns of the loop without a new change after which a busy journal sends: a call needs some from its socket to here.
+_QUIET_TURNS: Final = 4
 
 
 class Log(Protocol):
@@ -160,6 +163,8 @@ class Journal:
         self._last: dict[str, Commit] = {}  # by actor: the commit that later changes may join
         self._questions: list[_Question] = []
         self._sending: asyncio.Task[None] | None = None
+        self._arrived = 0  # how many changes and questions have come since the last entry was taken
+        self._gathering: float | None = None  # while the journal is busy: the seconds that the last entry took
         self._is_closed = False
         self._committed = self._refused = self._claimed = 0
 
@@ -262,12 +267,14 @@ class Journal:
             raise ParseError(f"names have {len(piece)} bytes, and at most {_LONGEST_QUESTION} are possible")
         answer = asyncio.get_running_loop().create_future()
         self._questions.append(_Question(piece, answer, len(question.aborts)))
+        self._arrived += 1
         self._wake()
         return await answer
 
     def commit(self, changes: ChangeSet) -> Awaitable[None]:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         commit = Commit(changes, done)
+        self._arrived += 1
         if (since := moment()) is not None:
             commit.moments = (since,)
         if commit.is_single:
@@ -292,8 +299,14 @@ class Journal:
             self._sending = spawn(self._send_all(), "records")
 
     async def _send_all(self) -> None:
+        now = asyncio.get_running_loop().time
         try:
-            while (self._commits or self._questions) and (entry := self._take()) is not None:
+            while self._commits or self._questions:
+                if self._gathering is not None:
+                    await self._gather(now() + self._gathering)
+                if (entry := self._take()) is None:
+                    break
+                began, is_shared, self._arrived = now(), self._arrived > 1, 0
                 try:
                     with joint("entry", [since for commit in entry.commits for since in commit.moments]):
                         reply = await self._decide(b"".join(entry.pieces))
@@ -307,10 +320,21 @@ class Journal:
                 except BaseException:
                     self._lose(entry, StateUnknown("the node was stopped before the cluster answered"))
                     raise
+                self._gathering = now() - began if is_shared or self._commits or self._questions else None
                 if (backlog := self._store._backlog()) is not None:
                     await backlog
         finally:
             self._sending = None
+
+    async def _gather(self, deadline: float) -> None:
+        """Let other tasks run, at least once, until they bring no more changes or the deadline has passed."""
+        now, quiet = asyncio.get_running_loop().time, 0
+        while quiet < _QUIET_TURNS:
+            arrived = self._arrived
+            await asyncio.sleep(0)
+            quiet = quiet + 1 if self._arrived == arrived else 0
+            if now() >= deadline:
+                return
 
     def _take(self) -> _Entry | None:
         """Return the next entry, with as much pending work as fits; None: all of it waits for the members' versions."""

@@ -56,7 +56,7 @@ class RecordsMachine:
     """
 
     command_version = ENTRY_VERSION
-    reports_commits = _needs_parts = True
+    reports_commits = _needs_parts = _is_batched = True
 
     def __init__(self, folder: Path | None = None, *, owner: str = "") -> None:
         """Raises StoreFailed; ConfigurationError for a file of a newer format."""

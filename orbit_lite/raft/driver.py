@@ -12,11 +12,11 @@ already, so they wait only for a quick write of the same Ready, whose answer is 
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import errno
 import logging
 import time
 from collections.abc import Callable, Coroutine, Mapping
+from contextvars import Context
 from functools import partial
 from typing import Any, TypeVar
 
@@ -108,7 +108,7 @@ class Driver:
         #: Traces that the writes of entries belong to, by index.
         self._moments: dict[int, Moment] = {}
         #: Turns and timers serve all callers, so they must not belong to the trace of the one that causes them.
-        self._context = contextvars.Context()
+        self._context = Context()
         self._turn: asyncio.Handle | None = None
         self._is_in_turn = False
         self._timer: asyncio.TimerHandle | None = None
@@ -217,6 +217,10 @@ class Driver:
             self.wake()
         elif self._turn is None and self.is_running:
             self._take_turn()
+
+    def turn_apart(self) -> None:
+        """Do the same as `turn_now` for a user's task, whose trace the turn must not belong to."""
+        Context().run(self.turn_now)
 
     def _take_turn(self) -> None:
         """Do everything that the core asks for."""

@@ -180,6 +180,8 @@ class Machines:
         self._machines = dict(sorted(machines.items()))
         #: The large machines, by name.
         self.large = {name: machine for name, machine in machines.items() if isinstance(machine, LargeStateMachine)}
+        #: Machines whose proposers put many changes into one command, so that it need not wait for others.
+        self.batched = {name for name, machine in machines.items() if getattr(machine, "_is_batched", False)}
         self._last = dict[str, int]()  # the last entry of each large machine
         #: Machines that have received a command. The directory always counts: either all nodes have it, or none.
         self.used = machines.keys() & {LiteKind.DIRECTORY}

@@ -101,7 +101,10 @@ class Requests:
             driver.replica.check_room()
             term, index = self._core.propose([command], driver.now(), timestamp_ms=unix_ms())
             driver.follow_write(index)
-            driver.wake()
+            if kind in driver.replica.machines.batched:
+                driver.turn_apart()
+            else:
+                driver.wake()
         else:
             term, index = await self._forward(command, deadline)
         return await self.decided(term, index, deadline)

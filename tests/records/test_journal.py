@@ -20,6 +20,7 @@ from orbit_lite.model.records import NestedTransaction
 from orbit_lite.raft import NotLeader, ProposalLost
 from orbit_lite.raft.core.errors import MachineMissing
 from orbit_lite.records import Journal, LoneLog, RecordsMachine
+from orbit_lite.testing import virtual_time
 from orbit_proto.orbit import lite
 
 ALICE = AddressableReference.of("Account", "alice")
@@ -369,3 +370,29 @@ async def test_commits_of_other_actors_pass_one_that_travels_in_parts(journal: J
     small.add_done_callback(lambda _: order.append("small"))
     await asyncio.gather(large, small)
     assert order == ["small", "large"]
+
+
+class SlowLog(LoneLog):
+    async def propose(self, machine: str, data: bytes, *, timeout: float | None = None) -> bytes:
+        await asyncio.sleep(0.001)
+        return await super().propose(machine, data)
+
+
+@virtual_time
+@pytest.mark.parametrize(("is_busy", "seconds", "entries"), [(True, 0, 1), (False, 0, 2), (True, 0.0001, 2)])
+async def test_a_busy_journal_waits_briefly_for_changes_that_keep_coming(
+    is_busy: bool, seconds: float, entries: int
+) -> None:
+    machine = RecordsMachine()
+    journal = Journal(SlowLog(machine), machine, name="n1/1", clock=lambda: 0)
+    life, *_ = await asyncio.gather(*map(journal.claim, [ALICE, BOB] if is_busy else [ALICE]))
+    before, commits = journal.index, []
+    for read in range(15):
+        commits.append(journal.commit(ChangeSet([change(ALICE, life.epoch, read, b"x")])))
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        asyncio.get_running_loop().jump(seconds)
+    await asyncio.gather(*commits)
+    assert journal.index - before == entries
+    await journal.close()
+    machine.close()
