@@ -38,6 +38,7 @@ from benchmarks.run import FLOOR, OURS, Run, interpreter
 from benchmarks.scaling import scaling
 from benchmarks.shards import shards
 from benchmarks.startup import startup
+from benchmarks.steady import STEADY, steady
 from benchmarks.stream import stream
 from benchmarks.telemetry import telemetry
 from benchmarks.tls import tls
@@ -64,6 +65,7 @@ SCENARIOS = {
     "stages": stages,
     "transactions": transactions,
     "records": records,
+    STEADY: steady,
     "rows": rows,
     "live": live,
     "state": state_in_database,
@@ -154,7 +156,7 @@ def main() -> int:
         run.repeats, run.seconds, run.quick = QUICK_REPEATS, QUICK_SECONDS, True
     before = os.getloadavg()
     try:
-        measure(run, options.scenario or list(SCENARIOS), console)
+        measure(run, options.scenario or [name for name in SCENARIOS if name != STEADY], console)
     except SideFailed as error:
         console.print(f"scripts/bench: {error}", markup=False)
         return 1

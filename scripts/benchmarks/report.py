@@ -77,6 +77,12 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("lost", "leases that healthy nodes lost", 0),
     ),
     "stages": tuple((metric, heading, 0 if metric == "python_calls" else 1) for metric, heading in COUNTS.items()),
+    "steady": (
+        ("mib", "memory, MiB", 1),
+        ("mib_more", "over the first half", 1),
+        ("disk", "disk, MiB", 1),
+        ("disk_more", "over the first half", 1),
+    ),
     "idle": (("percent", "% of a core", 2),),
     "records": (("mib", "MiB", 1), ("s", "restart, s", 2)),
     "live": (("figure", "ratio", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
@@ -123,6 +129,7 @@ ALONE = {
     "shards",
     "stages",
     "state",
+    "steady",
     "telemetry",
 }
 MOST_WARNINGS = 8

@@ -81,6 +81,9 @@ class Served:
             self.processes[node].kill()
         await self.processes[node].communicate()
 
+    def data_dir(self, node: int) -> Path:
+        return self._folder / f"n{node}"
+
     def _log(self, node: int) -> Path:
         return self._folder / f"n{node}.log"
 
