@@ -69,6 +69,8 @@ _VERSION_PATIENCE: Final = 10.0
 _READ_PATIENCE: Final = 1.0
 #: Turns of the loop without a new change after which a busy journal sends: a call needs some from its socket to here.
 _QUIET_TURNS: Final = 4
+#: Most seconds for which it waits while they keep coming. It waits no longer than the last entry took, either.
+_LONGEST_GATHERING: Final = 0.01
 
 
 class Log(Protocol):
@@ -303,7 +305,7 @@ class Journal:
         try:
             while self._commits or self._questions:
                 if self._gathering is not None:
-                    await self._gather(now() + self._gathering)
+                    await self._gather(now() + min(self._gathering, _LONGEST_GATHERING))
                 if (entry := self._take()) is None:
                     break
                 began, is_shared, self._arrived = now(), self._arrived > 1, 0
