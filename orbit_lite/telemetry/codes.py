@@ -224,6 +224,12 @@ CODES: dict[str, Explanation] = {
         "Mend the method. To tell callers a reason, raise `InvocationFailed.because(reason)` or register the "
         "exception.",
     ),
+    "ORB-1401": Explanation(
+        "WorkflowCancelled",
+        "The run of a workflow was cancelled, so it has no result.",
+        "A caller, an operator or the run's parent has cancelled it.",
+        "Launch a run with another id.",
+    ),
     "ORB-1410": Explanation(
         "IdempotencyKeyReused",
         "A call has the idempotency key of an earlier call to the same actor, but another method or other arguments.",

@@ -45,6 +45,7 @@ from orbit_lite.errors import (
     TransactionAborted,
     TransactionInDoubt,
     UniqueViolation,
+    WorkflowCancelled,
     from_description,
     quote,
 )
@@ -87,6 +88,7 @@ MEANINGS: list[tuple[type[OrbitError], type, Status, Executed, bool, str]] = [
     (TransactionInDoubt, ClusterError, Status.UNAVAILABLE, MAYBE, False, "Cluster error: "),
     (DeadlockError, ClusterError, Status.ABORTED, NO, True, "Cluster error: "),
     (InvocationFailed, OrbitError, Status.ABORTED, YES, False, "Invocation failed: "),
+    (WorkflowCancelled, InvocationFailed, Status.ABORTED, YES, False, "Invocation failed: "),
     (IdempotencyKeyReused, InvocationFailed, Status.FAILED_PRECONDITION, NO, False, "Invocation failed: "),
     (SerializationError, OrbitError, Status.INVALID_ARGUMENT, NO, False, "Serialization error: "),
     (ConversionError, SerializationError, Status.INVALID_ARGUMENT, NO, False, "Serialization error: "),

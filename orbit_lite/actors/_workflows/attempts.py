@@ -37,7 +37,7 @@ from orbit_lite.model import Attempt
 from orbit_lite.model._limits import LONGEST_SHARED_STEP
 from orbit_lite.model.messages import WORKFLOW
 
-__all__ = ["StepAttempt", "note_error", "step_key"]
+__all__ = ["StepAttempt", "step_key", "texts_of"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -47,6 +47,8 @@ _current_key: ContextVar[str | None] = ContextVar("orbit_lite.step_key", default
 _SHORTEST_PAUSE, _LONGEST_PAUSE = 100, 60_000
 #: Retries of a transaction that has met the default time limit: a node may have hung.
 _AFTER_SILENCE = 2
+#: Seconds for a step's transaction and its calls. The step's own limit comes first.
+_PATIENCE = 2 * LONGEST_SHARED_STEP
 
 
 def step_key() -> str:
@@ -59,10 +61,13 @@ def step_key() -> str:
     return key
 
 
-def note_error(row: StepRow, error: BaseException) -> None:
-    """Put an exception into a step's row."""
-    row.problem = quote(f"{type(error).__name__}: {error}".removesuffix(": "), 500)
-    row.error = write_exception(error, Exception) if isinstance(error, Exception) else ""
+def texts_of(error: BaseException) -> tuple[str, str]:
+    """Return an exception as the `problem` and the `error` of a StepRow."""
+    problem = quote(f"{type(error).__name__}: {error}".removesuffix(": "), 500)
+    return problem, write_exception(error, Exception) if isinstance(error, Exception) else ""
+
+
+_INTERRUPTED = texts_of(InvocationFailed("the step was interrupted after a transaction of it had committed"))
 
 
 class Owner(Protocol):
@@ -164,13 +169,13 @@ class StepAttempt:
             advice = "" if request.form else "; annotate what its function returns, or return JSON values"
             raise _Unsaved(error.message + advice) from error
 
-    def _write(self, result: str = "", error: BaseException | None = None) -> None:
+    def _write(self, result: str = "", error: tuple[str, str] | None = None) -> None:
         """Write the step's outcome in the running turn."""
         self._owner.reserve(self._request)
         row = self._owner.row_for(self._request, "completed" if error is None else "failed")
         row.attempts, row.result = self._number, result
         if error is not None:
-            note_error(row, error)
+            row.problem, row.error = error
         self._activation.rows.save_step(self._owner.run, row, self._row or self._request.row)
         self._row = row
 
@@ -273,16 +278,11 @@ class StepAttempt:
         elif self._number <= retries and self._row is None and not isinstance(error, _Unsaved | Misuse):
             pause = int(1000 * step.backoff.after(self._number, random.random()))
         else:
-            self._write(error=SerializationError(error.message) if isinstance(error, _Unsaved) else error)
+            self._write(error=texts_of(SerializationError(error.message) if isinstance(error, _Unsaved) else error))
             return
         row = self._row = owner.row_for(request, "retrying")
         row.attempts, row.due = self._number - is_passing, now + pause
-        note_error(row, error)
+        row.problem = texts_of(error)[0]
         self._activation.rows.save_step(owner.run, row, request.row)
         where = quote(str(self._activation.cell.reference)), quote(owner.run.id)
         _log.info("%s, run %s: the %s is tried again in %.1f s: %s", *where, request, pause / 1000, row.problem)
-
-
-#: Seconds for a step's transaction and its calls. The step's own limit comes first.
-_PATIENCE = 2 * LONGEST_SHARED_STEP
-_INTERRUPTED = InvocationFailed("the step was interrupted after a transaction of it had committed")

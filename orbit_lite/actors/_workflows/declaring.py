@@ -9,23 +9,26 @@ from __future__ import annotations
 import inspect
 import math
 from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextvars import ContextVar
 from functools import partial, wraps
 from typing import Any, TypeVar, cast, overload
 
-from orbit_lite.actors._workflows.loop import running_workflow
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.durable._declared import Misuse
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.values._methods import Method
 
-__all__ = ["KEEP", "is_workflow", "keep_of", "workflow", "workflow_calls"]
+__all__ = ["is_workflow", "is_workflow_code", "keep_of", "workflow", "workflow_calls"]
 
 _Function = TypeVar("_Function", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 _MARK = "__orbit_workflow__"
 #: Seconds for which an ended run is kept by default.
-KEEP = 7 * 86_400.0
+_KEEP = 7 * 86_400.0
+
+#: Whether the running code is a workflow's own. There, another workflow of the actor is a plain part of it.
+is_workflow_code: ContextVar[bool] = ContextVar("orbit_lite.workflow_code", default=False)
 
 
 @overload
@@ -36,7 +39,7 @@ def workflow(function: _Function, /) -> _Function: ...
 def workflow(*, keep: Duration = ...) -> Callable[[_Function], _Function]: ...
 
 
-def workflow(function: Any = None, /, *, keep: Duration = KEEP) -> Any:
+def workflow(function: Any = None, /, *, keep: Duration = _KEEP) -> Any:
     """Make an actor's `async def` method a workflow: each run of it survives crashes, and may wait for any time.
 
     Its code runs again from the top after each wait and crash, and gets the saved results of its steps. So it does all
@@ -54,7 +57,7 @@ def workflow(function: Any = None, /, *, keep: Duration = KEEP) -> Any:
 
     @wraps(function)
     async def in_workflow(*args: Any, **named: Any) -> Any:
-        if running_workflow() is None:
+        if not is_workflow_code.get():
             raise Misuse(
                 f"`{function.__name__}` is a workflow, for which its own actor cannot wait: write "
                 f"`await self.context.launch(self.{function.__name__}, …)`"
@@ -72,7 +75,7 @@ def is_workflow(function: object) -> bool:
 
 def keep_of(method: Method | None) -> float:
     """Return the seconds for which the ended runs of a workflow are kept. method: None if the class has lost it."""
-    return KEEP if method is None else cast(float, getattr(method.function, _MARK, KEEP))
+    return _KEEP if method is None else cast(float, getattr(method.function, _MARK, _KEEP))
 
 
 def workflow_calls(owner: str, methods: Mapping[str, Method]) -> Iterator[Method]:

@@ -19,7 +19,7 @@ from hashlib import sha256
 from typing import Any, Protocol
 
 from orbit_lite.actors._workflows.activation import CANCEL, Activation, Observer
-from orbit_lite.actors._workflows.attempts import StepAttempt, note_error
+from orbit_lite.actors._workflows.attempts import StepAttempt, texts_of
 from orbit_lite.actors._workflows.declaring import is_workflow, keep_of
 from orbit_lite.actors._workflows.handle import failure_of
 from orbit_lite.actors._workflows.loop import workflow_context
@@ -32,6 +32,7 @@ from orbit_lite.background import Tasks
 from orbit_lite.durable._runs import ENDED, MOST_WAITS, RunRow, Signal, StepRow
 from orbit_lite.durable._schedule import first_time
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
+from orbit_lite.model import Json
 from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model._limits import LARGEST_RUN_VALUE
 from orbit_lite.values._arguments import render_json
@@ -231,7 +232,7 @@ class Execution:
                 continue
             self._note_requests()
             now = activation.now()
-            due = min((one.due for one in replay.pending if one.due and one not in self._attempts), default=0)
+            due = min((one.due for one in replay.pending if one.due and not self._is_under_way(one)), default=0)
             if self._siblings.is_draining:
                 if not self._attempts:
                     break
@@ -279,13 +280,12 @@ class Execution:
 
     # ------------------------------------------------------------ steps
 
+    def _is_under_way(self, request: Request) -> bool:
+        return request in self._attempts or request in self._slots
+
     def _begin_attempts(self, now: int) -> bool:
-        ready = [
-            request
-            for request in self._replay.pending
-            if request.kind == "step" and request.due <= now
-            if request not in self._attempts and request not in self._slots
-        ]
+        due = (one for one in self._replay.pending if one.kind == "step" and one.due <= now)
+        ready = [request for request in due if not self._is_under_way(request)]
         if ready and self.is_parked:
             self._unread[CANCEL] = None  # the turn that looks for it also notes that the run runs
             return True
@@ -407,8 +407,8 @@ class Execution:
                 row.result = view["result"]
                 if view["status"] != "completed":
                     row.status = "failed"
-                    note_error(row, failure_of(view, request.work.target.errors))
-        self.activation.rows.save_step(self.run, row, request and request.row)
+                    row.problem, row.error = texts_of(failure_of(view, request.work.target.errors))
+        self.activation.rows.save_step(self.run, row, None if request is None else request.row)
         self._slots[request] = row
 
     def _save_requests(self) -> None:
@@ -421,7 +421,7 @@ class Execution:
             self._save_progress(request, "cancelled" if is_cancelled else "started")
             if request.kind == "child":
                 key, target = self.key_of(request), request.work.target
-                parent = [actor_to_text(self.activation.cell.reference), self.run.id, self._signal_of(request)]
+                parent: Json = [actor_to_text(self.activation.cell.reference), self.run.id, self._signal_of(request)]
                 call = target.method.name, f"{request.name[:64]}-{key}", request.work.arguments, parent, is_cancelled
                 self.activation.schedule(f"child {key}", self.activation.now(), "child", *call, to=target.reference)
 

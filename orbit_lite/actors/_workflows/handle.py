@@ -75,11 +75,12 @@ class Target:
     timeout: float | None = None
     key: str = ""
 
-    async def start(self, id: str | None, arguments: str) -> str:
-        """Start a run, unless there is one of this id. Return its id."""
+    async def start(self, id: str | None, arguments: str, call_id: str = "") -> str:
+        """Start a run, unless there is one of this id, and return its id. call_id: that of an idempotency key."""
         name = f"{self.method.name}$start"
-        options = {"keyed_id": keyed_id(self.key, name, f"[{json.dumps(id)},{arguments}]")} if self.key else {}
-        view = await self.caller.invoke(self.reference, name, (id, arguments), timeout=self.timeout, **options)
+        if self.key:
+            call_id = keyed_id(self.key, name, f"[{json.dumps(id)},{arguments}]")
+        view = await self.caller.invoke(self.reference, name, (id, arguments), timeout=self.timeout, keyed_id=call_id)
         return cast("dict[str, str]", view)["id"]
 
     async def ask(self, operation: str, id: str, *, timeout: float | None = None) -> dict[str, Any]:

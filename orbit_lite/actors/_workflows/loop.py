@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from contextvars import Context
 from typing import Any, NoReturn, Protocol, cast
 
+from orbit_lite.actors._workflows.declaring import is_workflow_code
 from orbit_lite.durable._declared import Misuse
 from orbit_lite.durable._scope import Scope, current_scope
 from orbit_lite.durable._turns import Turns, current_workflow
@@ -167,6 +168,7 @@ class _NoCalls:
 def workflow_context(turns: Turns) -> Context:
     """Return a context for the code of a workflow of this actor, in which it can use no actor."""
     context = Context()
+    context.run(is_workflow_code.set, True)
     context.run(current_workflow.set, turns)
     context.run(current_scope.set, cast(Scope, _NoCalls()))
     return context

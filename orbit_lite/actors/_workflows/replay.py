@@ -100,7 +100,7 @@ class Replay:
         self._newest: Request | None = None
         self._forgotten: Request | None = None
         self._context = context
-        self._loop = WorkflowLoop(self)
+        self._loop = WorkflowLoop(self)  # type: ignore[abstract]  # the other methods refuse
         self.main = self._loop.create_task(method.function(instance, *arguments), context=context.copy())
         self._run()
 
@@ -244,7 +244,7 @@ class Replay:
         """Answer the oldest pending request with None, to see what the code asks next. Return False if that is vain."""
         if not self.pending or self.main.done() or self.misfit or self.flaw or self._guesses == _MOST_GUESSES:
             return False
-        del self.pending[request := next(iter(self.pending))]
+        del self.pending[request := min(self.pending, key=lambda one: one.kind == "sleep")]  # a time limit comes last
         request.future.set_result(None)
         self._guesses += 1
         self._run()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import inspect
+import math
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from datetime import date, time, timedelta
@@ -141,7 +142,7 @@ def sleep(duration: Duration) -> Coroutine[Any, Any, None]:
 def wait(name: str, timeout: Duration | None, annotation: Any) -> Coroutine[Any, Any, Any]:
     """See `ActorContext.wait`."""
     replay, form, limit = running_replay("wait"), form_of(annotation), limit_of(timeout)
-    due = 0 if limit is None else first_time(replay.now, max(0.0, limit), None, "")
+    due = 0 if limit is None or limit == math.inf else first_time(replay.now, max(0.0, limit), None, "")
     request = replay.make("wait", check_name(name, "signal"))
     request.due, request.form = due, form
     return _Requested(replay, request, "wait")
@@ -149,7 +150,7 @@ def wait(name: str, timeout: Duration | None, annotation: Any) -> Coroutine[Any,
 
 def signal(name: str, value: object, run: str) -> Signal:
     """Return what `ActorContext.signal` sends. Raises OrbitError."""
-    form = None if isinstance(value, list | tuple | dict | None) else form_of(type(value))
+    form = None if isinstance(value, list | tuple | dict | None) else form_of(cast(Any, type(value)))
     return Signal(check_name(name, "signal"), text_of(value, form, f"the value of the signal {quote(name)!r}"), run=run)
 
 

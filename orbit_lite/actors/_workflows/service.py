@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context
 from hashlib import sha256
+from threading import get_ident
 from typing import Any, TypeVar, cast
 
 from orbit_lite.actors._workflows.activation import CANCEL, Activation, Observer
@@ -23,7 +24,7 @@ from orbit_lite.durable._declaring import NoState
 from orbit_lite.durable._runs import ENDED, MOST_WAITS, RunRow, Signal, open_runs
 from orbit_lite.durable._turns import Turns
 from orbit_lite.errors import DrainingError, InvocationFailed, OrbitError, Status, quote
-from orbit_lite.model import Json
+from orbit_lite.model import Attempt, Json
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
 from orbit_lite.values._arguments import json_copy, parse_arguments, parse_result, render_arguments
@@ -122,9 +123,10 @@ class Workflows:
         delivery = delivery_of(call.id)
         origin = call.identify() if delivery is None else str(delivery)
         id = _digest(origin, name) if origin else None
+        arguments = text if isinstance(text, str) else text.decode(errors="replace")
 
         async def run() -> Json:
-            started = await target.start(id, text if isinstance(text, str) else text.decode(errors="replace"))
+            started = await target.start(id, arguments, call.id if call.attempt is Attempt.KEYED else "")
             if delivery is not None:  # nobody waits for a scheduled call
                 return None
             if (view := await target.end_of(started))["status"] != "completed":
@@ -279,7 +281,9 @@ class Runs:
 
     def _begin(self, id: str, *, is_new: bool = False, was_lost: bool = False) -> None:
         """Begin an execution. Its first turn follows this one, and so sees whether this one has taken effect."""
-        if id not in self.executions and not self.activation.is_closed:
+        if get_ident() != self._turns.thread:
+            self._cell.loop.call_soon_threadsafe(self._begin, id, context=Context())
+        elif id not in self.executions and not self.activation.is_closed:
             observer = self._workflows.observer
             self.executions[id] = Execution(self.activation, self, observer, id, is_new=is_new, was_lost=was_lost)
 
