@@ -59,6 +59,19 @@ ROWS: dict[str, list[Panel]] = {
         ),
         Panel("Recorded calls", "short", {"planned": "max(orbit_actor_recorded_calls{@})"}),
     ],
+    "Workflows": [
+        Panel(
+            "Runs that end, a second",
+            "ops",
+            {"{{workflow}} {{status}}": rate("orbit_workflow_runs_ended_total", "workflow, status")},
+        ),
+        Panel(
+            "Duration of steps, 99th percentile",
+            "s",
+            {"{{workflow}}": quantile("orbit_workflow_step_duration_seconds", "workflow")},
+        ),
+        Panel("Paused runs", "short", {"paused": "max(orbit_workflow_runs_paused{@})"}),
+    ],
     "Consensus": [
         Panel("Entries a second", "ops", {"{{instance}}": rate("orbit_raft_proposals_committed_total", "instance")}),
         Panel(

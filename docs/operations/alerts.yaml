@@ -188,13 +188,23 @@ groups:
           runbook: docs/guides/alerts.md#orbittransactionindoubt
           code: ORB-1311
       - alert: OrbitCallsParked
-        expr: max by (job) (orbit_actor_recorded_calls_parked) > 0
+        expr: >-
+          (max by (job) (orbit_actor_recorded_calls_parked) - max by (job) (orbit_workflow_runs_paused)
+          or max by (job) (orbit_actor_recorded_calls_parked)) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} recorded calls have failed too often."
           runbook: docs/guides/alerts.md#orbitcallsparked
+      - alert: OrbitRunsPaused
+        expr: max by (job) (orbit_workflow_runs_paused) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value }} runs of workflows are paused."
+          runbook: docs/guides/alerts.md#orbitrunspaused
       - alert: OrbitCallsLate
         expr: min by (job) (orbit_actor_recorded_calls_late_seconds) > 60
         for: 5m

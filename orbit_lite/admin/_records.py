@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import astuple
 
 from orbit_lite.converters.records import actor_from_text, actor_to_text, call_from_proto
+from orbit_lite.durable._deliveries import is_paused_run
 from orbit_lite.durable._journal import Journal
 from orbit_lite.durable._rules import Record
 from orbit_lite.durable._store import Store
@@ -42,6 +43,12 @@ class RecordsAdministration:
             found += await self._store.read(lambda state, start=start: state.names(start, _after(start), limit))  # type: ignore[misc]
         return [actor_from_text(name) for name in found[:limit]]
 
+    async def type_after(self, addressable_type: str) -> str:
+        """Return the next type that has a saved actor: the first one after "", and "" after the last one."""
+        start = f"{addressable_type};" if addressable_type else ""  # ";" follows ":"
+        names = await self._store.read(lambda state: state.names(start, _after(""), 1))
+        return names[0].partition(":")[0] if names else ""
+
     async def record(self, actor: AddressableReference) -> Record | None:
         """Return epoch, version and state of an actor; None: it has neither a state nor a life."""
         return await self._store.read(lambda state: state.record(actor_to_text(actor)))
@@ -62,6 +69,10 @@ class RecordsAdministration:
             )
             for name, call in calls[:limit]
         ]
+
+    async def count_paused(self, limit: int) -> int:
+        """Return how many of the first `limit` parked calls stand for paused runs."""
+        return sum(is_paused_run(call) for _, call in await self._store.read(lambda state: state.parked(limit)))
 
     def count_recorded(self) -> tuple[int, int]:
         """Return how many recorded calls there are, and how many of them are no longer retried."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import platform
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -11,13 +12,14 @@ from dataclasses import replace
 
 import orbit_lite
 from orbit_lite._part import Part
-from orbit_lite.admin._actions import perform
+from orbit_lite.admin._actions import perform, runs_for_page
 from orbit_lite.admin._activity import ActivityService, NodeActivity
 from orbit_lite.admin._chronicle import Standing
 from orbit_lite.admin._node import Node
 from orbit_lite.admin._overview import ClusterState, WatchedMember, short_name, state_of
 from orbit_lite.admin._recent import Recent
 from orbit_lite.admin._records import RecordsAdministration
+from orbit_lite.admin._runs import Runs
 from orbit_lite.admin._stalls import Stalls
 from orbit_lite.admin._watch import ClusterWatch
 from orbit_lite.admin._web.application import Application
@@ -42,12 +44,15 @@ _ERROR = "error: "
 class Visibility:
     """What one node shows. Implements `Subject`."""
 
-    def __init__(self, node: Node, records: RecordsAdministration, recorder: Recorder, stalls: Stalls) -> None:
+    def __init__(
+        self, node: Node, records: RecordsAdministration, runs: Runs, recorder: Recorder, stalls: Stalls
+    ) -> None:
         recent = self.recent = Recent(node.actor_samples, self._standing)
         #: URL of the admin page; empty: there is none.
         self.url = ""
         self._node = node
         self._records = records
+        self._runs = runs
         self._recorder = recorder
         self._stalls = stalls
         self._watch = ClusterWatch(node.directory, node.pool, self.activity, self._state)
@@ -107,6 +112,12 @@ class Visibility:
     async def act(self, token: str, request: Mapping[str, str]) -> str:
         """See `Subject`."""
         return await perform(self._node, self._records, self._node.protection.operator(token), request)
+
+    async def show_runs(self, token: str, request: Mapping[str, str]) -> str:
+        """See `Subject`. Without certificates, the command line asks no more of a local caller either."""
+        if self._node.protection.guard is not None:
+            self._node.protection.operator(token)
+        return json.dumps(await runs_for_page(self._runs, request))
 
     async def watch(self) -> AsyncIterator[bytes]:
         """See `Subject`."""

@@ -22,10 +22,11 @@ from orbit_lite.durable._store import Store
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
 from orbit_lite.model._retries import scheduled_pause
+from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_id
 from orbit_proto.orbit import lite
 
-__all__ = ["Deliveries"]
+__all__ = ["Deliveries", "is_paused_run"]
 
 _log = logging.getLogger("orbit_lite.records")
 
@@ -46,6 +47,11 @@ _BUSY: Final = 4
 _LAG_MS, _TAKEOVER_MS = 1_000, 150
 #: Maximum length of a stored problem.
 _PROBLEM: Final = 500
+
+
+def is_paused_run(call: lite.RecordedCall) -> bool:
+    """Return whether a call stands for a paused run. It is parked in place of its first attempt."""
+    return call.method == WORKFLOW and not call.due_ms
 
 
 class Deliveries:
@@ -146,6 +152,10 @@ class Deliveries:
         """Make a call once, and note in the log how that ended. was_lost: an attempt may have ended with a node."""
         update = lite.RecordedCallUpdate(number=call.number, due_ms=call.due_ms, next_ms=call.next_ms)
         try:
+            if is_paused_run(call) and not call.attempts:
+                update.attempts, update.problem = 1, "the run is paused"  # an operator's retry is then delivered
+                await self._journal.update(update)
+                return
             if call.every and not call.next_ms:
                 # All replicas must agree on the next time, so it is in the log before the receiver's answer is.
                 update.next_ms = next_time(call.every, call.due_ms, self._now())

@@ -13,6 +13,7 @@ from typing import Any
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.actors._probation import Probation
 from orbit_lite.actors._tracing import traced
+from orbit_lite.actors._workflows.telemetry import Telemetry
 from orbit_lite.actors.transactions.ports import OtherCoordinators
 from orbit_lite.admin._diagnosis import judge_attempt
 from orbit_lite.errors import ClusterError, quote
@@ -106,9 +107,11 @@ class Hosting:
         peers._on_gone = actors._retry_now
         file = None if config.data_dir is None else config.data_dir / f"attempts-{split_shard(shard)[1]}"
         self.probation = actors._probation = Probation(node_of(shard), records, ask_verdict, file)
+        runs = actors._workflows.observer = Telemetry(config.trace_ratio)
         #: The parts that run actors, in the order in which they start.
         self.parts = [
             Part("probation", start=self.probation.load),
+            Part("workflows", samples=runs.samples),
             Part(
                 "actors", start=actors.start, drain=actors.drain, share=0.9, close=actors.close, samples=actors.samples
             ),

@@ -31,6 +31,7 @@ from orbit_lite.admin._health import NodeHealth
 from orbit_lite.admin._readiness import Facts, Verdict
 from orbit_lite.admin._rebalancer import Rebalancer
 from orbit_lite.admin._reports import Announcement
+from orbit_lite.admin._runs import Runs
 from orbit_lite.admin._service import NodeAdminService
 from orbit_lite.admin._visibility import Visibility
 from orbit_lite.config import Duration, limit_of, seconds_of, suggestion
@@ -198,7 +199,8 @@ class OrbitNode(LocalNode, ActorAccess):
             voters=wiring.membership.stuck_contacts,
             make_pool=lambda: make_pool(self.config, protection),
         )
-        self._visibility = Visibility(self, wiring.kept, examiner.recorder, examiner.stalls)
+        runs = Runs(self.actors, wiring.records, wiring.kept, allow_remote=self.config.allow_remote_drain)
+        self._visibility = Visibility(self, wiring.kept, runs, examiner.recorder, examiner.stalls)
         self.health = HealthState()
         self._health = NodeHealth(self.health, self._facts)
         admin = NodeAdminService(Administration(self, wiring.kept), allow_remote=self.config.allow_remote_drain)
@@ -222,6 +224,7 @@ class OrbitNode(LocalNode, ActorAccess):
             containment.part,
             *wiring.work,
             Rebalancer(self.actors, self.directory, self.config).part,
+            runs.part,
             self._visibility.past,
             Part(
                 "health",

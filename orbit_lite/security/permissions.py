@@ -62,6 +62,8 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.NodeAdmin", _MEMBERS | _OPERATORS, "GetIdentity GetStatus ListNodes ListActors GetActor"),
         ("orbit.lite.NodeAdmin", _MEMBERS | _OPERATORS, "FindActors ListTransactions"),
         ("orbit.lite.NodeAdmin", _OPERATORS, "ChangeCall ResolveTransaction Drain"),
+        ("orbit.lite.Runs", _OPERATORS, "ListRuns GetRun ChangeRun"),
+        ("orbit.lite.Runs", _MEMBERS | _OPERATORS, "CountPausedRuns"),
         ("orbit.lite.Rebalancing", _OPERATORS, "Rebalance"),
         ("orbit.lite.Diagnosis", _MEMBERS | _OPERATORS, "ListEvents Examine"),
         ("orbit.lite.Diagnosis", _MEMBERS, "NoteStall JudgeAttempt"),

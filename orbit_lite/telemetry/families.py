@@ -92,6 +92,11 @@ HELP: Mapping[str, str] = {
     "orbit_actor_database_up": "1 while this node can use the database that `state` names.",
     "orbit_actor_database_writes_total": "Batches of commits and claims that this node wrote to the database.",
     "orbit_actor_database_conflicts_total": "Batches that were decided again, because another node changed their rows.",
+    # workflows
+    "orbit_workflow_runs_started_total": "Runs that have started on this node, by workflow.",
+    "orbit_workflow_runs_ended_total": "Runs that have ended on this node, by workflow and status.",
+    "orbit_workflow_runs_paused": "Paused runs of the cluster, up to 10,000. A new one shows in the second scrape.",
+    "orbit_workflow_step_duration_seconds": "Duration of each attempt of a step, by workflow and `error_type`.",
     # transactions
     "orbit_tx_wounded_total": "Aborted attempts that had to make room for an older transaction.",
     "orbit_tx_committed_total": "Transactions that were committed.",

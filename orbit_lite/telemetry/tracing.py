@@ -136,6 +136,14 @@ def joint(name: str, moments: Sequence[Moment]) -> AbstractContextManager[Any]:
     return span(name, context=moments[0], links=links)
 
 
+def trace_from(seed: bytes) -> Moment:
+    """Return the beginning of a trace, which is the same for the same 24 random bytes in every process."""
+    trace = start().trace
+    ids = int.from_bytes(seed[:16], "big"), int.from_bytes(seed[16:24], "big")
+    root = trace.SpanContext(*ids, is_remote=True, trace_flags=trace.TraceFlags(trace.TraceFlags.SAMPLED))
+    return trace.set_span_in_context(trace.NonRecordingSpan(root), _api.context.Context())
+
+
 def finished(name: str, seconds: float, since: Moment) -> None:
     """Add a span that ends now and took the given seconds, as a child of that moment."""
     now = time.time_ns()

@@ -74,6 +74,7 @@ nav:
           - Metrics, traces and logs: guides/telemetry.md
           - Alerts: guides/alerts.md
           - Something is stuck: guides/stuck.md
+          - Operate workflows: guides/operate-workflows.md
           - Nodes or disks are lost: guides/recover.md
   - Reference:
       - Glossary: glossary.md

@@ -112,3 +112,28 @@ tests:
             exp_annotations:
               summary: Account.report has blocked the event loop of c.
               runbook: docs/guides/alerts.md#orbitloopblocked
+
+  - name: Paused runs have their own alert, although they are parked calls
+    interval: 1m
+    input_series:
+      - series: orbit_actor_recorded_calls_parked{job="orbit", instance="a"}
+        values: 2x10 3x10
+      - series: orbit_workflow_runs_paused{job="orbit", instance="a"}
+        values: 2x21
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: OrbitRunsPaused
+        exp_alerts:
+          - exp_labels: { severity: warning, job: orbit }
+            exp_annotations:
+              summary: "orbit: 2 runs of workflows are paused."
+              runbook: docs/guides/alerts.md#orbitrunspaused
+      - eval_time: 8m
+        alertname: OrbitCallsParked
+      - eval_time: 18m
+        alertname: OrbitCallsParked
+        exp_alerts:
+          - exp_labels: { severity: warning, job: orbit }
+            exp_annotations:
+              summary: "orbit: 1 recorded calls have failed too often."
+              runbook: docs/guides/alerts.md#orbitcallsparked

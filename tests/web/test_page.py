@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite import InvocationFailed, OrbitClient, OrbitNode, actor
+from orbit_lite import ActorContext, InvocationFailed, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.signing import can_sign
 
@@ -123,3 +123,53 @@ def _operate(url: str) -> None:
         visitor.wait("!actions.hidden && actions.children.length == 2")
         visitor.run("actions.firstChild.click()")
         visitor.wait("outcome.textContent.includes('b leads now')")
+
+
+async def refuse() -> None:
+    raise ValueError(EVIL * 5)
+
+
+@actor("Errand")
+class Errand:
+    context: ActorContext
+
+    @workflow
+    async def run(self, secret: str) -> str:
+        await self.context.step("keep", str, secret)
+        await self.context.step(EVIL, refuse)
+        return secret
+
+
+@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@pytest.mark.parametrize("secure", [False, True])
+async def test_only_who_may_see_states_sees_runs_and_their_steps_as_text(tmp_path: Path, secure: bool) -> None:
+    tokens = {role.value: Identity("default", "ann", frozenset({role})) for role in Role}
+    settings = {"new_cluster": True, "secure": True, "authenticate": tokens.get} if secure else {}
+    async with OrbitNode(port=0, http_port=0, data_dir=tmp_path, actors=[Errand], **settings) as node:
+        with pytest.raises(InvocationFailed):
+            await (await node.launch(node.actor(Errand, EVIL).run, "secret", id=EVIL)).result()
+        await to_thread(_look_at_runs, node.http_url, secure)
+
+
+def _look_at_runs(url: str, secure: bool) -> None:
+    show = "document.querySelector('#run-status').value = ''; document.querySelector('#run-filter').requestSubmit()"
+    with browser.Browser(390, 800) as visitor:
+        visitor.open(url)
+        visitor.wait("document.querySelector('#nodes tr')")
+        for token, answer in (("client", "needs the token"), ("operator", "as ann")) if secure else ():
+            visitor.run(show)
+            visitor.wait("document.querySelector('#runs-note').textContent.includes('needs the token')")
+            visitor.run(f"token.value = '{token}'; token.form.requestSubmit()")
+            visitor.wait(f"outcome.textContent.includes('{answer}')")
+        visitor.run(show)
+        visitor.wait("runs.firstChild")
+        visitor.run("runs.querySelector('summary').click()")
+        visitor.wait("runs.querySelector('li')")
+        assert visitor.run("[...runs.querySelectorAll('li > span')].map(one => one.textContent)") == [
+            *("keep", "completed"),
+            *(EVIL, "failed"),
+        ]
+        assert visitor.run("runs.textContent").startswith(f"Errand:{EVIL} run {EVIL}failed")
+        assert visitor.run("document.images.length") == 0
+        assert visitor.run("document.documentElement.scrollWidth") <= 390, "a phone has to scroll to the side"
+        assert all("403" in problem for problem in visitor.problems)

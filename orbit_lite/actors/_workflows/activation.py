@@ -1,10 +1,11 @@
 """The runs of one activation, as far as their executions need each other and the actor.
 
-Each open run that is not paused or waiting for ever has one scheduled call, and so has each ended run:
+Each open run that is not waiting for ever has one scheduled call, and so has each ended run:
 
     running     `recover`, in a few seconds. It finds the execution at work, and schedules itself again; or the
                 execution is lost, and it begins another. So a step needs no scheduled call of its own.
     waiting     `wake`, when its time is up
+    paused      `resume`, which is parked, so that operators can count such runs without reading any others
     ended       `expire`
 """
 
@@ -105,6 +106,10 @@ class Activation:
             self.schedule(f"workflow {id}", due, operation, id)
         else:
             self.turns.schedule(f"workflow {id}")
+
+    def park(self, id: str) -> None:
+        """Set the scheduled call of a paused run; see `is_paused_run`."""
+        self.schedule(f"workflow {id}", 0, "resume", id)
 
     def guard(self, id: str, since: int) -> None:
         """Schedule the recovery of a run. since: when it began to run."""

@@ -468,7 +468,7 @@ class Execution:
             if not is_cancelled:
                 run.status, run.problem, run.due, run.waits = "paused", quote(problem, 1000), 0, []
                 activation.rows.save(run)
-                activation.schedule_run("wake", run.id, 0)
+                activation.park(run.id)
                 self._leave()
 
         await activation.turn(pause, is_durable=True)

@@ -1,6 +1,7 @@
 """The ASGI application of the admin port: the page, its event stream, probes, metrics and the version.
 
 Only POST /actions changes anything. It needs an operator's token, and a caller on loopback, since the port has no TLS.
+POST /runs needs such a caller, too, and the token if the node has certificates.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]
 Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 
 _TEXT = "text/plain; charset=utf-8"
+_FOR_OPERATORS = ("/actions", "/runs")
 _COMMON = {
     "cache-control": "no-store",
     "cross-origin-resource-policy": "same-origin",
@@ -66,6 +68,10 @@ class Subject(Protocol):
         """Carry out an operator's request, and describe the outcome. Raises AuthenticationError, OrbitError."""
         ...
 
+    async def show_runs(self, token: str, request: Mapping[str, str]) -> str:
+        """Return runs of workflows as JSON. Raises AuthenticationError, OrbitError."""
+        ...
+
     def watch(self) -> AsyncIterator[bytes]:
         """Keep yielding the current state of the cluster as JSON until the node stops."""
         ...
@@ -102,7 +108,7 @@ class Application:
         refusal = self._refusal(scope, headers)
         if refusal is not None:
             await _send(send, refusal)
-        elif scope["path"] == "/actions":
+        elif scope["path"] in _FOR_OPERATORS:
             await _send(send, await self._act(scope, headers))
         elif scope["path"] == "/events":
             await self._stream(scope["method"], receive, send)
@@ -113,9 +119,9 @@ class Application:
         host = headers.get("host")  # browsers always send it, and simple load balancers do not
         if host is not None and not is_our_name(host, self._subject.names):
             return _Answer(421, f"{quote(host)} is no name of this node: add it to http_hosts\n".encode())
-        if scope["path"] not in self._routes and scope["path"] not in ("/events", "/actions"):
+        if scope["path"] not in self._routes and scope["path"] not in ("/events", *_FOR_OPERATORS):
             return _Answer(404, " ".join(["There are", *self._routes, "/events\n"]).encode())
-        methods = ("POST",) if scope["path"] == "/actions" else ("GET", "HEAD")
+        methods = ("POST",) if scope["path"] in _FOR_OPERATORS else ("GET", "HEAD")
         if scope["method"] not in methods:
             return _Answer(405, f"Use {methods[0]}.\n".encode(), headers={"allow": ", ".join(methods)})
         if is_from_elsewhere(headers.get("sec-fetch-site", ""), headers.get("sec-fetch-dest", "")):
@@ -142,10 +148,13 @@ class Application:
 
     async def _act(self, scope: Mapping[str, Any], headers: Mapping[str, str]) -> _Answer:
         if not scope.get("client") or not ip_address(scope["client"][0]).is_loopback:
-            return _Answer(403, b"This port has no TLS, so it takes tokens only from localhost. Use an SSH tunnel.\n")
+            return _Answer(403, b"This port has no TLS, so it serves operators only on localhost. Use an SSH tunnel.\n")
         token = headers.get("authorization", "").removeprefix("Bearer ")
+        request = dict(parse_qsl(scope["query_string"].decode("latin-1")))
         try:
-            outcome = await self._subject.act(token, dict(parse_qsl(scope["query_string"].decode("latin-1"))))
+            if scope["path"] == "/runs":
+                return _Answer(200, (await self._subject.show_runs(token, request)).encode(), "application/json")
+            outcome = await self._subject.act(token, request)
         except OrbitError as error:
             status = 403 if isinstance(error, AuthenticationError) else 400 if isinstance(error, ParseError) else 409
             return _Answer(status, f"{error.message} ({error.orb_code})\n".encode())

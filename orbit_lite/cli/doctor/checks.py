@@ -68,6 +68,8 @@ class Patient:
     raft: RaftReport | None = None
     #: The node says that its certificate should have been renewed. Only the node knows the certificate's lifetime.
     is_overdue: bool = False
+    #: The paused runs of the cluster, as far as the node knows.
+    paused: int = 0
 
     @property
     def contacts(self) -> Sequence[Contact]:
@@ -388,6 +390,13 @@ def _certificates(cluster: _Cluster) -> _Found:
         yield Verdict.FINE, f"the first one expires in {duration(min(left for left, _ in lives))}", ""
 
 
+def _workflows(cluster: _Cluster) -> _Found:
+    if paused := max((patient.paused for patient in cluster.patients), default=0):
+        evidence = "1 run is paused" if paused == 1 else f"{paused:,} runs are paused"
+        fix = "`orbit-lite workflows list --status paused` says why; correct the code and `resume`, or `cancel`"
+        yield Verdict.BAD, evidence, fix
+
+
 def _ms(seconds: float) -> str:
     return f"{seconds * 1000:.0f} ms"
 
@@ -403,5 +412,6 @@ _CHECKS: dict[str, tuple[Callable[[_Cluster], _Found], str]] = {
     "event loops": (_loops, "none is late"),
     "timeouts": (_timeouts, "they fit the network and the disks"),
     "certificates": (_certificates, ""),
+    "workflows": (_workflows, ""),
     "versions": (_versions, "all the same"),
 }

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -26,7 +26,7 @@ __all__ = ["doctor", "see"]
 @timeout_option
 @json_option
 def doctor(*, endpoint: str, timeout: float, as_json: bool) -> int:
-    """Check all members: quorum, addresses, clocks, disks, event loops, timeouts, certificates, versions.
+    """Check all members: quorum, addresses, clocks, disks, event loops, timeouts, certificates, versions, runs.
 
     Each finding comes with its evidence and a fix. Exit status 1 means that something needs repair; advice alone
     leaves it at 0.
@@ -92,6 +92,7 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
     from orbit_lite.cli.doctor.checks import Patient
     from orbit_lite.rpc import Unimplemented
     from orbit_lite.services import RaftAdminClient
+    from orbit_proto.orbit import lite
 
     found = await _examine(channel, timeout)
     if found.node_id != name:
@@ -102,7 +103,11 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
         raft = None  # a node without consensus
     warnings = (await AdminClient(channel).status(timeout=timeout)).warnings
     is_overdue = any("certificate" in warning for warning in warnings)
-    return Patient(name=name, address=address, examination=found, raft=raft, is_overdue=is_overdue)
+    paused = 0
+    with suppress(OrbitError):  # an older release, or a database that is down, which the node reports itself
+        runs = lite.RunsStub(channel)
+        paused = (await runs.count_paused_runs(lite.CountPausedRunsRequest(), timeout=min(timeout, 2.0))).count
+    return Patient(name=name, address=address, examination=found, raft=raft, is_overdue=is_overdue, paused=paused)
 
 
 async def _examine(channel: Channel, timeout: float) -> Examination:

@@ -75,7 +75,7 @@ if (localStorage.getItem("theme")) document.documentElement.dataset.theme = loca
 $("pause").addEventListener("click", pause);
 $("theme").addEventListener("click", changeTheme);
 document.addEventListener("keydown", event => {
-  if (event.ctrlKey || event.metaKey || event.altKey || event.target === $("token")) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target.matches("input, select")) return;
   ({ p: pause, t: changeTheme })[event.key]?.();
 });
 fetch("/version").then(answer => answer.json()).then(about => {

@@ -231,7 +231,8 @@ function waiting(state) {
   for (const call of state.recorded) {
     const repeats = call.every ? `, every ${call.every}` : "";
     const when = call.at === null ? `waits for an operator after ${count(call.attempts, "attempt", "attempts")}: ${call.problem}` : `${clock(call.at)}${repeats}`;
-    rows.push(`${call.target} ${call.method}: ${when}`);
+    if (call.method !== "$workflow") rows.push(`${call.target} ${call.method}: ${when}`);
+    else rows.push(call.at === null ? `${call.target} waits for an operator: ${call.problem}` : `${call.target} looks after a run: ${when}`);
   }
   const more = state.transactions_in_doubt + state.recorded_count - rows.length;
   if (more > 0) rows.push(`and ${whole.format(more)} more`);

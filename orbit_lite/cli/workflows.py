@@ -1,0 +1,232 @@
+"""The verbs `workflows …`: find runs, see their steps, and cancel or resume them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from orbit_lite.cli.options import (
+    WholeNumber,
+    actor_of,
+    connected,
+    endpoint_option,
+    json_option,
+    key_kind_option,
+    run,
+    timeout_option,
+)
+from orbit_lite.cli.output import duration, moment, print_json, print_pairs, print_table
+from orbit_lite.errors import ClusterError, quote
+
+if TYPE_CHECKING:
+    from orbit_proto.orbit import lite, shared
+
+__all__ = ["workflows"]
+
+_SHOWN = 100
+_MOST = (1 << 32) - 1
+_STATUSES = ("running", "waiting", "paused", "completed", "failed", "cancelled")
+#: Characters of a value that people get to see. --json has all of it.
+_LONGEST = 200
+
+
+@click.group(short_help="Inspect, cancel and resume the runs of workflows.")
+def workflows() -> None:
+    """Inspect, cancel and resume the runs of workflows. Any node answers for the whole cluster."""
+
+
+@asynccontextmanager
+async def _runs(endpoint: str, timeout: float) -> AsyncIterator[lite.RunsStub]:
+    from orbit_lite.rpc import Unimplemented
+    from orbit_proto.orbit import lite
+
+    async with connected(endpoint, timeout) as channel:
+        try:
+            yield lite.RunsStub(channel)
+        except Unimplemented as error:
+            raise ClusterError("the node runs a release without workflows: upgrade it, or ask another") from error
+
+
+def _reference(actor_type: str, key: str, key_kind: str) -> shared.AddressableReferenceProto:
+    from orbit_lite.converters import AddressableReferenceConverter
+
+    return AddressableReferenceConverter.to_proto(actor_of(actor_type, key, key_kind))
+
+
+def _of_one_run(function: Callable[..., None]) -> Callable[..., None]:
+    """Add the arguments that name a run, and the options of all verbs."""
+    arguments = click.argument("actor_type", metavar="TYPE"), click.argument("key"), click.argument("id")
+    for add in reversed((*arguments, key_kind_option, endpoint_option, timeout_option, json_option)):
+        function = add(function)
+    return function
+
+
+# ---------------------------------------------------------------- list
+
+
+@workflows.command("list", short_help="List runs.")
+@click.option("--type", "actor_type", default="", metavar="TYPE", help="Only the runs of actors of this type.")
+@click.option("--key", metavar="KEY", help="With --type: only the runs of this actor.")
+@key_kind_option
+@click.option("--status", "statuses", type=click.Choice(_STATUSES), multiple=True, help="Only these; may be repeated.")
+@click.option("--limit", type=WholeNumber(1, _MOST), default=_SHOWN, show_default=True, help="Show at most this many.")
+@click.option("--after", default="", metavar="CURSOR", help="Continue where the same listing has stopped.")
+@endpoint_option
+@timeout_option
+@json_option
+def list_(
+    *,
+    actor_type: str,
+    key: str | None,
+    key_kind: str,
+    statuses: tuple[str, ...],
+    limit: int,
+    after: str,
+    endpoint: str,
+    timeout: float,
+    as_json: bool,
+) -> None:
+    """List the runs that have not expired, by actor and id. It activates no actor.
+
+    The node looks at each saved actor, so --type makes it quicker.
+    """
+    from orbit_lite.admin._runs import run_document
+    from orbit_proto.orbit import lite
+
+    if key is not None and not actor_type:
+        raise click.UsageError("--key needs --type, too", click.get_current_context())
+    request = lite.ListRunsRequest(type=actor_type, statuses=list(statuses), after=after)
+    if key is not None:
+        request.actor = _reference(actor_type, key, key_kind)
+    runs: list[dict[str, Any]] = []
+
+    async def fetch() -> str:
+        async with _runs(endpoint, timeout) as stub:
+            while True:
+                request.limit = limit - len(runs)
+                page = await stub.list_runs(request, timeout=timeout)
+                runs.extend(map(run_document, page.runs))
+                if not page.cursor or len(runs) >= limit:
+                    return page.cursor
+                request.after = page.cursor
+
+    cursor = run(fetch())
+    if as_json:
+        print_json({"runs": runs, "cursor": cursor or None})
+        return
+    rows = [
+        (one["actor"], one["id"], one["method"], one["status"], moment(one["created_ms"]), _why(one)) for one in runs
+    ]
+    print_table(["actor", "id", "workflow", "status", "started", "note"], rows, empty="no run")
+    if cursor:
+        print(f"… more may follow: raise --limit, or add --after {cursor}")
+
+
+def _why(one: dict[str, Any]) -> str:
+    """Return what a run waits for, or what is wrong with it."""
+    if one["status"] != "waiting":
+        return one["problem"] or ""
+    signals = f"for {', '.join(one['signals'])}" if one["signals"] else ""
+    return f"{signals} until {moment(one['due_ms'])}".lstrip() if one["due_ms"] else signals
+
+
+# ---------------------------------------------------------------- show
+
+
+@workflows.command(short_help="Show a run with its steps.")
+@_of_one_run
+@click.option("--limit", type=WholeNumber(1, _MOST), default=_SHOWN, show_default=True, help="Show the last N steps.")
+def show(
+    *, actor_type: str, key: str, id: str, key_kind: str, limit: int, endpoint: str, timeout: float, as_json: bool
+) -> None:
+    """Show the run ID of the actor TYPE:KEY with its steps. A step appears when its first attempt has ended."""
+    from orbit_lite.admin._runs import run_document, step_document
+    from orbit_proto.orbit import lite
+
+    request = lite.GetRunRequest(_reference(actor_type, key, key_kind), id)
+    steps: list[lite.RunStep] = []
+
+    async def fetch() -> lite.GetRunResponse:
+        async with _runs(endpoint, timeout) as stub:
+            while True:
+                request.limit = limit - len(steps)
+                page = await stub.get_run(request, timeout=timeout)
+                steps[:0] = page.steps
+                if not page.earlier or len(steps) >= limit:
+                    return page
+                request.before = page.earlier
+
+    found = run(fetch())
+    one = run_document(found.run)
+    if as_json:
+        values = {"arguments": json.loads(found.arguments or "null"), "result": json.loads(found.result or "null")}
+        shown = [step_document(step) | {"result": json.loads(step.result or "null")} for step in steps]
+        print_json(one | values | {"steps": shown, "has_earlier_steps": bool(found.earlier)})
+        return
+    print_pairs((name, value) for name, value in _pairs(one, found) if value)
+    print("\n… earlier steps are left out: raise --limit" if found.earlier else "")
+    print_table(["step", "kind", "status", ">attempts", "began", ">took", "outcome"], map(_row, steps), empty="no step")
+
+
+def _pairs(one: dict[str, Any], found: lite.GetRunResponse) -> Iterator[tuple[str, str]]:
+    yield from ((name, one[name]) for name in ("actor", "id"))
+    yield "workflow", one["method"]
+    yield "arguments", quote(found.arguments, _LONGEST)
+    yield "status", f"waiting {_why(one)}".rstrip() if one["status"] == "waiting" else one["status"]
+    yield "problem", one["problem"]
+    yield "result", quote(found.result, _LONGEST)
+    yield "started", moment(one["created_ms"])
+    if one["ended_ms"]:
+        yield "ended", moment(one["ended_ms"])
+        yield "expires", one["due_ms"] and moment(one["due_ms"])
+    if one["status"] == "paused":
+        yield "fix", "deploy code that fits its steps, then `orbit-lite workflows resume`; or `cancel` it"
+
+
+def _row(step: lite.RunStep) -> tuple[object, ...]:
+    name = step.name if step.count <= 1 else f"{step.name} ({step.count})"
+    outcome, took = step.problem or quote(step.result, _LONGEST), ""
+    if step.status not in ("started", "retrying"):
+        took = duration(max(0, step.changed_ms - step.began_ms) / 1000) if step.began_ms else ""
+    elif step.due_ms:
+        outcome = f"{outcome}; next at {moment(step.due_ms)}" if outcome else f"until {moment(step.due_ms)}"
+    return name, step.kind, step.status, step.attempts or "", moment(step.began_ms or step.changed_ms), took, outcome
+
+
+# ---------------------------------------------------------------- cancel and resume
+
+
+@workflows.command(short_help="Cancel a run.")
+@_of_one_run
+def cancel(**options: Any) -> None:
+    """Cancel the run ID of the actor TYPE:KEY. It ends when its `finally` blocks have run. The node logs who asked."""
+    _change("cancelled", **options)
+
+
+@workflows.command(short_help="Resume a paused run.")
+@_of_one_run
+def resume(**options: Any) -> None:
+    """Resume the paused run ID of the actor TYPE:KEY. It pauses again if the code still does not fit its steps."""
+    _change("resumed", **options)
+
+
+def _change(
+    done: str, *, actor_type: str, key: str, id: str, key_kind: str, endpoint: str, timeout: float, as_json: bool
+) -> None:
+    from orbit_proto.orbit import lite
+
+    request = lite.ChangeRunRequest(_reference(actor_type, key, key_kind), id, done == "cancelled")
+
+    async def change() -> None:
+        async with _runs(endpoint, timeout) as stub:
+            await stub.change_run(request, timeout=timeout)
+
+    run(change())
+    if as_json:
+        print_json({done: id})
+    else:
+        print(f"{quote(id)} is being {done}; `orbit-lite workflows show` tells how it goes on")

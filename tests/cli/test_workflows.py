@@ -1,0 +1,195 @@
+"""What operators see of runs: the verbs `workflows …`, `doctor`, metrics and spans, against real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import os
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from orbit_lite import ActorContext, OrbitNode, WorkflowCancelled, actor, workflow
+from orbit_lite.admin import _runs
+from orbit_lite.model import Role
+from orbit_lite.rpc import PermissionDenied
+from orbit_lite.security.permissions import METHODS
+from orbit_lite.telemetry import tracing
+from orbit_proto.orbit import lite
+
+ODD = "[red]\x1b[2J\nid"
+#: Stands for a deployment: the name of the first step.
+FIRST_STEP = "FIRST_STEP_OF_PARCELS"
+
+
+async def weigh(grams: int) -> int:
+    if grams < 0:
+        raise ValueError(ODD)
+    return grams
+
+
+@actor("Parcel")
+class Parcel:
+    context: ActorContext
+
+    @workflow
+    async def send(self, grams: int, rounds: int = 1) -> int:
+        for _ in range(rounds):
+            await self.context.step(os.environ.get(FIRST_STEP, "weigh"), weigh, grams, retries=1, backoff=0)
+        if grams > 100:
+            await self.context.wait("signed", timeout="3d")
+        return grams
+
+    async def sign(self) -> None:
+        self.context.signal("signed")
+
+
+@actor("Parcel2")
+class Letter(Parcel):
+    pass
+
+
+async def until(run: Any, status: str) -> None:
+    while await run.status() != status:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+
+
+def asker(orbit: Any, node: OrbitNode) -> Any:
+    return lambda *words: asyncio.to_thread(orbit, *words, "-e", node.url, "--timeout", 50)
+
+
+def metric(node: OrbitNode, name: str) -> dict[str, float]:
+    found = [sample for sample in node.samples() if sample.name == f"orbit_workflow_{name}"]
+    return {" ".join(one.labels.values()): getattr(one.value, "count", one.value) for one in found}
+
+
+@pytest.fixture(
+    params=["raft", pytest.param("shards", marks=pytest.mark.slow), pytest.param("postgres", marks=pytest.mark.slow)]
+)
+def make_node(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
+    settings: dict[str, Any] = {"data_dir": tmp_path}
+    if request.param == "postgres":
+        settings = {"state": request.getfixturevalue("database_url")}
+    if request.param == "shards":
+        settings |= {"shards": 2, "shard_carrier": "thread"}
+    return partial(OrbitNode, port=0, node_id="one", actors=[Parcel, Letter], **settings)
+
+
+async def test_an_operator_finds_paused_runs_after_a_restart_and_resumes_or_cancels_them(
+    orbit: Any, make_node: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with make_node() as node:
+        parcel = node.actor(Parcel, "p")
+        runs = [await node.launch(parcel.send, 500, id=id) for id in ("a", "b")]
+        await node.actor(Letter, 7).send(1)
+        for run in runs:
+            await until(run, "waiting")
+    monkeypatch.setenv(FIRST_STEP, "measure")
+    async with make_node() as node:
+        parcel = node.actor(Parcel, "p")
+        await parcel.sign()
+        while '"2 runs are paused"' not in (await asker(orbit, node)("doctor", "--json")).out:
+            pass
+    monkeypatch.delenv(FIRST_STEP)
+
+    async with make_node() as node:
+        ask, parcel = asker(orbit, node), node.actor(Parcel, "p")
+        while metric(node, "runs_paused") != {"": 2}:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        listed = (await ask("workflows", "list", "--json")).document["runs"]
+        assert [(one["key"], one["status"]) for one in listed] == [(7, "completed"), ("p", "paused"), ("p", "paused")]
+        assert "weigh" in (await ask("workflows", "list", "--status", "paused")).out
+        assert "workflows resume" in (await ask("workflows", "show", "Parcel", "p", "a")).out
+        assert (await ask("actors", "--json")).document["total"] == 0
+
+        assert (await ask("workflows", "resume", "Parcel", "p", "a")).status == 0
+        assert (await ask("workflows", "cancel", "Parcel", "p", "b", "--json")).document == {"cancelled": "b"}
+        assert await node.get_run(parcel.send, "a").result() == 500
+        with pytest.raises(WorkflowCancelled):
+            await node.get_run(parcel.send, "b").result()
+        assert "paused" not in (await ask("doctor")).out
+        assert "is completed, so it cannot be cancelled" in (await ask("workflows", "cancel", "Parcel", "p", "a")).err
+        assert "has no run 'c'" in (await ask("workflows", "resume", "Parcel", "q", "c")).err
+    audit = [line.partition(" asks to ")[2] for line in caplog.messages if line.startswith("operator at ")]
+    assert audit == ["resume run 'a' of Parcel:p", "cancel run 'b' of Parcel:p"]
+
+
+async def test_listings_say_where_they_stop_and_go_on_from_there(
+    orbit: Any, make_node: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_runs, "_PAGE", 2)
+    monkeypatch.setattr(_runs, "_READS", 3)
+    grams = {
+        (key, id): 500 if key < "c" and id != "2" else 1 for key in "abcdefg" for id in "1234"[: 4 if key < "c" else 1]
+    }
+    async with make_node() as node:
+        ask = asker(orbit, node)
+        for (key, id), weight in grams.items():
+            run = await node.launch(node.actor(Parcel, key).send, weight, 5 if key == "g" else 1, id=id)
+            await until(run, "waiting" if weight > 1 else "completed")
+
+        async def listed(*options: object) -> list[tuple[str, str]]:
+            found, after = [], []
+            while True:
+                page = (await ask("workflows", "list", "--json", *options, *after)).document
+                found += [(one["key"], one["id"]) for one in page["runs"]]
+                if not page["cursor"]:
+                    return found
+                after = ["--after", page["cursor"]]
+
+        assert await listed() == await listed("--limit", 3, "--type", "Parcel") == list(grams)
+        assert await listed("--status", "waiting", "--limit", 5) == [run for run in grams if grams[run] > 1]
+        assert await listed("--type", "Parcel", "--key", "b", "--limit", 3) == [("b", id) for id in "1234"]
+        assert await listed("--type", "Parcel2") == await listed("--status", "failed") == []
+        assert "more may follow" in (await ask("workflows", "list", "--limit", 1)).out
+        assert "is no cursor" in (await ask("workflows", "list", "--after", "x")).err
+
+        shown = (await ask("workflows", "show", "Parcel", "g", 1, "--json")).document
+        assert [(step["count"], step["result"]) for step in shown["steps"]] == [(count, 1) for count in range(1, 6)]
+        assert (shown["arguments"], shown["result"], shown["has_earlier_steps"]) == ([1, 5], 1, False)
+        told = (await ask("workflows", "show", "Parcel", "g", 1, "--limit", 3)).out
+        assert "earlier steps are left out" in told
+        assert "weigh (3)" in told
+        assert "weigh (2)" not in told
+
+
+async def test_a_failed_run_shows_as_text_and_in_metrics_and_one_trace(
+    orbit: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sdk = pytest.importorskip("opentelemetry.sdk.trace")
+    exporter = importlib.import_module("opentelemetry.sdk.trace.export.in_memory_span_exporter").InMemorySpanExporter()
+    provider = sdk.TracerProvider()
+    provider.add_span_processor(sdk.export.SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(tracing.start(), "tracer", provider.get_tracer("test"))
+    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Parcel], trace_ratio=1.0) as node:
+        await until(await node.launch(node.actor(Parcel, ODD).send, -1, id=ODD), "failed")
+        for words in (("list",), ("show", "Parcel", ODD, ODD)):
+            told = (await asker(orbit, node)("workflows", *words)).out
+            assert "Parcel:[red]" in told
+            assert "\x1b" not in told
+            assert "[2J\n" not in told
+        assert "ValueError: [red]" in told
+        assert metric(node, "runs_started_total") == {"Parcel.send": 1}
+        assert metric(node, "runs_ended_total") == {"Parcel.send failed": 1}
+        assert metric(node, "step_duration_seconds") == {"Parcel.send ValueError": 2}
+    spans = [span for span in exporter.get_finished_spans() if span.attributes.get("orbit.run.id") == ODD]
+    assert [span.name for span in spans] == ["step weigh", "step weigh", "workflow Parcel.send"]
+    assert len({span.context.trace_id for span in spans}) == 1
+    assert not any(span.status.is_ok for span in spans)
+
+
+async def test_only_operators_see_and_change_runs(tmp_path: Path) -> None:
+    async with OrbitNode(port=0, data_dir=tmp_path) as node:
+        service = node._visibility._runs.part.services[0]
+        for method, request in (
+            (service.list_runs, lite.ListRunsRequest()),
+            (service.get_run, lite.GetRunRequest()),
+            (service.change_run, lite.ChangeRunRequest()),
+        ):
+            with pytest.raises(PermissionDenied):  # it is no call from this machine
+                await method(request)
+    assert [METHODS[f"/orbit.lite.Runs/{name}"] for name in ("ListRuns", "GetRun", "ChangeRun")] == [
+        {Role.OPERATOR}
+    ] * 3
