@@ -14,6 +14,7 @@ import asyncio
 import json
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextvars import Context
 from functools import partial
 from hashlib import sha256
 from typing import Any, Protocol
@@ -110,7 +111,7 @@ class Execution:
         self._unsaved: list[Request] = []  # children to start, and rows to mark as cancelled
         self._news: asyncio.Future[None] | None = None
         self._tasks = Tasks()
-        self._spawn(self._live())
+        Context().run(self._spawn, self._live())  # the callbacks of its task must not keep the running turn alive
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._tasks.spawn(self._guarded(work), f"run {self._id} of {self.activation.cell.reference}")

@@ -306,7 +306,7 @@ class Runs:
 
         if not self._is_called and not self.activation.is_closed and not self.is_draining:
             self._is_called = True
-            self._tasks.spawn(empty(), f"signals of {self._cell.reference}")
+            Context().run(self._tasks.spawn, empty(), f"signals of {self._cell.reference}")
 
     async def distribute(self) -> None:
         """Give signals of the inbox to their runs, and wake those that wait for them."""
