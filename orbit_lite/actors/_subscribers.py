@@ -14,7 +14,8 @@ from contextvars import Context, copy_context
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from orbit_lite.actors._subscription import PAUSES, Attempt, is_passing, relay
+from orbit_lite.actors._relays import Relays
+from orbit_lite.actors._subscription import PAUSES, Attempt, is_passing
 from orbit_lite.actors.calls import current_call
 from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.routing import Forward
@@ -41,6 +42,7 @@ class Subscribers:
         self._system = system
         self._inboxes: dict[Inbox, None] = {}
         self._watches: dict[Hashable, _Watch] = {}
+        self._relays = Relays()
         self._is_closed = False
 
     async def subscribe(self, topic: Topic, *, forwards: int = 0, caller: Hashable = None) -> Attempt:
@@ -96,7 +98,9 @@ class Subscribers:
         finally:
             system._in_flight.remove(call)
         if isinstance(place, Forward):
-            return relay(system._invoker.subscribe(place.node_id, topic, forwards=place.attempts), inbox)
+            source = system._invoker.subscribe(place.node_id, topic, forwards=place.attempts)
+            # A forwarded subscription must not share a stream: that may lead back to the node that it came from.
+            return (Relays() if forwards else self._relays).relay(topic, source, inbox)
         feed = await place.feed()
         return self._attach(place, feed, replace(topic, actor=place.reference), inbox, caller)
 

@@ -18,7 +18,6 @@ from typing import Any, Generic, Self, TypeAlias, TypeVar, cast
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.proxy import _raise_original
 from orbit_lite.backoff import Backoff
-from orbit_lite.durable._feed import Inbox
 from orbit_lite.errors import (
     AddressableNotFound,
     CursorExpired,
@@ -34,7 +33,7 @@ from orbit_lite.model._updates import Kind, Topic, Update
 from orbit_lite.values._arguments import parse_result
 from orbit_lite.values._forms import Form
 
-__all__ = ["PAUSES", "Attempt", "Subscription", "follow", "is_passing", "relay"]
+__all__ = ["PAUSES", "Attempt", "Subscription", "follow", "is_passing"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -89,29 +88,6 @@ async def follow(subscribe: Callable[[Topic], Attempt], topic: Topic, *, is_pati
             has_failed = reached is None
             failures = 1 if reached is not None and clock() - reached > _LASTING else failures + 1
             await asyncio.sleep(PAUSES.after(failures, random.random()))
-
-
-async def relay(source: AsyncGenerator[Update, None], inbox: Inbox) -> Attempt:
-    """Yield what another node sends. A task reads it at once, so a slow subscriber never blocks a shared connection."""
-
-    async def read() -> None:
-        try:
-            async with aclosing(source):
-                async for update in source:
-                    inbox.put(update)
-                    if inbox.has_ended:
-                        break
-        except Exception as error:  # noqa: BLE001  # the subscriber raises it
-            inbox.end(error)
-        finally:
-            inbox.end()
-
-    task = asyncio.create_task(read(), name="read a subscription")
-    try:
-        while updates := await inbox.take():
-            yield updates
-    finally:
-        task.cancel()
 
 
 class _Reader:

@@ -16,7 +16,6 @@ from uuid import UUID
 from orbit_lite._text import path_of, trim
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
 from orbit_lite.actors._subscription import Attempt as SubscriptionAttempt
-from orbit_lite.actors._subscription import relay
 from orbit_lite.actors._tracing import in_span, in_transaction_span
 from orbit_lite.actors.reference import transaction_id
 from orbit_lite.actors.routing import refuse_key
@@ -318,13 +317,14 @@ class OrbitClient(ActorAccess):
     async def _subscribe(self, topic: Topic) -> SubscriptionAttempt:
         """See `ActorCaller`."""
         refuse_stream(self, topic.actor, topic.method or "events")
-        nodes, now, has_begun = self._nodes, monotonic(), False
+        session = self._sessions.current()
+        nodes, now, has_begun = session.nodes, monotonic(), False
         failover = Failover(nodes, topic.actor, now, now + self._request_timeout)
         way = nodes.known(topic.actor, now) or await nodes.pick(now + self._request_timeout)
         while True:
             try:
                 source = subscribe_at(nodes.pool, way.peer.shard_for(topic.actor).url, topic)
-                async with aclosing(relay(source, Inbox())) as attempt:
+                async with aclosing(session.relays.relay(topic, source, Inbox())) as attempt:
                     async for updates in attempt:
                         has_begun = True
                         nodes._reached.add(nodes.name)

@@ -13,6 +13,7 @@ from contextvars import Context
 from threading import get_ident
 from weakref import WeakSet, WeakValueDictionary
 
+from orbit_lite.actors._relays import Relays
 from orbit_lite.actors.calls import call_ids
 from orbit_lite.background import Tasks, in_forked_child, spawn
 from orbit_lite.client._nodes import Nodes
@@ -36,6 +37,7 @@ class Session:
     def __init__(self, nodes: Nodes, probes: Probes, on_upkeep: Callable[[], None]) -> None:
         self.loop = asyncio.get_running_loop()
         self.nodes = nodes
+        self.relays = Relays()
         self.ids = call_ids()
         self.coordinators = Coordinators(nodes.pool)
         self._probes = probes

@@ -23,6 +23,7 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem, render_arguments
+from orbit_lite.actors._relays import Relays
 from orbit_lite.actors._threads import has_working_threads
 from orbit_lite.background import start_thread
 from orbit_lite.client._blocking import BlockingClient, blocking_client
@@ -242,6 +243,7 @@ class _Client:
         self.serving: dict[Carried[Any, Any], None] = {}
         self._network = network
         self._nodes = itertools.cycle(names)
+        self._relays = Relays()
         self._numbers = itertools.count(1)
         self._ensure_started = ensure_started
 
@@ -315,7 +317,7 @@ class _Client:
         if (scope := current_scope.get()) is not None:
             refuse_stream(scope.run.owner, topic.actor, topic.method or "events")
         self._ensure_started()
-        attempt = subscribe_at_any(self._network, self, self._nodes, topic)
+        attempt = subscribe_at_any(self._network, self, self._nodes, self._relays, topic)
         return self._from_inside(attempt) if self._is_outside() else attempt
 
     async def _from_inside(self, values: AsyncGenerator[_Result, None]) -> AsyncGenerator[_Result, None]:

@@ -1,6 +1,6 @@
 """Live updates: how soon a subscriber has an event, and how many events one actor delivers to 1,000 of them.
 
-A node with a Raft log and a client are two processes. Each subscriber has its own gRPC stream.
+A node with a Raft log and a client are two processes. Streams of their own show what as many clients would cost.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ from benchmarks.run import OURS, Run, Step
 SCENARIO = "live"
 SUBSCRIBERS, QUICK_SUBSCRIBERS = 1_000, 20
 WAY = "an event's way to a subscriber, against the reply of its call"
-#: By the publishing calls in flight.
+#: By whether the subscribers have their own streams, and the publishing calls in flight.
 DELIVERIES = {
-    1: "deliveries to 1,000 subscribers, against plain actor calls",
-    16: "the same with 16 publishing calls in flight",
+    (False, 1): "deliveries to 1,000 subscribers in a client, against plain actor calls",
+    (True, 1): "the same if each has its own gRPC stream",
+    (True, 16): "the same with 16 publishing calls in flight",
 }
 
 
@@ -44,7 +45,8 @@ def measure(run: Run, contender: Contender) -> None:
                 seconds = run.seconds if repeat >= 0 else run.warm_up(contender)
                 way, calls = client.ask("way", seconds=seconds), client.ask("plain", seconds=seconds)
                 rates = {
-                    text: client.ask("deliver", in_flight=many, seconds=seconds) for many, text in DELIVERIES.items()
+                    text: client.ask("deliver", own=own, in_flight=many, seconds=seconds)
+                    for (own, many), text in DELIVERIES.items()
                 }
                 if repeat >= 0:
                     add(WAY, *way)

@@ -8,16 +8,21 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
+from operator import itemgetter
 from statistics import median
 from time import perf_counter
-from typing import Any
+from typing import Any, cast
 
 from benchmarks import load, works
 from benchmarks.contender import HOST
 from benchmarks.side import serve
-from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
+from orbit_lite import ActorContext, AddressableReference, ConnectionPool, OrbitClient, OrbitNode, actor
 from orbit_lite.cli.pauses import limit_pauses
+from orbit_lite.model._updates import Topic
+from orbit_lite.services._subscriptions import subscribe_at
+from orbit_lite.values._arguments import parse_result
 
 PLAIN_IN_FLIGHT = 64
 
@@ -51,8 +56,7 @@ class Side:
         return self.node.url
 
     async def connect(self, url: str) -> None:
-        self.client = OrbitClient(url)
-        self.popular = self.client.actor(Ticker, "popular")
+        self.url, self.client = url, OrbitClient(url)
 
     async def way(self, seconds: float) -> tuple[float, float]:
         """Return the median microseconds from the start of a call until its event, and until its reply."""
@@ -83,33 +87,46 @@ class Side:
         return (await load.closed_loop([call], PLAIN_IN_FLIGHT, seconds))["calls_per_s"]
 
     async def subscribe(self, count: int) -> None:
-        async def listen(subscription: Any) -> None:
+        """Let so many subscribe to one actor through the client, and to another one with a stream each."""
+
+        async def listen(events: AsyncIterator[Any], number: Callable[[Any], int]) -> None:
             expected = 0
-            async for _, event in subscription:
-                works.check(event == (expected := expected + 1))
+            async for event in events:
+                works.check(number(event) == (expected := expected + 1))
                 self.delivered += 1
                 if self.delivered == self.due:
                     self.is_level.set()
 
-        self.delivered, self.due, self.is_level = 0, -1, asyncio.Event()
-        subscriptions = await asyncio.gather(*(self.client.events(self.popular).__aenter__() for _ in range(count)))
-        self.listeners = [asyncio.create_task(listen(subscription)) for subscription in subscriptions]
+        async def listen_alone() -> None:
+            stream = subscribe_at(pool, self.url, Topic(AddressableReference.of("Ticker", "True")))
+            await anext(stream)
+            begun.release()
+            await listen(stream, lambda update: cast(int, parse_result(update.text)))
 
-    async def deliver(self, in_flight: int, seconds: float) -> float:
-        """Return the events a second that all subscribers together have got, up to the last one."""
+        self.count, self.delivered, self.due, self.is_level = count, 0, -1, asyncio.Event()
+        ticker, pool, begun = self.client.actor(Ticker, "False"), ConnectionPool(), asyncio.Semaphore(0)
+        self.listeners = []
+        for _ in range(count):
+            subscription = await self.client.events(ticker).__aenter__()
+            self.listeners += map(asyncio.create_task, [listen(subscription, itemgetter(1)), listen_alone()])
+            await begun.acquire()
+
+    async def deliver(self, own: bool, in_flight: int, seconds: float) -> float:
+        """Return the events a second that all subscribers of one kind have got together, up to the last one."""
 
         async def publish() -> int:
-            last = await self.popular.tick()
-            while perf_counter() < began + seconds:
-                last = await self.popular.tick()
-            return last
+            calls = 0
+            while not calls or perf_counter() < began + seconds:
+                await ticker.tick()
+                calls += 1
+            return calls
 
-        began, before = perf_counter(), self.delivered
-        self.due = max(await asyncio.gather(*(publish() for _ in range(in_flight)))) * len(self.listeners)
+        ticker, began, self.delivered, self.due = self.client.actor(Ticker, str(own)), perf_counter(), 0, -1
+        self.due = sum(await asyncio.gather(*(publish() for _ in range(in_flight)))) * self.count
         if self.delivered < self.due:
             self.is_level.clear()
             await asyncio.wait_for(self.is_level.wait(), 60)
-        return (self.delivered - before) / (perf_counter() - began)
+        return self.delivered / (perf_counter() - began)
 
 
 async def main() -> None:

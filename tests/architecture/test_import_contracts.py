@@ -40,6 +40,7 @@ SHELLS = {
     "orbit_lite.actors._fairness",
     "orbit_lite.actors._home_loop",
     "orbit_lite.actors._probation",
+    "orbit_lite.actors._relays",
     "orbit_lite.actors._subscribers",
     "orbit_lite.actors._subscription",
     "orbit_lite.actors._threads",

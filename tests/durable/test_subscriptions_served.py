@@ -94,17 +94,32 @@ async def test_subscribers_take_no_places_from_calls_share_their_bytes_and_leave
     async with OrbitNode(port=0, actors=[auction.Auction]) as node, OrbitClient(node.url, config=config) as client:
 
         async def listen():
-            async for _, bid in client.events(lot):
-                return bid
-            return None
+            async for highest in client.watch(lot.highest):
+                seen.append(highest)
+                if highest:
+                    break
 
-        lot = client.actor(auction.Auction, "vase")
+        lot, seen = client.actor(auction.Auction, "vase"), []
         listening = asyncio.gather(*(listen() for _ in range(260)))  # a connection has 256 places
-        await until(lambda: node.actors._subscribers.attached == 260)
+        await until(lambda: len(seen) == 260)
         await lot.bid()
-        assert await listening == [auction.Bid(1)] * 260
-        assert len(list(filter(None, written))) == 1
+        await listening
+        assert (seen, written.count("1")) == ([0] * 260 + [1] * 260, 1)
         await until(lambda: gc.collect() is not None and not node.actors._subscribers.attached)
+
+
+async def test_a_clients_subscribers_share_a_stream_which_outlasts_the_first_and_the_slow(auction):
+    async with OrbitNode(port=0, actors=[auction.Auction]) as node, OrbitClient(node.url) as client:
+        lot = client.actor(auction.Auction, "vase")
+        first, fast, slow = [await client.events(lot).__aenter__() for _ in range(3)]
+        await until(lambda: node.actors._subscribers.attached == 1)
+        await first.aclose()
+        for start in range(1, 50, 5):
+            await lot.bid(5, "x" * 100_000)
+            assert await amounts(fast, 5) == [*range(start, start + 5)]
+        assert await amounts(slow, 50) == [*range(1, 51)]
+        await asyncio.gather(fast.aclose(), slow.aclose())
+        await until(lambda: not node.actors._subscribers.attached)
 
 
 async def test_a_node_drains_without_its_subscribers_and_a_client_waits_for_its_return(auction, tmp_path):

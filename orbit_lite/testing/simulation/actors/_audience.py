@@ -8,6 +8,7 @@ from contextlib import aclosing
 from functools import partial
 
 from orbit_lite.actors import actor, read_only
+from orbit_lite.actors._relays import Relays
 from orbit_lite.actors._subscription import follow, is_passing
 from orbit_lite.durable._events import number_of
 from orbit_lite.errors import OrbitError
@@ -38,7 +39,7 @@ class LiveAccount(IndexedAccount):
 
 
 class Audience:
-    """For each account, a subscriber of its events and one of its length. books: see `Witness`."""
+    """For each account, two subscribers of its events, and one of its length. books: see `Witness`."""
 
     def __init__(
         self,
@@ -49,24 +50,29 @@ class Audience:
     ) -> None:
         self._world = network.world
         self._random = self._world.stream("audience")
-        self._subscribe = partial(subscribe_at_any, network, host, iter(lambda: self._random.choice(nodes), None))
+        chosen = iter(lambda: self._random.choice(nodes), None)
+        self._subscribe = partial(subscribe_at_any, network, host, chosen, Relays())
         self._books = books
-        #: By account and method, how many entries a subscriber has seen; -1: nothing yet.
-        self._seen = {(name, method): -1 if method else 0 for name in ACCOUNTS for method in ("", "length")}
+        #: By account, method and number, how many entries a subscriber has seen; -1: nothing yet.
+        self._seen = {
+            (name, method, number): -1 if method else 0
+            for name in ACCOUNTS
+            for number, method in enumerate(["", "", "length"])
+        }
         self._tasks: list[asyncio.Task[None]] = []
         host.process.post(self._begin)
 
     def _begin(self) -> None:
-        self._tasks += [asyncio.create_task(self._listen(name, method)) for name, method in self._seen]
+        self._tasks += [asyncio.create_task(self._listen(*subscriber)) for subscriber in self._seen]
 
     def behind(self) -> str:
         """Return a subscriber that has not seen all that is committed; empty: there is none."""
-        for (name, method), seen in self._seen.items():
+        for (name, method, _), seen in self._seen.items():
             if seen < len(self._books[name]):
                 return f"a subscriber of {name} {method} has seen {seen} of {len(self._books[name])} entries"
         return ""
 
-    async def _listen(self, name: str, method: str) -> None:
+    async def _listen(self, name: str, method: str, number: int) -> None:
         await asyncio.sleep(self._random.uniform(0.0, _ARRIVAL) * self._random.randint(0, 1))
         topic, problem, has_begun = Topic(AddressableReference.of(BOOK, name), method), "", False
         while not problem:
@@ -75,7 +81,7 @@ class Audience:
                     async for updates in batches:
                         has_begun = True
                         for update in updates:
-                            if problem := self._check(name, method, update):
+                            if problem := self._check(name, method, number, update):
                                 break
                         if problem:
                             break
@@ -84,12 +90,12 @@ class Audience:
         problem = f"a subscriber of {name} {method} {problem}; the book has {[one for one, _ in self._books[name]]}"
         self._world.broken.append(Violation("subscriptions", problem, time=self._world.now))
 
-    def _check(self, name: str, method: str, update: Update) -> str:
+    def _check(self, name: str, method: str, number: int, update: Update) -> str:
         """Note an update, and return what is wrong with it."""
         if update.kind is Kind.BEGIN:
             return ""
-        book, before, value = self._books[name], self._seen[name, method], int(update.text)
-        seen = self._seen[name, method] = value if method else before + 1
+        book, before, value = self._books[name], self._seen[name, method, number], int(update.text)
+        seen = self._seen[name, method, number] = value if method else before + 1
         if self._world.trace is not None:
             self._world.note("client", f"a subscriber of {name} {method} got {value} at {update.cursor}")
         is_right = before < seen <= len(book) and number_of(update.cursor) == seen

@@ -11,7 +11,8 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from orbit_lite.actors import ActorRegistry
-from orbit_lite.actors._subscription import follow, relay
+from orbit_lite.actors._relays import Relays
+from orbit_lite.actors._subscription import follow
 from orbit_lite.actors.transactions.coordinator import State
 from orbit_lite.durable._feed import Inbox
 from orbit_lite.durable._machine import RecordsMachine
@@ -107,13 +108,14 @@ async def _subscribe_at(
 
 
 async def subscribe_at_any(
-    network: Network[Member], source: Host, nodes: Iterator[NodeId], topic: Topic
+    network: Network[Member], source: Host, nodes: Iterator[NodeId], relays: Relays, topic: Topic
 ) -> AsyncGenerator[Sequence[Update], None]:
     """Make one attempt of a client's subscription, at the first of these nodes that lets it begin."""
     has_begun, deadline = False, network.world.now + _REQUEST_TIMEOUT
     while True:
+        stream = _subscribe_at(network, source, next(nodes), topic)
         try:
-            async with aclosing(relay(_subscribe_at(network, source, next(nodes), topic), Inbox())) as attempt:
+            async with aclosing(relays.relay(topic, stream, Inbox())) as attempt:
                 async for updates in attempt:
                     has_begun = True
                     yield updates
