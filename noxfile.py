@@ -40,6 +40,7 @@ PYPY = (
     "rpc",
     "storage",
     "services/actors/test_service.py",
+    "workflows/test_waiting.py",
     "node/test_node.py",
 )
 #: Files and tests that take PyPy long, and check logic that is the same everywhere. `pypy_full` runs them, too.
@@ -69,6 +70,7 @@ NOT_PYPY = (
 PYPY_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
 #: The packages that have fast paths, or choose between them and the plain ones.
 PLAIN = [f"tests/{name}" for name in ("http2", "rpc", "converters", "actors", "services", "etcd", "node/client")]
+PLAIN += ["tests/workflows/test_steps.py"]
 #: Clients and nodes, for uvloop; and the tests that replace Python's resolver, or measure asyncio's own loop.
 UVLOOP = [f"tests/{name}" for name in ("rpc/client", "rpc/link", "rpc/server", "web", "services", "node")]
 NOT_UVLOOP = (

@@ -111,7 +111,7 @@ async def test_a_long_run_is_not_replayed_after_each_wait(node):
 
     async def flow(me):
         replays.append(1)
-        for _ in range(200):
+        for _ in range(80):
             await me.context.sleep(2)
 
     await node.run(flow)

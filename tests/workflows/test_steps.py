@@ -248,3 +248,28 @@ async def test_a_run_that_is_lost_again_and_again_pauses(node):
     steps.append(partial(int))
     await run.resume()
     await run.result()
+
+
+@virtual_time
+async def test_a_step_begins_only_when_the_one_before_is_durable(node):
+    commit, unsaved, seen = node.records.commit, [], []
+
+    def slowly(changes):
+        async def later(done):
+            await done
+            await asyncio.sleep(0.01)
+            unsaved.remove(changes)
+
+        unsaved.append(changes)
+        return asyncio.ensure_future(later(commit(changes)))
+
+    async def look():
+        seen.append(len(unsaved))
+
+    async def flow(me):
+        for _ in range(3):
+            await me.context.step("look", look)
+
+    node.records.commit = slowly
+    await node.run(flow)
+    assert (seen, unsaved) == ([0, 0, 0], [])

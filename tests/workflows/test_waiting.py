@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 from orbit_lite import InvocationFailed, SerializationError, WorkflowCancelled
+from orbit_lite.actors._workflows import service
 from orbit_lite.actors._workflows.replay import Replay
 from orbit_lite.testing import virtual_time
 
@@ -80,11 +81,14 @@ async def test_a_signal_is_saved_with_its_method_or_not_at_all(node):
 
 
 @virtual_time
-async def test_one_signal_reaches_more_runs_than_fit_into_a_turn(node):
+async def test_one_signal_reaches_more_runs_than_fit_into_a_turn(node, monkeypatch):
+    monkeypatch.setattr(service, "_AT_ONCE", 5)
+    monkeypatch.setattr(service, "_MOST_WOKEN", 3)
+
     async def flow(me):
         return await me.context.wait("go")
 
-    runs = [await node.start(flow) for _ in range(450)]
+    runs = [await node.start(flow) for _ in range(15)]
     await asyncio.sleep(1)
     await node.job.tell("go", 7)
     assert {await run.result() for run in runs} == {7}

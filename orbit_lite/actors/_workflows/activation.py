@@ -23,6 +23,7 @@ from orbit_lite.actors.routing import Moved
 from orbit_lite.durable._runs import RunRow, RunRows
 from orbit_lite.durable._turns import Turns
 from orbit_lite.errors import InvocationFailed, OverloadedError
+from orbit_lite.fast import FAST
 from orbit_lite.model import AddressableReference, Json, LaterCall
 from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model.messages import WORKFLOW
@@ -93,6 +94,21 @@ class Activation:
                 if has_begun:
                     raise
             await asyncio.sleep(_PAUSE)
+
+    async def save(self, write: Callable[[], None]) -> None:
+        """Commit rows that depend on no others. That needs no turn while the actor is idle. Raises as `turn`."""
+        turns, activation = self.turns, self.turns.activation
+
+        async def in_turn(_: object) -> None:
+            write()
+
+        if FAST and self.cell.is_idle and turns.is_alive and turns.may_commit_alone() and not turns.is_congested:
+            write()
+            if activation.has_written():
+                activation.keep(activation.state)
+                turns.commit(activation.change())
+        else:
+            await self.turn(in_turn)
 
     # ------------------------------------------------------------ in a turn
 

@@ -12,6 +12,7 @@ import inspect
 import logging
 import random
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Protocol
 
 from orbit_lite.actors._threads import Job
@@ -117,8 +118,8 @@ class StepAttempt:
         self._entries = 0  # how often its transaction has begun
         self._raised: BaseException | None = None  # in its turn
 
-    async def run(self) -> None:
-        """Make the attempt. Raises OrbitError or Moved if the actor cannot save its end."""
+    async def run(self) -> StepRow | None:
+        """Make the attempt, and return its row. Raises OrbitError or Moved if the actor cannot save that."""
         owner, activation, step = self._owner, self._activation, self._step
         await activation.turns.saved()
         call = _StepCall(activation.system, activation.cell.reference, owner.run.method)
@@ -145,10 +146,10 @@ class StepAttempt:
             await activation.turn(lambda _: self._save_failure(failure, is_late=limit.expired()))
         else:
             if step.place is Place.OUTSIDE:
-                await activation.turn(lambda _: self._save_result(result))
+                await activation.save(partial(self._save_result, result))
         finally:
             call.end()
-        owner.settle(self._request, self._row)
+        return self._row
 
     def _identify(self, call: ActorCall) -> None:
         """Give the step's own calls the ids that they had before a crash, as a retried method does."""
@@ -193,7 +194,7 @@ class StepAttempt:
         result = job.result()
         return self._text_of(await result if inspect.isawaitable(result) else result)
 
-    async def _save_result(self, result: str) -> None:
+    def _save_result(self, result: str) -> None:
         if self._owner.is_pending(self._request):
             self._write(result)
 

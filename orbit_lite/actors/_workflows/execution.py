@@ -13,9 +13,8 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
-from functools import partial
 from hashlib import sha256
 from typing import Any, Protocol
 
@@ -111,16 +110,15 @@ class Execution:
         self._unsaved: list[Request] = []  # children to start, and rows to mark as cancelled
         self._news: asyncio.Future[None] | None = None
         self._tasks = Tasks()
-        Context().run(self._spawn, self._live())  # the callbacks of its task must not keep the running turn alive
+        self._name = f"run {id} of {activation.cell.reference}"
+        Context().run(self._spawn, self._live)  # the callbacks of its task must not keep the running turn alive
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = self._tasks.spawn(self._guarded(work), f"run {self._id} of {self.activation.cell.reference}")
-        task.add_done_callback(lambda _: work.close())  # it may be cancelled before its first step
-        return task
+    def _spawn(self, work: Callable[..., Awaitable[None]], *arguments: object) -> asyncio.Task[None]:
+        return self._tasks.spawn(self._guarded(work, *arguments), self._name)
 
-    async def _guarded(self, work: Awaitable[None]) -> None:
+    async def _guarded(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
         try:
-            await work
+            await work(*arguments)
         except Exception as error:
             self.stop()
             if not isinstance(error, OrbitError | Moved):
@@ -170,6 +168,7 @@ class Execution:
                 await self._play(history)
         finally:
             in_flight.remove(presence)
+            del presence.stop
             self.stop()
         self._siblings.rest()
 
@@ -291,18 +290,17 @@ class Execution:
             self._unread[CANCEL] = None  # the turn that looks for it also notes that the run runs
             return True
         for request in ready:
-            task = self._attempts[request] = self._spawn(StepAttempt(self, request).run())
-            task.add_done_callback(partial(self._attempt_ended, request))
+            self._attempts[request] = self._spawn(self._attempt, request)
         return bool(ready)
 
-    def _attempt_ended(self, request: Request, _: object) -> None:
-        del self._attempts[request]
-        self.poke()
+    async def _attempt(self, request: Request) -> None:
+        self.settle(request, await StepAttempt(self, request).run())
+        self._attempts.pop(request, None)
 
     def _cancel_attempt(self, request: Request) -> None:
         """Cancel a step, unless it may have taken effect in the cluster."""
         if request in self._attempts and request not in self._slots:
-            self._attempts[request].cancel()
+            self._attempts.pop(request).cancel()
 
     async def _end_attempts(self) -> None:
         """Give up all requests, because the code has ended. Wait for the steps that may still take effect."""
@@ -311,7 +309,7 @@ class Execution:
             replay.dropped += replay.pending
             replay.pending.clear()
             self._note_requests()
-        for request in self._attempts:
+        for request in list(self._attempts):
             self._cancel_attempt(request)
         while None in self._slots.values():
             await self._wait(None)

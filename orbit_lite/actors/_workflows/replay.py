@@ -254,6 +254,7 @@ class Replay:
         """Drop the code. From now on each of its requests raises `Suspended`."""
         self._is_closed = True
         self._context.copy().run(self._loop.unwind)
+        del self._loop.clock  # without this cycle, all is freed at once
 
 
 def _never_awaited(request: Request) -> Misuse:
