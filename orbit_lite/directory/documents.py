@@ -24,6 +24,7 @@ SHORTEST_LEASE_MS: Final = 1_000
 LONGEST_LEASE_MS: Final = 3_600_000
 
 _LARGEST = (1 << 63) - 1
+_canonical = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_keys=True).encode
 
 
 def check_lease(lease_duration: float) -> None:
@@ -35,7 +36,7 @@ def check_lease(lease_duration: float) -> None:
 
 def dump(document: object) -> bytes:
     """Return canonical JSON: equal values give equal bytes."""
-    return json.dumps(document, ensure_ascii=False, separators=(",", ":"), sort_keys=True).encode()
+    return _canonical(document).encode()
 
 
 def integer(document: Mapping[str, Any], name: str, least: int = 0, most: int = _LARGEST) -> int:

@@ -121,8 +121,8 @@ def _parts(store: str) -> tuple[str, int, str]:
 
 def is_news(remembered: str | None, store: str) -> bool:
     """Return whether to remember this store instead: it is the first one, or the same one in a later life."""
-    if remembered is None:
-        return True
+    if remembered is None or remembered == store:
+        return remembered is None
     (known_id, known_life, _), (store_id, life, _) = _parts(remembered), _parts(store)
     return known_id == store_id and known_life < life
 

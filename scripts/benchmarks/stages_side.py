@@ -29,7 +29,7 @@ from orbit_lite.raft import RaftConfig, store_thread
 CALLS = 24
 ALL = "all"
 PATIENCE = 120.0  # seconds
-#: A function belongs to the first stage that has a part of its file's path.
+#: A function belongs to the first stage that has a part of its file's path, or else to its caller's.
 STAGES = {
     "log": ("orbit_lite/storage/", "raft/store_thread"),
     "messages of members": ("services/raft/", "converters/raft", "raft/exchange"),
@@ -39,8 +39,11 @@ STAGES = {
     "gRPC and HTTP/2": ("orbit_lite/rpc/", "orbit_lite/http2/", "hpack"),
     "event loop and threads": ("asyncio/", "selectors", "threading", "concurrent/", "queue"),
 }
-#: Helpers, such as the codec, count for the stage that calls them.
-_OF_FUNCTIONS = {"create_task": "tasks", "_run_once": "turns", "call_soon_threadsafe": "hand_overs"}
+_OF_FUNCTIONS = {
+    "BaseEventLoop.create_task": "tasks",
+    "BaseEventLoop.call_soon_threadsafe": "hand_overs",
+    "StoreThread._put": "hand_overs",
+}
 _OF_BUILTINS = {"send": "messages", "sendmsg": "messages", "fsync": "syncs", "fdatasync": "syncs"}
 
 
@@ -80,9 +83,7 @@ class Tally:
             return
         if event == "call" and frame.f_code is not StoppingLoop.time.__code__:
             self.counts[_stage_of(frame)]["python_calls"] += 1
-            if (
-                what := _OF_FUNCTIONS.get(frame.f_code.co_name)
-            ) is not None and "base_events" in frame.f_code.co_filename:
+            if (what := _OF_FUNCTIONS.get(frame.f_code.co_qualname)) is not None:
                 self.counts[_stage_of(frame, skip=1)][what] += 1
         elif event == "c_call" and (what := _OF_BUILTINS.get(argument.__name__)) is not None:
             is_socket = getattr(argument, "__qualname__", "").startswith("socket.")
@@ -113,23 +114,16 @@ async def start(folder: str) -> list[OrbitNode]:
     return nodes
 
 
-async def settle(nodes: list[OrbitNode]) -> None:
-    """Wait until all nodes have stored all entries."""
-    while len({node.consensus.status().durable for node in nodes}) > 1:  # noqa: ASYNC110
-        await asyncio.sleep(0)
-
-
 async def count(nodes: list[OrbitNode], call: Callable[[], Awaitable[object]], tally: Tally) -> dict[str, Any]:
     """Return the counts for one call, by stage."""
     for _ in range(CALLS):  # the client learns the homes, and the members open their streams
         await call()
     first = nodes[0].consensus.status().last_index
     sys.setprofile(tally)
+    tally.is_on = True
     for _ in range(CALLS):
-        await settle(nodes)
-        tally.is_on = True
         await call()
-        tally.is_on = False
+    tally.is_on = False
     sys.setprofile(None)
     found = {stage: tally.counts[stage] for stage in STAGES}
     found["Raft"]["entries"] = nodes[0].consensus.status().last_index - first

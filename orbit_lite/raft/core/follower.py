@@ -54,11 +54,14 @@ def vote(raft: RaftState, request: VoteRequest, token: object, *, transfer: bool
 
 
 def pre_vote(raft: RaftState, request: PreVoteRequest, token: object) -> None:
-    """Answer a PreVote (thesis 9.6) as `vote` would, but change nothing."""
+    """Answer a PreVote (thesis 9.6) as `vote` would, but change neither term nor vote."""
     is_free = (request.term > raft.term and raft.may_follow_into(request.term)) or (
         request.term == raft.term and raft.vote in {None, request.candidate_id}
     )
     is_granted = is_free and not _hears_leader(raft) and _may_vote_for(raft, request)
+    is_orphan = raft.role is Role.FOLLOWER and raft.leader is not None and not _hears_leader(raft)
+    if raft.is_thrifty and is_orphan and not is_granted and not raft.is_reluctant:
+        raft.next_deadline = raft.now  # the lost leader may have spared the candidate, so this node must campaign
     term = request.term if is_granted else raft.term
     raft.answer(token, PreVoteResponse(term, is_granted, raft.node_id))
 
@@ -284,6 +287,7 @@ def read_index(raft: RaftState, request: ReadIndexRequest, token: object) -> Non
     """Answer a ReadIndex (thesis 6.4): a follower wants to serve a read."""
     raft.heed_term(request.term, request.follower_id)
     if raft.role is Role.LEADER:
+        leader.expect_read(raft, request.follower_id)
         leader.read(raft, token, is_remote=True)
     else:
         raft.answer(token, ReadIndexResponse(raft.term, None, raft.leader))

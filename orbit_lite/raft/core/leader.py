@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
+from operator import attrgetter
 
 from orbit_lite.errors import ParseError
 from orbit_lite.model import (
@@ -34,6 +36,7 @@ __all__ = [
     "begin_rounds_and_replicate",
     "change",
     "change_under_way",
+    "expect_read",
     "hears_quorum",
     "is_sending_snapshot",
     "lead",
@@ -60,6 +63,8 @@ _NAMES_LIMIT = 32 * 1024
 _COMMIT_NOTICE = 1 / 15
 #: Longest wait of new entries for earlier ones to commit, as a fraction of the heartbeat interval.
 _TOGETHER = 1 / 5
+#: A follower that got entries within this share of the heartbeat interval will probably get more soon.
+_STEADY = 1 / 5
 
 
 def leadership_of(raft: RaftState) -> Leadership:
@@ -153,7 +158,13 @@ def begin_rounds_and_replicate(raft: RaftState) -> None:
                 raft.next_deadline = leadership.heartbeat_due  # these entries report the commit
             else:
                 raft.next_deadline = min(raft.next_deadline, leadership.release_due)
+        spared = _spared(raft, leadership) if raft.is_thrifty else ()
         for progress in leadership.progress.values():
+            if progress in spared:
+                progress.send_due = min(progress.send_due, raft.now + raft.config.heartbeat_interval * _COMMIT_NOTICE)
+                raft.next_deadline = min(raft.next_deadline, progress.send_due)
+                continue
+            progress.send_due = math.inf
             replication.replicate(raft, progress, leadership.released)
             # `heartbeat` reports no commit to a follower whose last entry was compacted.
             if (
@@ -161,6 +172,26 @@ def begin_rounds_and_replicate(raft: RaftState) -> None:
                 and progress.match_index >= raft.log.base_index
             ):
                 replication.heartbeat(raft, progress, is_notice=True)
+
+
+def _spared(raft: RaftState, leadership: Leadership) -> Sequence[Progress]:
+    """Return the followers whose new entries wait a moment for more: the commit needs only a majority.
+
+    So while entries come steadily, these followers take several with one message and one sync. A follower on which
+    somebody waits is never spared. If a follower of the majority is slow, the others step in after that moment.
+    """
+    now, interval = raft.now, raft.config.heartbeat_interval
+    room = -((len(leadership.voters) + 1) // 2)  # so many followers are a majority with the leader
+    spared = []
+    for progress in leadership.voters:
+        if progress.has_answered(now - interval * _COMMIT_NOTICE):
+            room += 1
+            is_steady = progress.sent_at > now - interval * _STEADY and progress.next_index <= leadership.released
+            if is_steady and progress.awaited <= progress.commit_sent and now < progress.send_due:
+                spared.append(progress)
+    if not spared or room <= 0 or leadership.transfer is not None or raft.is_changing:
+        return ()
+    return spared if len(spared) <= room else sorted(spared, key=attrgetter("match_index"))[:room]
 
 
 def wants_to_send(raft: RaftState) -> bool:
@@ -302,7 +333,8 @@ def _complete_change(raft: RaftState, leadership: Leadership) -> None:
 
 def _tell_commit(raft: RaftState, leadership: Leadership) -> None:
     for progress in leadership.progress.values():
-        if not progress.inflight_appends and progress.commit_sent < min(raft.commit, progress.match_index):
+        is_idle = not progress.inflight_appends and progress.send_due == math.inf
+        if is_idle and progress.commit_sent < min(raft.commit, progress.match_index):
             replication.heartbeat(raft, progress, is_notice=True)
     _wait_for_heartbeat(raft, leadership)
 
@@ -406,6 +438,14 @@ def read(raft: RaftState, token: object, *, is_remote: bool) -> None:
         raft.answer_read(pending, index)
     else:
         leadership.reads.add(pending)
+
+
+def expect_read(raft: RaftState, follower: NodeId) -> None:
+    """Note that a read on a follower will wait for all that is committed."""
+    leadership = leadership_of(raft)
+    if raft.is_thrifty and (progress := leadership.progress.get(follower)) is not None:
+        progress.awaited = max(progress.awaited, raft.commit)
+        leadership.must_replicate = True
 
 
 def _has_lease(raft: RaftState, leadership: Leadership) -> bool:

@@ -10,6 +10,7 @@ The leader does not resend at once when an answer is missing. The follower must 
 from __future__ import annotations
 
 import enum
+import math
 from collections import deque
 
 from orbit_lite.model import NodeId
@@ -40,6 +41,8 @@ class Progress:
         "next_index",
         "node_id",
         "round",
+        "send_due",
+        "sent_at",
         "snapshot",
         "snapshot_offset",
         "state",
@@ -52,7 +55,9 @@ class Progress:
         self.next_index = next_index
         self.round = 0  # the latest heartbeat round that it answered
         self.last_contact = now  # seconds; when it answered anything
-        self.awaited = 0  # the last entry that it has forwarded: a caller there waits for the commit
+        self.awaited = 0  # the last entry that it has forwarded or must read: a caller there waits for the commit
+        self.sent_at = -math.inf  # when it was last sent entries
+        self.send_due = math.inf  # while its entries wait for more: when they must leave
         self.commit_sent = 0  # the commit index that it was last told
         self.snapshot: SnapshotMeta | None = None  # the snapshot that it is receiving
         self.snapshot_offset = 0  # how much of it the follower has, in bytes
@@ -91,6 +96,10 @@ class Progress:
     def inflight_appends(self) -> int:
         return len(self._flights)
 
+    def has_answered(self, moment: float) -> bool:
+        """Return whether its log matches ours, and it has confirmed all entries that were sent before a time."""
+        return self.state is ProgressState.REPLICATE and (not self._flights or self._flights[0][2] >= moment)
+
     def may_send(self, *, max_appends: int, max_bytes: int) -> bool:
         """Return whether an AppendEntries or a chunk may be sent now."""
         if self.state is ProgressState.REPLICATE:
@@ -99,6 +108,7 @@ class Progress:
 
     def sent_entries(self, last_index: int, size: int, now: float, retry_at: float) -> None:
         """Note that an AppendEntries with entries up to last_index was sent."""
+        self.sent_at = now
         if self.state is ProgressState.REPLICATE:
             self.next_index = last_index + 1
             self._flights.append((last_index, size, now))

@@ -108,6 +108,7 @@ class RaftState:
         "fault",
         "incoming",
         "is_reluctant",
+        "is_thrifty",
         "is_transfer_target",
         "leader",
         "leadership",
@@ -160,6 +161,7 @@ class RaftState:
         self.leadership: Leadership | None = None
         self.supporters: set[NodeId] = set()  # the nodes that granted our vote or pre-vote
         self.is_transfer_target = False  # whether the leader asked for this candidacy
+        self.is_thrifty = False  # whether a busy leader sends at once only to a majority; the driver may set it
         self.is_reluctant = False  # see `RaftCore.hesitate`
         # A leader's lease relies on what this node may have promised just before it was restarted.
         self.sticky_until = now + config.election_timeout_min if config.lease_reads else now

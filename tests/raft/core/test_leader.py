@@ -25,6 +25,7 @@ from orbit_lite.raft import (
     PreVoteRequest,
     ProposalDropped,
     RaftConfig,
+    ReadIndexRequest,
     Role,
     TimeoutNowRequest,
     TimeoutNowResponse,
@@ -482,3 +483,72 @@ def test_a_hand_over_loses_nothing_and_takes_no_election_timeout(cluster: MakeCl
     three.propose("c")
     three.advance(0.2)
     assert three.data_of(N1) == three.data_of(N2) == three.data_of(N3) == ["a", "b", "c"]
+
+
+# ---------------------------------------------------------------- a busy leader spares followers
+
+
+def busy(cluster: MakeCluster, size: int = 3) -> Cluster:
+    """Return a cluster whose leader N1 has just sent an entry to all."""
+    found = cluster(size)
+    found.elect(N1)
+    for core in found.cores.values():
+        core.is_thrifty = True
+    append_one(found)
+    return found
+
+
+def append_one(found: Cluster, sender: NodeId | None = None) -> list[NodeId]:
+    """Propose an entry, and return the followers that have it before any time passes."""
+    _, index = found.cores[N1].propose([data("x")], found.now, sender=sender)
+    found.settle()
+    return [node_id for node_id, core in found.cores.items() if node_id != N1 and core.last_index == index]
+
+
+@pytest.mark.parametrize("size", [2, 3, 4, 5])
+def test_a_busy_leader_sends_to_a_majority_at_once_and_to_the_others_soon(cluster: MakeCluster, size: int) -> None:
+    found = busy(cluster, size)
+    leader = found.cores[N1]
+    for _ in range(3):
+        assert len(append_one(found)) == size // 2
+        assert leader.commit == leader.last_index
+    found.advance(leader.config.heartbeat_interval / 10)
+    assert {core.applied for core in found.cores.values()} == {leader.commit}
+    found.advance(leader.config.heartbeat_interval)
+    assert len(append_one(found)) == size - 1, "it is not busy any more"
+
+
+def test_a_follower_on_which_somebody_waits_is_not_spared(cluster: MakeCluster) -> None:
+    found = busy(cluster)
+    leader = found.cores[N1]
+    for sender in (N2, N3, N3, N2):
+        assert append_one(found, sender) == [sender]
+        assert found.cores[sender].applied == leader.last_index
+    found.cores[N3].send(N1, ReadIndexRequest(leader.term, N3))
+    found.settle()
+    assert found.cores[N3].applied == leader.last_index
+
+
+@pytest.mark.parametrize("lost", [N2, N3])
+def test_a_lost_follower_delays_one_commit_for_a_moment(cluster: MakeCluster, lost: NodeId) -> None:
+    found = busy(cluster)
+    leader = found.cores[N1]
+    found.isolate(lost)
+    append_one(found)
+    found.advance(leader.config.heartbeat_interval / 10)
+    assert leader.commit == leader.last_index
+    for _ in range(100):
+        append_one(found)
+        assert leader.commit == leader.last_index
+        found.advance(leader.config.heartbeat_interval / 100)
+
+
+def test_the_first_timeout_ends_in_an_election_although_it_is_a_spared_followers(cluster: MakeCluster) -> None:
+    found = busy(cluster)
+    assert append_one(found, N2) == [N2]
+    found.crash(N1)
+    config = found.cores[N2].config
+    found.cores[N3].next_deadline = found.now + config.election_timeout_min * 1.01
+    found.cores[N2].next_deadline = found.now + config.election_timeout_max
+    found.advance(config.election_timeout_min * 1.05)
+    assert found.cores[N2].role is Role.LEADER
