@@ -47,7 +47,7 @@ __all__ = [
 
 _ARGUMENTS, _FORWARDS, _CALL_ID, _ATTEMPT, _VALUE = b"\x32", b"\x38", b"\x42", b"\x48", b"\x0a"  # field and wire type
 _TYPE, _KEY, _METHOD = b"\x0a", b"\x12", b"\x2a"
-_ARGUMENTS_TAG, _FORWARDS_TAG, _CALL_ID_TAG = _ARGUMENTS[0], _FORWARDS[0], _CALL_ID[0]
+_KEY_TAG, _ARGUMENTS_TAG, _FORWARDS_TAG, _CALL_ID_TAG = _KEY[0], _ARGUMENTS[0], _FORWARDS[0], _CALL_ID[0]
 #: The first byte of a recorded call's id.
 _RECORDED = ord("@")
 #: For speed: tag and length of a short field, by length. Both are ASCII, so a field of ASCII text is text as a whole.
@@ -127,7 +127,12 @@ def read_short(data: bytes) -> tuple[AddressableReference, str, bytes, str, int]
     """
     try:
         at = 2 + data[1]
-        at += 2 + data[at + 1]
+        if data[at] == _KEY_TAG:
+            at += 2 + data[at + 1]
+        else:  # a number
+            at += 2
+            while data[at - 1] > 127:
+                at += 1
         at += 2 + data[at + 1]
         names, size = _KNOWN.get(data[:at]), data[at + 1]
         if names is None or data[at] != _ARGUMENTS_TAG or not 0 < size < 128:

@@ -164,6 +164,15 @@ def test_a_call_that_was_passed_on_once_is_known_too(monkeypatch: pytest.MonkeyP
     assert read_call(with_forwards(write_call(AddressableReference.of("A", "k"), "m", "[]", "id"), 1))[1] == 1
 
 
+@pytest.mark.parametrize("key", [0, 1, 127, 128, 1 << 62, -1, Int32Key(300), Int32Key(-1)])
+@pytest.mark.fast_path
+def test_a_call_of_an_actor_with_a_number_is_known_too(key: int | Int32Key) -> None:
+    reference = AddressableReference.of("Counter", key)
+    data = write_call(reference, "add", "[1]", "id")
+    read_call(data)
+    assert actors.read_short(data) == (reference, "add", b"[1]", "id", 0)
+
+
 def test_the_table_of_known_calls_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(actors, "_REMEMBERED", 3)
     for key in range(20):
