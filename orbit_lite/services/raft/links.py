@@ -97,7 +97,7 @@ class PeerLink:
         self._is_foreign = False
         #: The peer's introduction from its last identity check.
         self.identified_as: Introduction | None = None
-        #: The tasks of the streams. They end with their connections.
+        #: The tasks of the streams.
         self.streams: set[asyncio.Task[None]] = set()
         self._complaint = ""
         self._is_closed = False
@@ -281,6 +281,8 @@ class PeerLink:
         self._is_closed = True
         for lane in list(self._lanes.values()):
             self._drop(lane)
+        for task in self.streams:
+            task.cancel()
 
 
 async def who_is_at(pool: ConnectionPool, address: str, *, timeout: float = CALL_BACK) -> Introduction:
