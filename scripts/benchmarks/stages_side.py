@@ -43,6 +43,7 @@ _OF_FUNCTIONS = {
     "BaseEventLoop.create_task": "tasks",
     "BaseEventLoop.call_soon_threadsafe": "hand_overs",
     "StoreThread._put": "hand_overs",
+    "SqliteLogStore.save": "syncs",  # SQLite's own, which no profile function sees
 }
 _OF_BUILTINS = {"send": "messages", "sendmsg": "messages", "fsync": "syncs", "fdatasync": "syncs"}
 

@@ -240,7 +240,7 @@ def test_the_work_of_a_lone_durable_call_is_bounded() -> None:
     found = commit.count_stages()["all"]
     assert found["entries"] == 1
     assert found["messages"] <= 7 or not FAST  # with the client's request
-    assert found["syncs"] <= 2.5
+    assert found["syncs"] <= 4.5
     assert found["hand_overs"] <= 2.5
     assert found["tasks"] <= 1.5 or not FAST
     assert found["python_calls"] <= 2_000 or not FAST or sys.implementation.name != "cpython"
