@@ -51,6 +51,7 @@ def test_pypy_compiles_early_unless_the_user_has_set_up_its_compiler(
     assert ["decay=0" in setting for setting in settings] == ([] if options else [True])
 
 
+@pytest.mark.skipif(sys.implementation.name != "cpython", reason="only CPython has thresholds")
 def test_cpython_collects_less_often(started: list[tuple[list[str], str]], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "implementation", SimpleNamespace(name="cpython"))
     before = gc.get_threshold()
