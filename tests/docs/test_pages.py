@@ -57,7 +57,9 @@ RELEASED = sorted((ROOT / "tests/release/programs").glob("*/*.md"))
 NEEDS = {
     "orbit-lite generate": "grpc_tools",
     "shop_proto": "grpc_tools",
+    "from django": "django",
     "from fastapi": "fastapi",
+    "from flask": "flask",
     "pytest -q test_web.py": "fastapi",
     "from opentelemetry": "opentelemetry",
     "from prometheus_client": "prometheus_client",
