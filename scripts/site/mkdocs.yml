@@ -40,12 +40,17 @@ extra:
 nav:
   - Home: README.md
   - Tutorial: tutorial.md
+  - Examples: examples/README.md
   - How-to guides:
       - Write actors:
           - Actors: guides/actors.md
           - Collections: guides/collections.md
           - Find actors by their state: guides/queries.md
           - Push live updates: guides/live-updates.md
+          - Workflows: guides/workflows.md
+          - Web applications: guides/web-frameworks.md
+          - Synchronous code: guides/synchronous-code.md
+          - Idempotency keys: guides/idempotency-keys.md
           - Test your actors: guides/testing.md
           - Databases and other clusters: guides/two-phase-commit.md
           - Simulated faults: guides/simulation.md
