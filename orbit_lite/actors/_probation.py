@@ -137,6 +137,8 @@ class Probation:
 
     def is_due(self, call: ActorCall, cell: Cell) -> bool:
         """Return whether a call whose `attempt` is not the first must be admitted before it runs."""
+        if call.method.endswith("$wait"):  # it only waits for a run, through any number of failures
+            return False
         if call.transaction is not None:  # a transaction that has lost the actor's node finds it newly activated
             return self._records.now() - (cell.loop.time() - cell.born) * 1000 > call.transaction.since
         if is_scheduled(call.id) or is_from_key(call.id):  # they and the calls that they make never say FIRST
