@@ -64,6 +64,7 @@ def sim(
     With --actors, customers of a bank move money between actors, in transactions, by recorded calls and to a database,
     while nodes crash, pause or are partitioned. No money may appear or disappear, and no call may count twice.
     Odd seeds run random programs instead, whose changes must be saved or rolled back as the guarantees say.
+    Every fifth seed runs random workflows against a model.
 
     With --directory, nodes find actors while they fail, and while etcd is down, wiped or restored. No actor may run on
     two nodes. --fleet 1000 takes a large cluster through failures and an upgrade, and prints what each costs.

@@ -2,7 +2,8 @@
 
 - `MemoryNode` and `virtual_time`: run your actors without ports, files or waiting.
 - `MemoryCluster`: the same on several nodes, which fail on demand.
-- `orbit_lite.testing.plugin`: both as pytest fixtures.
+- `simulate`: run a test of your actors with many seeds, on nodes that fail at the worst moments.
+- `orbit_lite.testing.plugin`: `MemoryNode` and `MemoryCluster` as pytest fixtures.
 - `orbit_lite.testing.strategies`: Hypothesis strategies for domain values and messages
   (`pip install "orbit-lite[testing]"`).
 - `orbit_lite.testing.log_store_contract`: the LogStore contract tests, to run against your own store.
@@ -17,14 +18,22 @@ import importlib
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
+    from orbit_lite.testing._scenarios.cluster import SimulatedCluster as SimulatedCluster
+    from orbit_lite.testing._scenarios.decorator import simulate as simulate
     from orbit_lite.testing.clock import virtual_time as virtual_time
     from orbit_lite.testing.cluster import MemoryCluster as MemoryCluster
     from orbit_lite.testing.node import MemoryNode as MemoryNode
 
 #: Loaded on first use, since every run of pytest imports this package for its plugin.
-_HOMES = {"MemoryCluster": "cluster", "MemoryNode": "node", "virtual_time": "clock"}
+_HOMES = {
+    "MemoryCluster": "cluster",
+    "MemoryNode": "node",
+    "SimulatedCluster": "_scenarios.cluster",
+    "simulate": "_scenarios.decorator",
+    "virtual_time": "clock",
+}
 
-__all__ = ["MemoryCluster", "MemoryNode", "virtual_time"]
+__all__ = ["MemoryCluster", "MemoryNode", "SimulatedCluster", "simulate", "virtual_time"]
 
 
 def __getattr__(name: str) -> object:

@@ -12,7 +12,7 @@ from orbit_lite.testing.simulation.actors._programs.oracle import Change, Unit, 
 from orbit_lite.testing.simulation.actors._programs.run import PROGRAM_EFFECTS, run_programs
 from orbit_lite.testing.simulation.actors._seeds import run_actors
 
-SEEDS = range(1, 24, 2)
+SEEDS = [seed for seed in range(1, 28, 2) if seed % 5 != 4]
 report_of = cache(run_actors)
 
 

@@ -30,6 +30,8 @@ __all__ = ["Process", "quiet", "repeatable"]
 _BEGIN = 1_800_000_000
 #: How often tasks are cancelled that catch it.
 _LAST_ROUNDS = 20
+#: Rounds of an event loop at one moment after which a task is taken to spin.
+_MOST_ROUNDS = 1_000_000
 
 
 class _Task(asyncio.Task[Any]):
@@ -48,17 +50,27 @@ class _Loop(VirtualTimeLoop):
 
     def __init__(self, world: World) -> None:
         self._world = world
+        self.ahead = 0.0  # seconds by which its clock has jumped
+        self.rounds = 0
         super().__init__()
         self.set_task_factory(partial(_Task, itertools.count()))
 
     def time(self) -> float:
-        return self._world.now
+        return self._world.now + self.ahead
+
+    def jump(self, seconds: float) -> None:
+        self.ahead += seconds
+        self._clock_resolution = 1e-6  # more than the rounding errors of `ahead`
 
     def wait(self) -> None:
         """Return to the world, which runs the next process."""
         self.stop()
 
     def _run_once(self) -> None:
+        self.rounds += 1
+        if self.rounds == _MOST_ROUNDS:
+            self.rounds = 0
+            raise Violation("liveness", "a task runs on and on, and never waits for anything", time=self._world.now)
         super()._run_once()  # type: ignore[misc]  # private to asyncio
         if not self._ready:  # type: ignore[attr-defined]
             self.stop()  # here rather than in `wait`, which would take another round
@@ -91,20 +103,38 @@ class Process:
         if self.is_alive:
             self._plan()
 
+    def notice(self) -> None:
+        """Let the process run if a thread or another process has given its loop something to do."""
+        if self.is_alive:
+            self._plan()
+
+    @property
+    def until_timer(self) -> float:
+        """Seconds until its next timer."""
+        timers: list[asyncio.TimerHandle] = self.loop._scheduled  # type: ignore[attr-defined]  # private to asyncio
+        return min((timer.when() for timer in timers if not timer.cancelled()), default=math.inf) - self.loop.time()
+
+    def skip(self, seconds: float) -> None:
+        """Put the clock of this process forward."""
+        self.loop.jump(seconds)
+        self._plan()
+
     @property
     def runs(self) -> bool:
         return self.is_alive and not self._is_paused
 
     def _plan(self) -> None:
         loop: Any = self.loop
-        when = self._world.now if loop._ready else loop._scheduled[0].when() if loop._scheduled else math.inf
+        when = (
+            self._world.now if loop._ready else loop._scheduled[0].when() - loop.ahead if loop._scheduled else math.inf
+        )
         if when < self._next:
             self._next = max(when, self._world.now)
             self._world.at(self._next, self._turn, self._next)
 
     def _turn(self, planned: float) -> None:
         if planned == self._next and self.runs:
-            self._next = math.inf
+            self._next, self.loop.rounds = math.inf, 0
             self.loop.run_forever()  # until nothing is left to do at this time
             self._plan()
 
@@ -115,7 +145,7 @@ class Process:
 
     def clean_up(self) -> None:
         """Free everything after the run, so that Python does not complain about tasks without an end."""
-        self.is_alive = False
+        self.is_alive, self.loop.rounds = False, 0
         self.loop.set_exception_handler(lambda *_: None)
         for _ in range(_LAST_ROUNDS):
             if not (tasks := asyncio.all_tasks(self.loop)):

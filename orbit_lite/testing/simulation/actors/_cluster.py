@@ -17,7 +17,7 @@ from orbit_lite.testing.simulation.run import Plan, Report, reported
 from orbit_lite.testing.simulation.world import Violation, World
 from orbit_lite.two_phase._ledger import DECISIONS
 
-__all__ = ["FAULTS", "TROUBLE", "ClusterSimulation"]
+__all__ = ["FAULTS", "TROUBLE", "Cluster", "ClusterSimulation"]
 
 #: What may happen to the cluster, and how often each is drawn.
 FAULTS = {
@@ -39,22 +39,18 @@ _LONGEST = 10.0
 _LOOK = 0.5
 
 
-class ClusterSimulation(ABC):
-    """A cluster in virtual time. Call `run` once."""
+class Cluster(ABC):
+    """Nodes in virtual time, and the faults that they can have."""
 
     #: The process outside the cluster that calls its actors.
     _callers: Host
-    #: Errors that actors raise on purpose, and so are no defect if a node logs them.
-    _expected: tuple[type[BaseException], ...] = ()
 
-    def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool = False) -> None:
+    def __init__(self, seed: int, nodes: int, *, traced: bool = False) -> None:
         self.world = world = World(seed, traced=traced)
-        self.plan = plan
         self._nodes = [NodeId(f"n{number}") for number in range(1, nodes + 1)]
         self._random = world.stream("cluster")
         self._hosts: dict[NodeId, Member] = {}
         self._all: list[Member] = []
-        self._done: list[Action] = []
         self._is_healing = False
         self._network: Network[Member] = Network(world, self._hosts)
         self._log = Log(self._network, self._nodes, self._witness_entry)
@@ -65,55 +61,8 @@ class ClusterSimulation(ABC):
         """Return a node that starts; see `Member`."""
 
     @abstractmethod
-    def _draw_actions(self) -> Iterable[Action]:
-        """Return all that the seed does to the cluster."""
-
-    @abstractmethod
     def _witness_entry(self, index: int, machine: str, data: bytes) -> None:
         """Take an entry of the log that was committed."""
-
-    @abstractmethod
-    def _open_work(self) -> str:
-        """Return what the callers have not finished; empty: nothing."""
-
-    @abstractmethod
-    def _check_results(self) -> None:
-        """Raise Violation if the finished work has broken a rule."""
-
-    @abstractmethod
-    def _count_calls(self) -> int:
-        """Return how much the callers have asked for."""
-
-    def run(self) -> Report:
-        """Run to the end, or to the first broken rule."""
-        with quiet(self.world.broken, self.world, self._expected), repeatable(self.world):
-            try:
-                return reported(
-                    self.world, len(self._nodes), self.plan, self._play, done=self._done, calls=self._count_calls
-                )
-            finally:
-                for process in (*(member.process for member in self._all), self._callers.process):
-                    process.clean_up()
-
-    def _play(self) -> None:
-        self._begin()
-        self.world.run_until(lambda: self.world.now >= TROUBLE or self.world.steps >= self.plan.steps)
-        self._recover()
-        self._check_end()
-
-    # ------------------------------------------------------------ nodes
-
-    def _begin(self) -> None:
-        for node_id in self._logs:
-            self._start(node_id)
-        luck = self._random
-        if not self.plan.calm:
-            self._network.delay = luck.choice((0.0005, 0.002, 0.01))
-            self._network.loss = luck.choice((0.0, 0.002, 0.02))
-            self._log.trouble = luck.choice((0.0, 0.05, 0.3))
-            self._log.delay = luck.choice((0.001, 0.005, 0.05))
-        for action in self._draw_actions() if self.plan.actions is None else self.plan.actions:
-            self.world.at(action.time, self._act, action)
 
     def _start(self, node_id: NodeId) -> None:
         """Start a node, which finds a part of the log in its store."""
@@ -138,20 +87,11 @@ class ClusterSimulation(ABC):
         if self.world.trace is not None:
             self.world.note("fault" if node_id is None else node_id.key, what)
 
-    # ------------------------------------------------------------ faults
+    def _clean_up(self) -> None:
+        for process in (*(member.process for member in self._all), self._callers.process):
+            process.clean_up()
 
-    def _act(self, action: Action) -> None:
-        if self._is_healing:
-            return
-        self._done.append(action)
-        self.world.coverage[action.kind] += 1
-        who, how, when = action.draws
-        member = list(self._hosts.values())[int(who * len(self._hosts))]
-        if who < 0.3 and self._log.leader is not None:
-            member = self._hosts[self._log.leader]
-        seconds = duration(when, _LONGEST)
-        self._note(f"{action.kind} for {seconds:.2f} s", member.node_id)
-        self._strike(action.kind, member, seconds, how)
+    # ------------------------------------------------------------ faults
 
     def _strike(self, kind: str, member: Member, seconds: float, how: float) -> None:
         match kind:
@@ -200,10 +140,7 @@ class ClusterSimulation(ABC):
         for log in dict.fromkeys(self._logs.values()):
             log.look_soon()
 
-    # ------------------------------------------------------------ the end
-
-    def _recover(self) -> None:
-        """End all faults, and wait until all is answered and done."""
+    def _end_faults(self) -> None:
         self._is_healing = True
         self._log.ambush = None
         self._note("all faults end")
@@ -216,6 +153,85 @@ class ClusterSimulation(ABC):
             else:
                 self._restart(node_id)
         self._look_soon()
+
+
+class ClusterSimulation(Cluster):
+    """A cluster with the faults that its seed draws. Call `run` once."""
+
+    #: Errors that actors raise on purpose, and so are no defect if a node logs them.
+    _expected: tuple[type[BaseException], ...] = ()
+
+    def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool = False) -> None:
+        super().__init__(seed, nodes, traced=traced)
+        self.plan = plan
+        self._done: list[Action] = []
+
+    @abstractmethod
+    def _draw_actions(self) -> Iterable[Action]:
+        """Return all that the seed does to the cluster."""
+
+    @abstractmethod
+    def _open_work(self) -> str:
+        """Return what the callers have not finished; empty: nothing."""
+
+    @abstractmethod
+    def _check_results(self) -> None:
+        """Raise Violation if the finished work has broken a rule."""
+
+    @abstractmethod
+    def _count_calls(self) -> int:
+        """Return how much the callers have asked for."""
+
+    def _count_lasting_calls(self) -> int:
+        """Return how many scheduled calls are due long after the end of the run."""
+        return 0
+
+    def run(self) -> Report:
+        """Run to the end, or to the first broken rule."""
+        with quiet(self.world.broken, self.world, self._expected), repeatable(self.world):
+            try:
+                return reported(
+                    self.world, len(self._nodes), self.plan, self._play, done=self._done, calls=self._count_calls
+                )
+            finally:
+                self._clean_up()
+
+    def _play(self) -> None:
+        self._begin()
+        self.world.run_until(lambda: self.world.now >= TROUBLE or self.world.steps >= self.plan.steps)
+        self._recover()
+        self._check_end()
+
+    def _begin(self) -> None:
+        for node_id in self._logs:
+            self._start(node_id)
+        luck = self._random
+        if not self.plan.calm:
+            self._network.delay = luck.choice((0.0005, 0.002, 0.01))
+            self._network.loss = luck.choice((0.0, 0.002, 0.02))
+            self._log.trouble = luck.choice((0.0, 0.05, 0.3))
+            self._log.delay = luck.choice((0.001, 0.005, 0.05))
+        for action in self._draw_actions() if self.plan.actions is None else self.plan.actions:
+            self.world.at(action.time, self._act, action)
+
+    def _act(self, action: Action) -> None:
+        if self._is_healing:
+            return
+        self._done.append(action)
+        self.world.coverage[action.kind] += 1
+        who, how, when = action.draws
+        member = list(self._hosts.values())[int(who * len(self._hosts))]
+        if who < 0.3 and self._log.leader is not None:
+            member = self._hosts[self._log.leader]
+        seconds = duration(when, _LONGEST)
+        self._note(f"{action.kind} for {seconds:.2f} s", member.node_id)
+        self._strike(action.kind, member, seconds, how)
+
+    # ------------------------------------------------------------ the end
+
+    def _recover(self) -> None:
+        """End all faults, and wait until all is answered and done."""
+        self._end_faults()
         deadline = self.world.now + _PATIENCE
         while waits := self._waits_for():
             if self.world.now > deadline:
@@ -236,7 +252,7 @@ class ClusterSimulation(ABC):
             begun, held = member.two_phase.machine.begun, member.two_phase.machine.held
             if begun or held:
                 return f"{len(begun)} transactions with others have not ended, and {len(held)} actors wait for others"
-            if calls := member.machines[ACTORS].state.head.calls:
+            if calls := member.machines[ACTORS].state.head.calls - self._count_lasting_calls():
                 return f"{calls} scheduled calls are to be made"
             if member.replica.applied < (size := len(self._logs[member.node_id].entries)):
                 return f"{member.node_id} has applied {member.replica.applied} of {size}"

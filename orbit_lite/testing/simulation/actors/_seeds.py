@@ -1,21 +1,24 @@
-"""What `orbit-lite sim --actors` runs: the bank for even seeds, and random programs for odd ones."""
+"""What `orbit-lite sim --actors` runs: workflows for every fifth seed, else the bank (even) or programs (odd)."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from orbit_lite.testing.simulation.actors._programs.run import PROGRAM_EFFECTS, PROGRAM_RULES, run_programs
+from orbit_lite.testing.simulation.actors._workflows.model import WORKFLOW_RULES
+from orbit_lite.testing.simulation.actors._workflows.run import WORKFLOW_EFFECTS, run_workflows
 from orbit_lite.testing.simulation.actors.rules import BANK_RULES
 from orbit_lite.testing.simulation.actors.run import BANK_FAULTS, run_bank
 from orbit_lite.testing.simulation.run import Report
 
 __all__ = ["ACTOR_EFFECTS", "ACTOR_RULES", "run_actors"]
 
-ACTOR_RULES = BANK_RULES | PROGRAM_RULES
+ACTOR_RULES = BANK_RULES | PROGRAM_RULES | WORKFLOW_RULES
 #: The faults and effects that a batch should have.
-ACTOR_EFFECTS = (*BANK_FAULTS, *PROGRAM_EFFECTS)
+ACTOR_EFFECTS = (*BANK_FAULTS, *PROGRAM_EFFECTS, *WORKFLOW_EFFECTS)
 
 
 def run_actors(seed: int, nodes: int | None = None, **options: Any) -> Report:
     """Run one seed. options: as for `run_bank`."""
-    return (run_programs if seed % 2 else run_bank)(seed, nodes, **options)
+    run = run_workflows if seed % 5 == 4 else run_programs if seed % 2 else run_bank
+    return run(seed, nodes, **options)

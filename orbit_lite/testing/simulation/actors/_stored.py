@@ -1,18 +1,45 @@
-"""Reads collections and indexes straight from the records, for the checks after each entry of the log."""
+"""Reads changes, collections and indexes straight from the records, for the checks after each entry of the log."""
 
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from typing import Any, cast
 
+from orbit_lite.converters.records import change_from_proto
+from orbit_lite.durable._machine import RecordsMachine
 from orbit_lite.durable._reading import answer
 from orbit_lite.durable._rules import RecordsState
-from orbit_lite.model import AddressableReference
+from orbit_lite.model import AddressableReference, Change
 from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model._rows import ActorPage, RowPage, ScanActors, ScanIndex, ScanRows
 from orbit_lite.testing.simulation.world import Violation
+from orbit_proto.orbit import lite
 
-__all__ = ["entries_in", "values_in"]
+__all__ = ["Commits", "changes_in", "entries_in", "values_in"]
+
+
+class Commits:
+    """Follows the log, and tells what each entry has changed."""
+
+    def __init__(self) -> None:
+        self.records = RecordsMachine()
+        self._numbers: dict[str, int] = {}  # of the last entry of each journal
+
+    def apply(self, index: int, data: bytes) -> list[Change]:
+        """Take an entry, and return the changes that have taken effect, except those that came in parts."""
+        reply, entry = self.records.apply(index, data), lite.RecordsEntry.FromString(data)
+        if entry.number <= self._numbers.get(entry.journal, 0):
+            return []
+        self._numbers[entry.journal] = entry.number
+        refused = {commit.position for commit in lite.RecordsReply.FromString(reply).refused}
+        commits = (commit for position, commit in enumerate(entry.commits) if position not in refused)
+        return changes_in(commits)
+
+
+def changes_in(commits: Iterable[lite.RecordsCommit]) -> list[Change]:
+    """Return the changes of commits, without the actors that they have only read."""
+    return [change_from_proto(one) for commit in commits for one in commit.changes if one.version != one.read]
 
 
 def values_in(state: RecordsState, actor: AddressableReference, space: str) -> list[Any]:

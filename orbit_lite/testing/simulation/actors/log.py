@@ -76,7 +76,9 @@ class Log:
         self.trouble = 0.0
         self.delay = 0.002
         #: Called once with the author of the next entry about actors, at the moment when it is committed.
-        self.ambush: Callable[[NodeId], None] | None = None
+        self.ambush: Callable[[NodeId], object] | None = None
+        #: Sees each proposal first, and returns whether it never leaves its node.
+        self.intercept: Callable[[Proposal], bool] | None = None
         self.network = network
         self.world = network.world
         self._witness = witness
@@ -137,7 +139,7 @@ class Log:
     def propose(self, proposal: Proposal) -> None:
         """Take a proposal of a node, which may get lost on the way."""
         luck, chance = self._random.random(), self.trouble / 4
-        if luck < chance:
+        if (self.intercept is not None and self.intercept(proposal)) or luck < chance:
             self._lose(proposal, "entry lost")
         elif luck < 2 * chance:
             self.world.after(self._random.uniform(0.0, _LATE), self._take, proposal.copy())

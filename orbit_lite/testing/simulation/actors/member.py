@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import AbstractContextManager, aclosing, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -16,6 +16,7 @@ from orbit_lite.actors._subscription import follow
 from orbit_lite.actors.transactions.coordinator import State
 from orbit_lite.durable._feed import Inbox
 from orbit_lite.durable._machine import RecordsMachine
+from orbit_lite.durable._runs import RunRow
 from orbit_lite.errors import OrbitError, from_description
 from orbit_lite.model import (
     AddressableReference,
@@ -244,7 +245,7 @@ class Member(LocalNode):
     """A running node; a restart makes a new one. It has `system` once it has started.
 
     replayed: entries that its store holds already. resources: take part in two-phase commit, by name. partners: the
-    nodes of other clusters.
+    nodes of other clusters. around_steps: is entered for each attempt at a step of a workflow, with its actor and name.
     """
 
     def __init__(
@@ -260,7 +261,11 @@ class Member(LocalNode):
         placement: Mapping[str, NodeId],
         partners: Iterable[NodeId] = (),
         records: RecordsMachine | None = None,
+        around_steps: Callable[[Member, AddressableReference, str], AbstractContextManager[None]] = lambda *_: (
+            nullcontext()
+        ),
     ) -> None:
+        self._around_steps = around_steps
         addresses = {partner: _url_of(partner) for partner in partners}
         config = NodeConfig(lease_duration=LEASE, announce_interval=LEASE / 2, placement=placement, partners=addresses)
         super().__init__(node_id, config, registry, ConnectionPool(), incarnation)  # the pool never dials
@@ -311,8 +316,21 @@ class Member(LocalNode):
         self.directory, self.two_phase = self.wiring.homes, cast(TwoPhaseCommit, self.wiring.two_phase)
         for name, resource in resources.items():
             self.two_phase.add(name, resource)
+        self._prepare()
         await self.wiring.parts.start()
         self.system = self.actors
+
+    def _prepare(self) -> None:
+        """Change the parts before they start."""
+        observer, watch = self.wiring.hosting.actors._workflows.observer, self._around_steps
+        usual = observer.attempt
+
+        @contextmanager
+        def attempt(actor: AddressableReference, run: RunRow, name: str) -> Iterator[None]:
+            with usual(actor, run, name), watch(self, actor, name):
+                yield
+
+        observer.attempt = attempt  # type: ignore[method-assign,assignment]
 
     def kill(self) -> None:
         """End the process. Callers that wait for its answers learn that it is gone."""

@@ -1,0 +1,104 @@
+"""What a test with `@simulate` gets."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from typing import Any, TypeVar
+
+from orbit_lite.actors import ActorAccess, ActorCaller
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.testing._scenarios.client import is_checking
+from orbit_lite.testing._scenarios.run import ScenarioSimulation
+
+__all__ = ["SimulatedCluster"]
+
+_ActorClass = TypeVar("_ActorClass", bound=type)
+_Check = TypeVar("_Check", bound=Callable[[], object])
+
+
+class SimulatedCluster(ActorAccess):
+    """A client of nodes that fail. It has `actor`, `transact`, `find`, `launch`, `watch` and `events`, like any other.
+
+    A call without a short `timeout` is retried until the faults let it through, if that is safe.
+    """
+
+    def __init__(self, simulation: ScenarioSimulation) -> None:
+        self._simulation = simulation
+        self._watchers: list[asyncio.Task[None]] = []
+        self._is_ending = False
+
+    @property
+    def seed(self) -> int:
+        """The number that determines this run."""
+        return self._simulation.world.seed
+
+    def _way(self) -> ActorCaller:
+        return self._simulation.client
+
+    def register(self, cls: _ActorClass, /, **given: Any) -> _ActorClass:
+        """Host an actor class on every node. given: its constructor's arguments, such as a fake service.
+
+        Raises ConfigurationError after the first call, which starts the nodes.
+        """
+        if self._simulation.has_begun:
+            raise ConfigurationError("the nodes run already: register actors before the first call")
+        self._simulation.registry.register(cls, **given)
+        return cls
+
+    def always(self, check: _Check) -> _Check:
+        """Fail the test as soon as `check()` raises an error or returns a false value other than None.
+
+        A plain function runs after everything that happens. An `async def` may call actors, and runs after commits.
+        """
+        if not callable(check):
+            raise ConfigurationError("`always` takes a function, as in always(lambda: len(charges) <= 1)")
+        if inspect.isawaitable(result := check()):
+            watcher = self._watch(check, result)
+            self._watchers.append(asyncio.create_task(watcher, name="invariant", context=Context()))
+        else:
+            _judge(check, result)
+            self._simulation.checks.append(lambda: _judge(check, check()))
+        return check
+
+    async def settle(self) -> None:
+        """End all faults, and wait until the nodes have done all that is due within a minute."""
+        await self._simulation.settle()
+
+    async def _watch(self, check: Callable[[], Any], result: Awaitable[object]) -> None:
+        is_checking.set(True)
+        simulation, is_last = self._simulation, False
+        try:
+            while True:
+                simulation.changed.clear()
+                _judge(check, await result)
+                if is_last:
+                    return
+                if not self._is_ending:
+                    await simulation.changed.wait()
+                result, is_last = check(), self._is_ending
+        except asyncio.CancelledError:
+            raise
+        except BaseException as error:  # noqa: BLE001  # `pytest.fail` raises no Exception
+            simulation.failure = simulation.failure or error
+
+    async def _run(self, test: Awaitable[object]) -> None:
+        """Run the test, and check its invariants until the nodes have settled."""
+        __tracebackhide__ = True
+        await test
+        await self.settle()
+        self._is_ending = True
+        self._simulation.changed.set()
+        await asyncio.gather(*self._watchers)
+
+
+def _judge(check: Callable[[], object], result: object) -> None:
+    __tracebackhide__ = True
+    if result is not None and not result:
+        try:
+            name = inspect.getsourcelines(check)[0][0].strip() if check.__name__ == "<lambda>" else check.__name__
+        except (AttributeError, OSError):
+            name = repr(check)
+        raise AssertionError(f"an invariant does not hold: {name}")

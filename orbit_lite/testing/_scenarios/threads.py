@@ -1,0 +1,99 @@
+"""Blocking functions in a simulation: each has a real thread, and the world stands still while that works."""
+
+from __future__ import annotations
+
+import threading
+import time
+from typing import Any
+
+from orbit_lite.actors._threads import Job, Threads, _busy, current_job
+from orbit_lite.testing.simulation.process import Process
+
+__all__ = ["SteppedThreads", "sleep"]
+
+#: Virtual seconds until a thread begins, and real seconds for which it may work at a stretch.
+_START, _LONGEST = 0.001, 30.0
+#: Real seconds between two looks at a thread.
+_POLL = 0.0001
+
+_real_sleep = time.sleep
+
+
+def sleep(seconds: float) -> None:
+    """Replace `time.sleep`: a job's thread sleeps in virtual time."""
+    job = current_job.get()
+    if job is not None and isinstance(threads := job._threads, SteppedThreads) and threads.is_job():
+        threads.sleep(job, seconds)
+    else:
+        _real_sleep(seconds)
+
+
+class SteppedThreads(Threads):
+    """The threads of one process. Those of a killed one never wake up."""
+
+    def __init__(self, size: int, process: Process) -> None:
+        super().__init__(size)
+        self._process = process
+        self._world = process._world
+        self._home = threading.get_ident()
+        self._asleep: dict[Job, threading.Event] = {}
+
+    def is_job(self) -> bool:
+        """Return whether another thread than the world's asks."""
+        return threading.get_ident() != self._home
+
+    def _dispatch(self) -> None:
+        super()._dispatch()
+        _busy.pop(self, None)  # else the loop would wait in real time for threads that sleep
+
+    def _start(self, job: Job) -> None:
+        gate, work = self._plan(job, _START), job._work
+
+        def work_later() -> Any:
+            self._pass(gate)
+            return work and work()
+
+        job._work = work_later
+        super()._start(job)
+
+    def sleep(self, job: Job, seconds: float) -> None:
+        """Block the job's thread for virtual seconds."""
+        self._pass(self._plan(job, seconds))
+
+    def _plan(self, job: Job, seconds: float) -> threading.Event:
+        self._world.after(seconds, self._process.post, self._wake, job)
+        gate = self._asleep[job] = threading.Event()
+        return gate
+
+    def _pass(self, gate: threading.Event) -> None:
+        if not self._is_closed:
+            gate.wait()
+        if self._is_closed:
+            raise SystemExit
+
+    def _wake(self, job: Job) -> None:
+        if self._process.is_alive:
+            before = len(self._process.loop._ready)  # type: ignore[attr-defined]  # private to asyncio
+            self._asleep.pop(job).set()
+            self.wait(before)
+
+    def wait(self, before: int = 0) -> None:
+        """Wait until no thread works, or one has given its loop more to do than `before` callbacks."""
+        ready, deadline = self._process.loop._ready, time.perf_counter() + _LONGEST  # type: ignore[attr-defined]
+        while len(ready) <= before and (awake := [job for job in self._working if job not in self._asleep]):
+            if time.perf_counter() > deadline:
+                self._world.fail("liveness", f"the thread of {awake[0].call} has worked for {_LONGEST:g} real seconds")
+                return
+            _real_sleep(_POLL)
+
+    def end(self) -> None:
+        """End all threads after the run, and wait for those that slept."""
+        self._is_closed = True
+        for job, gate in list(self._asleep.items()):
+            gate.set()
+            deadline = time.perf_counter() + _LONGEST
+            while job._error is None and time.perf_counter() < deadline:
+                _real_sleep(_POLL)
+        self._idle += len(self._started)
+        self._started.clear()
+        self.close()

@@ -1,0 +1,151 @@
+"""What the workflows of a simulation have saved and done, and the rules about that."""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+
+from orbit_lite.durable._runs import ENDED, RUNS, STEPS, RunRow, StepRow
+from orbit_lite.model import Change
+from orbit_lite.testing.simulation.world import World
+
+__all__ = ["SIGNAL", "WORKFLOW_RULES", "Model"]
+
+#: The name of each rule, and what it says.
+WORKFLOW_RULES = {
+    "steps": "a step has one outcome, and never begins again once that is saved",
+    "order": "a step begins only when the result that it gets is saved",
+    "keys": "an outside step runs at least once, always under one key, which no other step has",
+    "exactly once": "the changes of a method, call or transaction are saved once, together with its step",
+    "signals": "a run takes its signals once and in order, and no wait times out while one is there",
+    "races": "a race has one winner",
+    "cancellation": "a run is cancelled only on request, and then runs its `finally` block",
+    "endings": "no run fails or pauses, and its caller gets its saved result",
+}
+SIGNAL = "go"
+#: How many actors a step changes, by the last word of its name.
+_CHANGES = {"method": 1, "call": 1, "transaction": 3}
+
+
+class Model:
+    """runs: their saved rows, by id. cancelled: the ids of those that a caller has begun to cancel.
+
+    signalled: by run, the Unix milliseconds when each of its signals was confirmed.
+    """
+
+    def __init__(self, world: World) -> None:
+        self.runs: dict[str, RunRow] = {}
+        self.cancelled: set[str] = set()
+        self.signalled: defaultdict[str, list[float]] = defaultdict(list)
+        self.new_number = itertools.count(1).__next__
+        self._world = world
+        self._ids: dict[bytes, str] = {}  # by uid
+        self._outcomes: dict[str, StepRow] = {}
+        self._results = {"0"}
+        self._keys: dict[str, str] = {}
+        self._effects = Counter[str]()
+        self._marks: dict[object, list[str]] = {}
+        self._taken = Counter[str]()
+
+    # ------------------------------------------------------------ what steps do
+
+    def argument(self, name: str, number: int) -> None:
+        """Note that a step begins, with the result of an earlier one."""
+        if str(number) not in self._results:
+            self._world.fail("order", f"{name} begins with the result {number}, which is not saved")
+
+    def effect(self, name: str, key: str, number: int) -> int:
+        """Note an attempt at an outside step, and return how many there were."""
+        world = self._world
+        world.note("step", f"{name} has its effect")
+        self.argument(name, number)
+        if name in self._outcomes:
+            world.fail("steps", f"{name} begins again, although its outcome is saved")
+        if name not in self._keys and key in self._keys.values():
+            world.fail("keys", f"{name} has the key of another step")
+        if self._keys.setdefault(name, key) != key:
+            world.fail("keys", f"{name} has the key {key}, and had {self._keys[name]}")
+        race, _, winner = name.partition(" won by ")
+        if winner and sum(other.startswith(f"{race} won by ") for other in self._keys) > 1:
+            world.fail("races", f"both sides have won {race}")
+        world.coverage["race won"] += bool(winner)
+        world.coverage["effect repeated"] += name in self._effects
+        self._effects[name] += 1
+        return self._effects[name]
+
+    # ------------------------------------------------------------ what the log saves
+
+    def commit(self, changes: Sequence[Change]) -> None:
+        """Take the changes of one entry."""
+        runs = [RunRow.read(row) for change in changes for _, row in _rows_in(change, RUNS)]
+        self._ids.update((bytes.fromhex(run.uid), run.id) for run in runs)
+        for change in changes:
+            self._marks[change.actor] = json.loads(change.state or b"{}").get("steps", [])
+            steps = [(self._ids[key[:8]], StepRow.read(row)) for key, row in _rows_in(change, STEPS)]
+            for id, step in sorted(steps, key=lambda pair: pair[1].number):
+                self._take_step(id, step)
+        for run in runs:
+            self._take_run(run)
+        marks = Counter(itertools.chain(*self._marks.values()))
+        done = (name for name, step in self._outcomes.items() if step.status == "completed")
+        expected = Counter({name: _CHANGES.get(name.rpartition(" ")[2], 0) for name in done})
+        for name in (marks - expected) + (expected - marks):
+            self._world.fail("exactly once", f"{name} has made {marks[name]} changes, not {expected[name]}")
+
+    def _take_step(self, id: str, step: StepRow) -> None:
+        world, name = self._world, step.name
+        world.note("log", f"saves {step.kind} {name} of {id} as {step.status} {step.result}{step.problem}")
+        if step.kind == "wait" and step.is_outcome:
+            self._take_wait(id, step)
+        if step.kind not in ("step", "child"):
+            return
+        if name in self._outcomes:
+            world.fail("steps", f"{name} is saved as {step.status} after its outcome")
+        if step.is_outcome:
+            self._outcomes[name] = step
+            self._results.add(step.result)
+            world.coverage["child ended"] += step.kind == "child"
+            if name.endswith(" outside") and not self._effects[name]:
+                world.fail("keys", f"{name} is saved, and has never run")
+
+    def _take_wait(self, id: str, step: StepRow) -> None:
+        if step.result:
+            self._taken[id] += 1
+            self._world.coverage["signal taken"] += 1
+            if step.result != str(self._taken[id]):
+                self._world.fail("signals", f"{id} takes signal {step.result} as its number {self._taken[id]}")
+        elif sum(time < step.began for time in self.signalled[id]) > self._taken[id]:
+            self._world.fail("signals", f"a wait of {id} has timed out, although a signal had come before it")
+
+    def _take_run(self, run: RunRow) -> None:
+        world, before = self._world, self.runs.get(run.id)
+        self.runs[run.id] = run
+        world.note("log", f"saves the run {run.id} as {run.status}")
+        world.coverage["run recovered"] += before is not None and before.losses != run.losses
+        if before is not None and before.first != run.first:  # the entry may have deleted waits that it had saved
+            world.coverage["run started over"] += 1
+            seen = json.loads(run.arguments)[2]
+            self._taken[run.id] = max(self._taken[run.id], len(seen))
+            self._check_seen(run, seen)
+        if run.status in ("failed", "paused") or (before is not None and before.status in ENDED):
+            world.fail("endings", f"{run.id} was {before and before.status}, and is {run.status}: {run.problem}")
+        elif run.status == "completed":
+            self._check_seen(run, json.loads(run.result))
+        elif run.status == "cancelled":
+            world.coverage["run cancelled"] += 1
+            if not run.parent and run.id not in self.cancelled:
+                world.fail("cancellation", f"nobody has cancelled {run.id}")
+            name = json.loads(run.arguments)[0]
+            if f"{name} finally method" not in self._outcomes:
+                world.fail("cancellation", f"{run.id} has ended without its `finally` block")
+
+    def _check_seen(self, run: RunRow, signals: list[int]) -> None:
+        if signals != list(range(1, self._taken[run.id] + 1)):
+            self._world.fail("signals", f"{run.id} has taken {self._taken[run.id]} signals, and has seen {signals}")
+
+
+def _rows_in(change: Change, space: str) -> list[tuple[bytes, bytes]]:
+    rows = change.spaces[space].rows if space in change.spaces else {}
+    return [(key, row) for key, row in rows.items() if row is not None]

@@ -1,0 +1,171 @@
+"""Random workflows: a plan is a tree of lists, `[kind, name, *details]`, which the actor's workflow interprets.
+
+No two steps in a simulation have the same name. Each returns a new number, and gets that of the step before it. So the
+model notices a replay that has seen another result than the saved one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any
+
+from orbit_lite import ActorContext, actor, step_key, workflow
+from orbit_lite.testing.simulation.actors._workflows.model import SIGNAL, Model
+
+__all__ = ["KEYS", "Refusal", "Worker", "draw_rounds", "waits_in"]
+
+KEYS = ("a", "b", "c")
+
+_LEAVES = {"outside": 5, "method": 3, "call": 2, "transaction": 2, "refused": 1, "sleep": 2, "wait": 2, "timed": 2}
+_BRANCHES = {"gather": 2, "race": 3, "child": 2}
+#: Seconds of steps, sleeps and time limits. A run leaves memory for the longest.
+_TIMES = (0.0, 0.005, 0.05, 0.4, 1.5)
+
+
+def draw_rounds(random: Random, name: str) -> list[Any]:
+    """Return the plans of a run, which starts over between them."""
+    return [_draw(random, f"{name}.{number}", 2, has_signals=True) for number in range(random.choice((1, 1, 2)))]
+
+
+def _draw(random: Random, name: str, depth: int, *, has_signals: bool) -> list[Any]:
+    weights = _LEAVES | (_BRANCHES if depth else {}) | ({} if has_signals else {"wait": 0, "timed": 0})
+    plan = []
+    details: list[Any]
+    for number, kind in enumerate(
+        random.choices(list(weights), list(weights.values()), k=random.randint(1, 1 + 2 * depth))
+    ):
+        inner = f"{name}.{number}"
+        if kind == "child":
+            details = [random.choice(KEYS), _draw(random, inner, depth - 1, has_signals=False)]
+        elif kind in _BRANCHES:
+            details = [_draw(random, inner + side, depth - 1, has_signals=has_signals) for side in "lr"]
+        else:
+            details = [random.choice(KEYS), random.choice(_TIMES), random.choice((0, 0, 1, 2))]
+        plan.append([kind, inner, *details])
+    return plan
+
+
+def waits_in(plan: list[Any]) -> Iterator[None]:
+    """Yield once for each signal that a plan may take."""
+    for kind, _, *details in plan:
+        if kind in ("wait", "timed"):
+            yield
+        elif kind in ("gather", "race"):
+            yield from waits_in(details[0] + details[1])
+
+
+class Refusal(Exception):
+    """A step fails on purpose."""
+
+
+@dataclass
+class Marks:
+    """steps: the names of those that have changed this actor. sent: how many signals each run has got."""
+
+    steps: list[str] = field(default_factory=list)
+    sent: dict[str, int] = field(default_factory=dict)
+
+
+async def _outside(model: Model, name: str, before: int, seconds: float, failures: int) -> int:
+    attempts = model.effect(name, step_key(), before)
+    await asyncio.sleep(seconds)
+    if attempts <= failures:
+        raise Refusal(name)
+    return model.new_number()
+
+
+@actor("Worker", errors=[Refusal])
+class Worker:
+    """Runs plans."""
+
+    state: Marks
+    context: ActorContext
+
+    def __init__(self, model: Model) -> None:
+        self._model = model
+
+    @workflow
+    async def work(self, name: str, rounds: list[Any], signals: list[int], is_endless: bool) -> list[int]:
+        """Return the signals that it has taken."""
+        is_cancelled = True
+        try:
+            await self._follow(rounds[0], 0, signals := list(signals))
+            if is_endless and not rounds[1:]:
+                await self.context.wait("never")
+            is_cancelled = False
+        finally:
+            if is_cancelled:
+                await self.context.step(f"{name} finally method", self.mark, f"{name} finally method", 0)
+        if rounds[1:]:
+            self.context.start_over(name, rounds[1:], signals, is_endless)
+        return signals
+
+    async def _follow(self, plan: list[Any], number: int, signals: list[int]) -> int:
+        context = self.context
+        for kind, place, *details in plan:
+            name = f"{place} {kind}"
+            match kind, *details:
+                case "outside", _, seconds, failures:
+                    call = _outside, self._model, name, number, seconds, failures
+                    number = await context.step(name, *call, retries=failures, backoff=seconds)
+                case "method", *_:
+                    number = await context.step(name, self.mark, name, number)
+                case "call", key, *_:
+                    number = await context.step(name, context.actor(Worker, key).mark, name, number)
+                case "transaction", *_:
+                    number = await context.step(name, context.transact, self._mark_all, name, number)
+                case "refused", *_:
+                    try:
+                        await context.step(name, self.refuse, name, number)
+                    except Refusal:
+                        continue
+                case "sleep", _, seconds, _:
+                    await context.sleep(seconds)
+                case "wait" | "timed", _, seconds, _:
+                    if (value := await context.wait(SIGNAL, timeout=seconds if kind == "timed" else None)) is not None:
+                        signals.append(value)
+                case "child", key, inner:
+                    await context.step(name, context.actor(Worker, key).work, place, [inner], [], False)
+                case "gather", *sides:
+                    async with asyncio.TaskGroup() as group:
+                        for side in sides:
+                            group.create_task(self._follow(side, number, signals))
+                case _:
+                    winner = await self._race(details, number, signals)
+                    number = await self._follow([["outside", f"{place} won by {winner}", "", 0.0, 0]], number, signals)
+        return number
+
+    async def _race(self, sides: list[Any], number: int, signals: list[int]) -> int:
+        tasks = [asyncio.create_task(self._follow(side, number, signals)) for side in sides]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                task.cancel()
+        winner = min(map(tasks.index, done))
+        tasks[winner].result()
+        return winner
+
+    async def mark(self, name: str, before: int) -> int:
+        """Note a step in the state."""
+        self._model.argument(name, before)
+        self.state.steps.append(name)
+        return self._model.new_number()
+
+    async def refuse(self, name: str, before: int) -> None:
+        """Change the state, and fail."""
+        await self.mark(name, before)
+        raise Refusal(name)
+
+    async def _mark_all(self, name: str, before: int) -> int:
+        workers = (self if key == self.context.key.value else self.context.actor(Worker, key) for key in KEYS)
+        return max([await worker.mark(name, before) for worker in workers])
+
+    async def send(self, run: str, value: int) -> None:
+        """Send a run its next signal, unless it has got it."""
+        if self.state.sent.get(run, 0) < value:
+            self.state.sent[run] = value
+            self.context.signal(SIGNAL, value, run=run)

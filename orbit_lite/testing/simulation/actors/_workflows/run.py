@@ -1,0 +1,176 @@
+"""One run of random workflows on a cluster, from a seed to a report."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from contextvars import Context
+from random import Random
+from typing import TypeVar
+
+from orbit_lite.actors import ActorAccess, ActorRegistry
+from orbit_lite.durable._machine import ACTORS
+from orbit_lite.durable._runs import ENDED
+from orbit_lite.errors import InvocationFailed, OrbitError, WorkflowCancelled
+from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
+from orbit_lite.testing.simulation.actors._programs.client import Clients, virtual_clock
+from orbit_lite.testing.simulation.actors._stored import Commits
+from orbit_lite.testing.simulation.actors._workflows.model import Model
+from orbit_lite.testing.simulation.actors._workflows.program import KEYS, Refusal, Worker, draw_rounds, waits_in
+from orbit_lite.testing.simulation.actors.member import Member
+from orbit_lite.testing.simulation.faults import Action, draw_weighted
+from orbit_lite.testing.simulation.run import Plan, Report
+from orbit_lite.testing.simulation.simulation_config import SimulationConfig
+
+__all__ = ["WORKFLOW_EFFECTS", "run_workflows"]
+
+_Result = TypeVar("_Result")
+
+_FAULTS = {**FAULTS, "ambush at a step": 6}
+#: What workflows should bring about. A batch in which one never occurred has not tested it.
+WORKFLOW_EFFECTS = (
+    "ambush at a step",
+    "effect repeated",
+    "race won",
+    "signal taken",
+    "child ended",
+    "run recovered",
+    "run started over",
+    "run cancelled",
+)
+#: Runs that callers launch, and the share that they cancel.
+_RUNS, _CANCELLED = 8, 0.3
+#: Seconds before a caller tries again.
+_PAUSE = 0.2
+
+
+def run_workflows(
+    seed: int,
+    nodes: int | None = None,
+    *,
+    config: SimulationConfig | None = None,
+    plan: Plan | None = None,
+    traced: bool = False,
+) -> Report:
+    """Run one seed. nodes: None: 3. config: its `steps` count, the rest is for Raft."""
+    plan = plan or Plan(4 * (config or SimulationConfig()).steps, 1)
+    with virtual_clock((simulation := _WorkflowSimulation(seed, nodes or 3, plan, traced=traced)).world):
+        return simulation.run()
+
+
+class _WorkflowSimulation(ClusterSimulation):
+    """Launches are actions like the faults, so shrinking leaves out those that do not matter."""
+
+    _expected = (Refusal,)
+
+    def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:
+        super().__init__(seed, nodes, plan, traced=traced)
+        self._model = Model(self.world)
+        self._commits = Commits()
+        self._callers = self._clients = Clients(self._network)
+        self._tasks: list[asyncio.Task[None]] = []
+        self._ambush: Callable[[], None] | None = None  # strikes when the next step has ended
+
+    def _new_member(self, node_id: NodeId, *, incarnation: int, replayed: int) -> Member:
+        registry = ActorRegistry()
+        registry.register(Worker, model=self._model)
+        return Member(
+            node_id,
+            self._network,
+            self._log,
+            incarnation=incarnation,
+            replayed=replayed,
+            registry=registry,
+            resources={},
+            placement={},
+            around_steps=self._around_step,
+        )
+
+    @contextmanager
+    def _around_step(self, member: Member, actor: AddressableReference, name: str) -> Iterator[None]:
+        yield
+        if self._ambush is not None and not self._is_healing:
+            (strike, self._ambush) = self._ambush, None
+            self._note(f"is killed after {name}", member.node_id)
+            strike()
+
+    def _draw_actions(self) -> Iterator[Action]:
+        random = self.world.stream("workflows")
+        for _ in range(_RUNS):
+            yield Action(random.uniform(1.0, TROUBLE - 3.0), "launch", (random.random(), 0.0, 0.0))
+        yield from draw_weighted(self.world.stream("faults"), _FAULTS, (0.5, 1.0, 2.0, 4.0), 1.0, TROUBLE)
+
+    def _strike(self, kind: str, member: Member, seconds: float, how: float) -> None:
+        if kind == "ambush at a step":
+            self._ambush = lambda: self._kill(self._running(), seconds)
+        else:
+            super()._strike(kind, member, seconds, how)
+
+    def _act(self, action: Action) -> None:
+        if action.kind != "launch":
+            super()._act(action)
+        elif not self._is_healing:
+            self._done.append(action)
+            process, caller = (
+                self._clients.process,
+                self._call(f"r{action.draws[0] * 1e6:.0f}", Random(action.draws[0])),
+            )
+            self._tasks.append(process.loop.create_task(caller, context=Context()))
+            process.notice()
+
+    async def _call(self, id: str, random: Random) -> None:
+        """Launch a run, send its signals, perhaps cancel it, and wait for its end."""
+        key, rounds, model = random.choice(KEYS), draw_rounds(random, id), self._model
+        is_cancelled = random.random() < _CANCELLED
+        is_endless = is_cancelled and random.random() < 0.5
+        self.world.note("caller", f"launches {rounds} on {key}")
+
+        async def ask(call: Callable[[ActorAccess, Worker], Awaitable[_Result]]) -> _Result:
+            while True:
+                client = self._clients.of(random.choice(self._nodes))
+                try:
+                    return await call(client, client.actor(Worker, key))
+                except (InvocationFailed, WorkflowCancelled):
+                    raise
+                except OrbitError:
+                    await asyncio.sleep(_PAUSE)
+
+        await ask(lambda client, worker: client.launch(worker.work, id, rounds, [], is_endless, id=id))
+        for value, _ in enumerate((wait for plan in rounds for wait in waits_in(plan)), 1):
+            await asyncio.sleep(random.choice((0.0, 0.05, 1.0)))
+            await ask(lambda _, worker: worker.send(id, value))  # noqa: B023  # it is called at once
+            model.signalled[id].append(time.time() * 1000)
+        if is_cancelled:
+            await asyncio.sleep(random.choice((0.0, 0.02, 0.3, 2.0)))
+            model.cancelled.add(id)
+            self.world.note("caller", f"cancels {id}")
+            await ask(lambda client, worker: client.get_run(worker.work, id).cancel())
+        try:
+            told = "completed", await ask(lambda client, worker: client.get_run(worker.work, id).result())
+        except WorkflowCancelled:
+            told = "cancelled", []
+        if told != (saved := (model.runs[id].status, json.loads(model.runs[id].result or "[]"))):
+            self.world.fail("endings", f"the caller of {id} has got {told}, and the log has {saved}")
+
+    def _witness_entry(self, index: int, machine: str, data: bytes) -> None:
+        if machine == ACTORS and (changes := self._commits.apply(index, data)):
+            self._model.commit(changes)
+
+    def _open_work(self) -> str:
+        if runs := [f"{run.id} is {run.status}" for run in self._model.runs.values() if run.status not in ENDED]:
+            return ", ".join(runs)
+        return "" if all(task.done() for task in self._tasks) else "callers wait"
+
+    def _count_lasting_calls(self) -> int:
+        return len(self._model.runs)  # each expires in a week
+
+    def _check_results(self) -> None:
+        for task in self._tasks:
+            task.result()
+
+    def _count_calls(self) -> int:
+        return len(self._model.runs)

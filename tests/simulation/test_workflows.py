@@ -1,0 +1,40 @@
+"""Random workflows on a cluster in virtual time: no rule is broken, and the model notices when one is."""
+
+from __future__ import annotations
+
+import secrets
+from functools import cache
+
+import pytest
+
+from orbit_lite.actors._workflows.execution import Execution
+from orbit_lite.testing.simulation.actors._seeds import run_actors
+from orbit_lite.testing.simulation.actors._workflows.run import WORKFLOW_EFFECTS, run_workflows
+
+SEEDS = range(4, 30, 5)
+report_of = cache(run_actors)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_workflows_break_no_rule(seed):
+    problem = report_of(seed).problem
+    assert not problem, f"orbit-lite sim --actors --seeds 1 --first-seed {seed}: {problem}"
+
+
+def test_seeds_have_every_effect():
+    for effect in WORKFLOW_EFFECTS:
+        assert any(report_of(seed).coverage.get(effect) for seed in range(4, 200, 5)), effect
+
+
+def test_one_seed_is_one_run():
+    first, second = report_of(4), run_workflows(4, traced=True)
+    assert (first.digest, first.steps, first.time) == (second.digest, second.steps, second.time)
+
+
+def test_a_key_that_changes_is_noticed(monkeypatch):
+    """Each rule is taken out once by `nox -s mutation`; this one shows that the checks bite at all."""
+    usual = Execution.key_of
+    monkeypatch.setattr(
+        Execution, "key_of", lambda self, one: secrets.token_hex() if one.kind == "step" else usual(self, one)
+    )
+    assert any(run_workflows(seed).rule == "keys" for seed in SEEDS)
