@@ -105,7 +105,7 @@ class Side:
 
         self.count, self.delivered, self.due, self.is_level = count, 0, -1, asyncio.Event()
         ticker, pool, begun = self.client.actor(Ticker, "False"), ConnectionPool(), asyncio.Semaphore(0)
-        self.listeners = []
+        self.listeners: list[asyncio.Task[None]] = []
         for _ in range(count):
             subscription = await self.client.events(ticker).__aenter__()
             self.listeners += map(asyncio.create_task, [listen(subscription, itemgetter(1)), listen_alone()])

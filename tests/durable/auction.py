@@ -17,7 +17,7 @@ class Lot:
     highest: int = 0
 
 
-@actor("Auction", events=Bid)
+@actor("Auction", events=Bid, keep_events=200)
 class Auction:
     state: Lot
     context: ActorContext

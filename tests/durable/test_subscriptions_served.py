@@ -20,6 +20,7 @@ from orbit_lite import (
     OrbitClient,
     OrbitNode,
     Server,
+    SubscriberTooSlow,
     TransportConfig,
 )
 from orbit_lite.cli.demo.cluster import Cluster
@@ -118,7 +119,11 @@ async def test_a_clients_subscribers_share_a_stream_which_outlasts_the_first_and
             await lot.bid(5, "x" * 100_000)
             assert await amounts(fast, 5) == [*range(start, start + 5)]
         assert await amounts(slow, 50) == [*range(1, 51)]
-        await asyncio.gather(fast.aclose(), slow.aclose())
+        await fast.aclose()
+        for _ in range(4):
+            await lot.bid(150, "x" * 10_000)
+        with pytest.raises(SubscriberTooSlow):
+            await amounts(slow, 600)
         await until(lambda: not node.actors._subscribers.attached)
 
 

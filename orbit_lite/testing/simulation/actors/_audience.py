@@ -74,21 +74,23 @@ class Audience:
 
     async def _listen(self, name: str, method: str, number: int) -> None:
         await asyncio.sleep(self._random.uniform(0.0, _ARRIVAL) * self._random.randint(0, 1))
-        topic, problem, has_begun = Topic(AddressableReference.of(BOOK, name), method), "", False
-        while not problem:
+        problem = await self._find_problem(name, method, number)
+        problem = f"a subscriber of {name} {method} {problem}; the book has {[one for one, _ in self._books[name]]}"
+        self._world.broken.append(Violation("subscriptions", problem, time=self._world.now))
+
+    async def _find_problem(self, name: str, method: str, number: int) -> str:
+        topic, has_begun = Topic(AddressableReference.of(BOOK, name), method), False
+        while True:
             try:
                 async with aclosing(follow(self._subscribe, topic, is_patient=True)) as batches:
                     async for updates in batches:
                         has_begun = True
                         for update in updates:
                             if problem := self._check(name, method, number, update):
-                                break
-                        if problem:
-                            break
+                                return problem
             except OrbitError as error:
-                problem = f"ended with {error!r}" if has_begun or not is_passing(error) else ""
-        problem = f"a subscriber of {name} {method} {problem}; the book has {[one for one, _ in self._books[name]]}"
-        self._world.broken.append(Violation("subscriptions", problem, time=self._world.now))
+                if has_begun or not is_passing(error):
+                    return f"ended with {error!r}"
 
     def _check(self, name: str, method: str, number: int, update: Update) -> str:
         """Note an update, and return what is wrong with it."""
