@@ -34,7 +34,6 @@ from benchmarks.plot import svg
 from benchmarks.processes import Contender, halves
 from benchmarks.results import Results, Spread, percentile, ratio_of
 from benchmarks.run import Run
-from orbit_lite.fast import FAST
 
 OURS, REFERENCE = "orbit-lite", "grpc.aio"
 TINY = "tiny, 16 in flight"
@@ -239,11 +238,11 @@ def test_a_quick_run_of_rows_measures_all_its_targets() -> None:
 def test_the_work_of_a_lone_durable_call_is_bounded() -> None:
     found = commit.count_stages()["all"]
     assert found["entries"] == 1
-    assert found["messages"] <= 7 or not FAST  # with the client's request
+    assert found["messages"] <= 7  # with the client's request
     assert found["syncs"] <= 4.5
     assert found["hand_overs"] <= 2.5
-    assert found["tasks"] <= 1.5 or not FAST
-    assert found["python_calls"] <= 2_000 or not FAST or sys.implementation.name != "cpython"
+    assert found["tasks"] <= 1.5
+    assert found["python_calls"] <= 2_000 or sys.implementation.name != "cpython"
 
 
 @pytest.mark.slow
