@@ -76,6 +76,7 @@ class Turn:
 
     unit: gets its changes now. leaving: the unit whose value a stream has yielded, until the stream continues.
     changes: those outside its transactions. is_tainted: it only reads, and it or a reader beside it made a change.
+    edits: the kinds of those that it and its tasks have tried.
     """
 
     call: Call
@@ -84,7 +85,7 @@ class Turn:
     changes: list[Change] = field(default_factory=list)
     transacts: list[Transact] = field(default_factory=list)
     is_tainted: bool = False
-    has_slug: bool = False
+    edits: set[str] = field(default_factory=set)
     has_raised: bool = False
     is_over: bool = False
 
@@ -201,13 +202,13 @@ class History:
 
     def _failed(self, turn: Turn, error: InvocationFailed) -> None:
         turn.unit.forbid("its caller was told that it failed")
-        if self.is_calm and not (turn.has_raised or turn.transacts or turn.is_tainted):
+        if self.is_calm and not (turn.has_raised or turn.transacts or turn.is_tainted or "erase" in turn.edits):
             self.fail("blame", f"{turn.unit} did nothing wrong, and failed: {error}")
 
     def _violated(self, turn: Turn, error: UniqueViolation) -> None:
         self._world.coverage["slug refused"] += 1
         (turn.leaving or turn.unit).forbid("its caller was told that its slug is taken")
-        if not (turn.has_slug or turn.has_raised or turn.transacts or turn.call.run):
+        if not ("slug" in turn.edits or turn.has_raised or turn.transacts or turn.call.run):
             self.fail("blame", f"{turn.unit} took no slug, and failed: {error}")
 
     def answered(self, call: Call, number: int, seen: list[int]) -> None:
@@ -267,7 +268,7 @@ class History:
         number, may_be_gone = number or next(self._numbers), edit is not None and turn.call.step.key in self.erasable
         if edit is not None:
             self.edits[number] = edit
-            turn.has_slug |= edit.kind == "slug"
+            turn.edits.add(edit.kind)
         try:
             yield number
         except Exception as error:
@@ -291,7 +292,9 @@ class History:
         if turn.is_over:
             unit = self._unit(f"task that outlived {turn.unit}", veto=place.transaction()[1])
             unit.is_confirmed = self.is_calm and not turn.is_transacting
-            if turn.has_slug and turn.call.run is None:  # its turn may still wait for the slug, and be rolled back
+            if (
+                "slug" in turn.edits and turn.call.run is None
+            ):  # its turn may still wait for the slug, and be rolled back
                 unit.parent = turn.unit
             self._world.coverage["change after its method"] += 1
             return Change(number, [unit], [unit])

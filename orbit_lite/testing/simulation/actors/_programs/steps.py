@@ -36,6 +36,8 @@ _KINDS = {
     "look": 3,
     "find": 2,
 }
+#: A run has many of one of these edits, which do harm only where they meet.
+_FAVOURITES = ("slug", "slug", "clear dict", "clear list", "put")
 _LOOKS = ("get", "contains", "length", "length", "item", "range", "range", "slice")
 _QUERIES = ("tag", "slug", "both", "count", "second page", "all")
 #: Every run has these. It leaves out some of the others, so that the rest meet more often.
@@ -71,6 +73,7 @@ def draw_weights(random: Random) -> dict[str, float]:
     """Return how often the programs of one run have each kind of step and of edit."""
     weights = _KINDS | EDITS
     kinds = [kind for kind in weights if kind in _BASIC or random.random() < (0.4 if kind == "erase" else 0.7)]
+    weights[random.choice(_FAVOURITES)] *= 8
     return {kind: weights[kind] * random.uniform(0.5, 2.0) for kind in kinds}
 
 
