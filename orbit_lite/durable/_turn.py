@@ -284,6 +284,8 @@ class DurableTurn:
             if has_changed:
                 _answer(turn, result)  # a result that cannot be sent undoes the call
             activation.keep(state)  # the transaction commits it
+            if state is None:
+                self._state.clear()
         elif turn.prepares:
             activation.keep(state)
             self.turns.commit(self._prepared(turn, self._change(call, _answer(turn, result))), may_wait=True)

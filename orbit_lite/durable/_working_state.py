@@ -104,6 +104,8 @@ class WorkingState:
                 raise InvocationFailed.because(f"{problem}: assign a new `self.state`, or use `clear()` instead")
             return None
         written = self.codec.write(state, self.activation.state)
+        if self.activation.state is None and written == self._blank and not self.activation.buffer.names():
+            return None  # nothing was done since it was deleted
         if len(written) > LARGEST_STATE:
             problem = f"the state would have {len(written):,} bytes, and at most {LARGEST_STATE:,} are possible"
             raise InvocationFailed.because(f"{problem}: keep what grows in a DurableList or a DurableDict")
@@ -136,7 +138,7 @@ class WorkingState:
         return now is None or now.state != self.activation.state or self.activation.has_written()
 
     def clear(self) -> None:
-        """Give the instance a new state, because its record is deleted and `on_deactivate` may still look at it."""
+        """Give the instance a new state, for `on_deactivate` or the next call of the transaction that deletes it."""
         self._attribute.set(self._host.instance, blank := self._type.new())
         self._blank = self.bytes_of(blank)
 

@@ -38,6 +38,9 @@ class Forum:
     async def page(self, start: int) -> list[Post]:
         return await self.posts.slice(start, start + 2)
 
+    async def count(self, who: str) -> int:
+        return await self.counts.get(who, 0)
+
     async def everything(self) -> list[Post]:
         return self.posts
 
@@ -64,6 +67,26 @@ async def test_an_actor_with_only_collections_is_durable():
         await forum.delete()
         assert await forum.page(0) == []
         assert await forum.say("bo", "again") == 0
+
+
+@pytest.mark.parametrize("texts", ["", "b"])
+@virtual_time
+async def test_the_next_call_of_a_transaction_finds_a_new_actor_after_a_deletion(texts):
+    async def renew():
+        await forum.delete()
+        assert await forum.page(0) == []
+        with pytest.raises(InvocationFailed):
+            await forum.everything()
+        assert await forum.count("ada") == 0
+        return [await forum.say("bo", text) for text in texts]
+
+    async with MemoryNode(actors=[Forum]) as node:
+        forum = node.actor(Forum, "python")
+        await forum.say("ada", "a")
+        assert await node.transact(renew) == [0] * len(texts)
+        await node.restart()
+        assert await node.find(Forum).count() == len(texts)
+        assert await forum.page(0) == [Post("bo", text) for text in texts]
 
 
 async def test_collections_are_on_disk_and_in_a_backup(tmp_path):
