@@ -61,17 +61,24 @@ def load(package: str) -> Any:
 def restore(name: str) -> None:
     """Give a package, and the classes that it offers, their old forms. Call it at the end of its `__init__.py`."""
     module, package = sys.modules[name], name.rpartition(".")[2]
-
-    def entries(rows: Mapping[str, Mapping[str, _Entry]]) -> Iterator[tuple[Any, str, str, _Entry]]:
-        for path, entry in rows.get(package, {}).items():
-            owner, _, member = path.rpartition(".")
-            yield attrgetter(owner)(module) if owner else module, member, path, entry
-
     if names := table.NAMES.get(package):
         vars(module)["__all__"] += names
         vars(module)["__getattr__"] = functools.partial(_old_name, name, names)
     for old in table.MODULES.get(package, "").split():
         _MODULES.add(f"{name}.{old}")
+    restore_members(name, package)
+
+
+def restore_members(name: str, package: str) -> None:
+    """Give the old members that are listed for a package to those of its classes that this module has loaded."""
+    module = sys.modules[name]
+
+    def entries(rows: Mapping[str, Mapping[str, _Entry]]) -> Iterator[tuple[Any, str, str, _Entry]]:
+        for path, entry in rows.get(package, {}).items():
+            owner, _, member = path.rpartition(".")
+            if path.partition(".")[0] in vars(module):
+                yield attrgetter(owner)(module) if owner else module, member, path, entry
+
     for owner, member, path, place in entries(table.MOVED):
         setattr(owner, member, _moved(path, place))
     for owner, member, path, advice in entries(table.PROPERTIES):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from orbit_lite import _compat
 from orbit_lite.actors import ActorView
 from orbit_lite.converters import AddressableReferenceConverter, NodeInfoConverter
 from orbit_lite.converters.presence import build, each, fields, optional, required, texts
@@ -246,3 +247,6 @@ def transaction_from_proto(proto: lite.TransactionView) -> TransactionView:
         proto.in_doubt,
         optional(state, "resolution", resolution),
     )
+
+
+_compat.restore_members(__name__, "services")

@@ -231,3 +231,9 @@ async def test_records_need_no_read_for_a_plain_state():
     assert machine.counts().records == 1
     await journal.close()
     machine.close()
+
+
+async def test_the_deadlock_detector_has_its_old_name(deprecated):
+    async with OrbitNode(port=0) as node:
+        with deprecated("use .deadlocks"):
+            assert node.actors.circles is node.actors.deadlocks
