@@ -19,7 +19,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Final
 
-__all__ = ["limit_pauses"]
+__all__ = ["compile_early", "limit_pauses"]
 
 _NAME, _STEP = "PYPY_GC_INCREMENT_STEP", "1MB"
 _NEW_OBJECTS: Final = 20_000
@@ -27,11 +27,15 @@ _JIT: Final = "decay=0,threshold=300,function_threshold=300,trace_eagerness=60"
 
 
 def limit_pauses() -> None:
-    """Set up the collector for a node, and PyPy's compiler. On PyPy, restart the program unless it has its setting."""
+    """Set up the collector for a node. On PyPy, restart the program unless it has its setting."""
     if sys.implementation.name == "cpython":
         gc.set_threshold(_NEW_OBJECTS, *gc.get_threshold()[1:])
     elif sys.implementation.name == "pypy" and os.name == "posix" and _NAME not in os.environ:
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | {_NAME: _STEP})  # noqa: S606
-    elif sys.implementation.name == "pypy" and not any(word.startswith("--jit") for word in sys.orig_argv):
+
+
+def compile_early() -> None:
+    """Set up PyPy's compiler, unless the user has. Call this once the node is ready: it would slow down the start."""
+    if sys.implementation.name == "pypy" and not any(word.startswith("--jit") for word in sys.orig_argv):
         with suppress(ImportError):  # a PyPy without a compiler
             import_module("pypyjit").set_param(_JIT)

@@ -22,7 +22,7 @@ from orbit_lite.background import Tasks
 from orbit_lite.cli.certificates import join_command
 from orbit_lite.cli.options import json_option, run
 from orbit_lite.cli.output import print_json
-from orbit_lite.cli.pauses import limit_pauses
+from orbit_lite.cli.pauses import compile_early, limit_pauses
 from orbit_lite.cli.settings import load, node_options
 from orbit_lite.errors import OrbitError
 
@@ -97,6 +97,7 @@ def serve_node(
 
     def ready() -> None:
         _tell_ready(node, as_json=as_json)
+        compile_early()
         if reloader is not None:
             loop = asyncio.get_running_loop()
             reloader.on_change(partial(loop.call_soon_threadsafe, lambda: tasks.spawn(make_way(), "reload")))

@@ -24,7 +24,7 @@ from benchmarks.raft_side import PutClient, PutMachine, PutService
 from benchmarks.side import Command, serve, usage
 from orbit_lite import ActorContext, NodeId, OrbitClient, OrbitNode, actor
 from orbit_lite.actors import ActorAccess
-from orbit_lite.cli.pauses import limit_pauses
+from orbit_lite.cli.pauses import compile_early, limit_pauses
 from orbit_lite.durable._rules import Recent
 from orbit_lite.durable._sqlite import SqliteTables, dump_head
 from orbit_lite.rpc import Server
@@ -92,6 +92,7 @@ class Node:
             **way,
         )
         await self.node.start()
+        compile_early()
         self.puts = Server([PutService(self.node.consensus)])
         await self.puts.start(HOST, 0)
         return self.node.port, self.puts.port or 0

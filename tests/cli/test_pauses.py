@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from orbit_lite.cli.pauses import limit_pauses
+from orbit_lite.cli.pauses import compile_early, limit_pauses
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows cannot replace a process")
 SETTING = "PYPY_GC_INCREMENT_STEP"
@@ -23,7 +23,6 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[tuple[list[str], str]]:
     monkeypatch.setattr(sys, "orig_argv", ["python", "-X", "dev", "-m", "orbit_lite", "serve"])
     monkeypatch.setattr(sys, "implementation", SimpleNamespace(name="pypy"))
     monkeypatch.delenv(SETTING, raising=False)
-    monkeypatch.setitem(sys.modules, "pypyjit", None)
     return found
 
 
@@ -46,8 +45,7 @@ def test_pypy_compiles_early_unless_the_user_has_set_up_its_compiler(
     settings: list[str] = []
     monkeypatch.setitem(sys.modules, "pypyjit", SimpleNamespace(set_param=settings.append))
     monkeypatch.setattr(sys, "orig_argv", ["pypy", *options, "-m", "orbit_lite", "serve"])
-    monkeypatch.setenv(SETTING, "1MB")
-    limit_pauses()
+    compile_early()
     assert ["decay=0" in setting for setting in settings] == ([] if options else [True])
 
 
