@@ -43,6 +43,7 @@ from benchmarks.stream import stream
 from benchmarks.telemetry import telemetry
 from benchmarks.tls import tls
 from benchmarks.unary import payload, pool, unary
+from benchmarks.workflows import runs, workflows
 
 SCENARIOS = {
     "unary": unary,
@@ -68,6 +69,8 @@ SCENARIOS = {
     STEADY: steady,
     "rows": rows,
     "live": live,
+    "workflows": workflows,
+    "runs": runs,
     "state": state_in_database,
     "failover": failover,
     "foreign": foreign,

@@ -85,6 +85,8 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     ),
     "idle": (("percent", "% of a core", 2),),
     "records": (("mib", "MiB", 1), ("s", "restart, s", 2)),
+    "workflows": (("calls_per_s", "runs/s", 1), ("p50_us", "p50 µs", 0), ("p99_us", "p99 µs", 0)),
+    "runs": (("figure", "ratio, or MiB", 2), ("ours_us", "CPU µs", 1), ("theirs_us", "against, µs", 1)),
     "live": (("figure", "ratio", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
     "rows": (("figure", "ratio, or MiB", 2), ("ours_us", "CPU µs", 1), ("theirs_us", "against, µs", 1)),
     "scaling": (
@@ -115,6 +117,7 @@ PEER = {
     "commit": "PostgreSQL",
     "release": "the other installation",
     "transactions": "PostgreSQL",
+    "workflows": "Restate",
 }
 #: Scenarios without a peer.
 ALONE = {
@@ -126,6 +129,7 @@ ALONE = {
     "live",
     "records",
     "rows",
+    "runs",
     "shards",
     "stages",
     "state",

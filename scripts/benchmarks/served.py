@@ -1,4 +1,4 @@
-"""Three nodes of `orbit-lite serve` with default settings, as users run them."""
+"""Nodes of `orbit-lite serve` with default settings, as users run them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,9 @@ PATIENCE = 90.0
 class Served:
     """Use `serving` to get one. Nodes are named by their number."""
 
-    def __init__(self, folder: Path, ports: list[int], python: str | None, *, tls: bool, directory: str) -> None:
+    def __init__(
+        self, folder: Path, ports: list[int], python: str | None, *, tls: bool, directory: str, actors: str
+    ) -> None:
         self.processes: dict[int, asyncio.subprocess.Process] = {}
         self.relays = Relays(lambda: [process.pid for process in self.processes.values()])
         #: The ports at which others reach the nodes.
@@ -38,6 +40,7 @@ class Served:
         self._tls = tls
         self._token = ""
         self._directory = directory
+        self._actors = actors
         self._program = python or sys.executable, "-m", "orbit_lite"
         variables = {**os.environ, "PYTHONPATH": str(ROOT / "scripts")} if python else environment()
         self._environment = {
@@ -58,7 +61,7 @@ class Served:
             flags += f" --data-dir n{node} --join {self._token}{HOST}:{self.advertised[0]}"
         else:
             flags += f" --data-dir n{node}" + (" --new-cluster" if self._tls else " --new-cluster --insecure")
-        flags += " --no-config --json --die-with-parent --http-port off --actors benchmarks.failover_side"
+        flags += f" --no-config --json --die-with-parent --http-port off --actors {self._actors}"
         with self._log(node).open("ab") as log:
             process = self.processes[node] = await asyncio.create_subprocess_exec(
                 *self._program,
@@ -109,14 +112,14 @@ class Served:
         async with asyncio.timeout(PATIENCE):
             while True:
                 status = json.loads(await self._command("raft", "status"))
-                if status.get("leader") and sum(member["voter"] for member in status["members"]) == len(NODES):
+                if status.get("leader") and sum(member["voter"] for member in status["members"]) == len(self._ports):
                     return int(NodeId.parse(status["leader"]).key[1:])
 
     async def client(self) -> OrbitClient:
         file = self._folder / "client.pem"
         if self._tls and not file.exists():
             await self._command("cert", "export", file.name)
-        return OrbitClient([self.url(node) for node in NODES], cluster_file=file if self._tls else None)
+        return OrbitClient([*map(self.url, range(len(self._ports)))], cluster_file=file if self._tls else None)
 
     def cpu(self) -> float:
         """Return the seconds of CPU that the nodes' threads have used; more exact than `cpu_of`."""
@@ -128,22 +131,31 @@ class Served:
 
 @contextlib.asynccontextmanager
 async def serving(
-    *, tls: bool = False, relayed: bool = False, etcd: Path | None = None, python: str | None = None
+    *,
+    tls: bool = False,
+    relayed: bool = False,
+    etcd: Path | None = None,
+    python: str | None = None,
+    count: int = len(NODES),
+    actors: str = "benchmarks.failover_side",
 ) -> AsyncIterator[Served]:
-    """Run a cluster. etcd: the program, to keep the directory there. python: that of another installation."""
+    """Run a cluster. etcd: the program, to keep the directory there. python: that of another installation.
+
+    count: its nodes. actors: the module that they host.
+    """
     async with contextlib.AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-failover-")))
-        ports = [stack.enter_context(reserve()).getsockname()[1] for _ in NODES]
+        ports = [stack.enter_context(reserve()).getsockname()[1] for _ in range(count)]
         directory = ""
         if etcd is not None:
             server = await stack.enter_async_context(LocalEtcd(folder / "etcd", program=str(etcd), election_timeout=1))
             directory = server.url
-        cluster = Served(folder, ports, python, tls=tls, directory=directory)
+        cluster = Served(folder, ports, python, tls=tls, directory=directory, actors=actors)
         stack.push_async_callback(cluster.relays.close)
         if relayed:
-            cluster.advertised = [await cluster.relays.open(node, ports[node]) for node in NODES]
+            cluster.advertised = [await cluster.relays.open(node, ports[node]) for node in range(count)]
         try:
-            for node in NODES:
+            for node in range(count):
                 await cluster.start(node)
             yield cluster
         finally:

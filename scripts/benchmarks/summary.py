@@ -24,6 +24,7 @@ from benchmarks import (
     telemetry,
     tls,
     unary,
+    workflows,
 )
 from benchmarks.commit import CALLS, COMMIT, COUNTS, RELEASE, STAGES, WORKS
 from benchmarks.results import Results
@@ -69,6 +70,15 @@ TABLES = {
         Figure("a durable call alone, p50 in µs", "durable", durable.ALONE, "p50_us"),
         Figure("transactions/s across two nodes", "transactions", durable.UNIFORM, peers=(durable.POSTGRES,)),
         Figure("transactions/s with 10 % on one hot actor", "transactions", durable.HOT, peers=(durable.POSTGRES,)),
+    ),
+    "workflows": tuple(
+        Figure(f"runs/s on {case}", workflows.SPEED, case, peers=(workflows.RESTATE,))
+        for case in (workflows.case(nodes, count) for nodes in workflows.CLUSTERS for count in workflows.IN_FLIGHT)
+    ),
+    "runs": (
+        Figure(f"{workflows.MEMORY}, MiB", workflows.SIZE, workflows.MEMORY, "figure"),
+        Figure(f"{workflows.SECOND_HALF}, MiB", workflows.SIZE, workflows.SECOND_HALF, "figure"),
+        Figure(workflows.STEP_COST, workflows.SIZE, workflows.STEP_COST, "figure"),
     ),
     "live": tuple(Figure(case, live.SCENARIO, case, "figure") for case in (live.WAY, *live.DELIVERIES.values())),
     "rows": (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks import balancing, commit, failover, live, rows, shards
+from benchmarks import balancing, commit, failover, live, rows, shards, workflows
 from benchmarks.operating import PAGE
 from benchmarks.results import Results, Spread, ratio_of
 from benchmarks.run import FLOOR, OURS, REFERENCE
@@ -104,6 +104,15 @@ def _row_targets() -> Iterator[Target]:
     yield Target(rows.MEMORY, value(rows.SCENARIO, rows.MEMORY, "figure"), 100, 40, more=False, unit="MiB")
 
 
+def _workflow_targets() -> Iterator[Target]:
+    for nodes, least, goal in ((1, 1.5, 4), (3, 0.7, 1.5)):
+        for case in (workflows.case(nodes, in_flight) for in_flight in workflows.IN_FLIGHT):
+            speed = times(workflows.SPEED, case, theirs=workflows.RESTATE)
+            yield Target(f"workflows on {case}, against Restate on one", speed, least, goal)
+    yield Target(workflows.MEMORY, value(workflows.SIZE, workflows.MEMORY, "figure"), 30, 5, more=False, unit="MiB")
+    yield Target(workflows.STEP_COST, value(workflows.SIZE, workflows.STEP_COST, "figure"), 1.5, 1.1, more=False)
+
+
 def _live_targets() -> Iterator[Target]:
     yield Target(live.WAY, value(live.SCENARIO, live.WAY, "figure"), 1.5, 1.1, more=False)
     for case in live.DELIVERIES.values():
@@ -194,6 +203,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield from durable_targets()
     yield from _row_targets()
     yield from _live_targets()
+    yield from _workflow_targets()
     yield from _shard_targets()
     yield from _balancing_targets()
     metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))

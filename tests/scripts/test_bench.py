@@ -27,6 +27,7 @@ from benchmarks import (
     rows,
     summary,
     targets,
+    workflows,
     works,
 )
 from benchmarks.load import turns
@@ -266,6 +267,23 @@ def test_a_quick_run_of_live_updates_measures_all_its_targets() -> None:
         step()
     measured = [each.target.name for each in targets.verdicts(run.results) if each.found is not None]
     assert measured == [live.WAY, *live.DELIVERIES.values()]
+
+
+@pytest.mark.slow
+def test_without_restate_workflows_are_measured_alone_with_a_note(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(workflows, "find_restate", lambda: None)
+    monkeypatch.setattr(workflows, "CLUSTERS", {1: "one node"})
+    run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True)
+    try:
+        for _, step in (*workflows.workflows(run), *workflows.runs(run)):
+            step()
+    finally:
+        run.end()
+    monkeypatch.undo()
+    assert run.results.get(workflows.SPEED, workflows.case(1, 64), OURS, "calls_per_s")
+    assert "Restate is not installed" in run.results.notes[workflows.SPEED, OURS]
+    measured = [each.target.name for each in targets.verdicts(run.results) if each.found is not None]
+    assert measured == [workflows.MEMORY, workflows.STEP_COST]
 
 
 def test_the_log_of_h2load_gives_speed_and_percentiles() -> None:
