@@ -31,6 +31,7 @@ from orbit_lite.errors import ClusterError, InvocationFailed
 from orbit_lite.model._rows import PAGE_ITEMS, SpaceChange
 
 __all__ = [
+    "CHILD",
     "ENDED",
     "MOST_WAITS",
     "OPEN",
@@ -54,6 +55,8 @@ SIGNALS: Final = "workflow signals"
 ENDED: Final = ("completed", "failed", "cancelled")
 #: Names in `RunRow.waits`. With so many, the run may wait for others, too.
 MOST_WAITS: Final = 100
+#: Begins the name of the signal that tells of a child's end. Users' names have no NUL.
+CHILD: Final = "\0child "
 
 _VERSION: Final = 1
 #: The header of a space that needs none: a space without a header has no rows.
@@ -183,7 +186,7 @@ def _step_key(uid: str, number: int) -> bytes:
 
 
 def _signals_prefix(uid: str, name: str) -> bytes:
-    return bytes.fromhex(uid) + sha256(name.encode()).digest()[:16]
+    return bytes.fromhex(uid) + bytes([not name.startswith(CHILD)]) + sha256(name.encode()).digest()[:16]
 
 
 def open_runs(turns: Turns) -> int:
@@ -242,10 +245,10 @@ class RunRows:
             self._write(OPEN, {run.id.encode(): None})
 
     async def purge(self, run: RunRow) -> bool:
-        """Delete some of an ended run, or of an open one's steps before `first`. Return whether that was the rest."""
+        """Delete some of an ended run, or of what an open one had before it started over. Return if that was all."""
         start, has_ended = bytes.fromhex(run.uid), run.status in ENDED
-        end = after(start) if has_ended else steps_range(run)[0]
-        for space in (STEPS, SIGNALS) if has_ended else (STEPS,):
+        ends = (after(start), after(start)) if has_ended else (steps_range(run)[0], start + b"\1")
+        for space, end in zip((STEPS, SIGNALS), ends, strict=True):
             if keys := [key async for key, _ in self._access(space).scan(start, end, limit=PAGE_ITEMS)]:
                 self._write(space, dict.fromkeys(keys))
             if len(keys) == PAGE_ITEMS:

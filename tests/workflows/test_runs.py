@@ -1,6 +1,7 @@
 """Starting runs, their handles and ids, their end, and new code."""
 
 import asyncio
+import sys
 from dataclasses import dataclass
 
 import pytest
@@ -103,6 +104,23 @@ async def test_starting_over_keeps_signals_and_no_history(node):
     for number in range(20, -1, -1):
         await node.job.tell("add", number)
     assert (await run.result(), len(keys), await rows_of(node, node.job)) == (210, 21, 3)
+
+
+@virtual_time
+async def test_starting_over_drops_the_ends_of_children_that_lost_a_race(node):
+    async def child(me):
+        await me.context.wait("never")
+
+    async def flow(me, rounds):
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(me.context.step("child", me.context.actor(node.Job, "2").flow, "child"), 10)
+        await me.context.sleep(10)
+        if rounds:
+            me.context.start_over("flow", rounds - 1)
+
+    node.script(child)
+    await node.run(flow, 5)
+    assert await rows_of(node, node.job) == 5  # the run, and its last round: child, timer, sleep and the child's end
 
 
 @virtual_time
@@ -235,6 +253,9 @@ async def test_a_paused_run_can_be_cancelled(node):
 # ---------------------------------------------------------------- mistakes
 
 
+AT_ONCE = pytest.mark.skipif(sys.implementation.name != "cpython", reason="PyPy notices it when the run ends")
+
+
 async def state_in_step(me):
     await me.context.step("lambda", lambda: me.note("x"))
 
@@ -272,7 +293,7 @@ async def signals(me):
         (lambda me: me.context.transact(me.note, "x"), "cannot call actors outside a step"),
         (lambda _: asyncio.to_thread(print), "cannot use the network, threads or processes"),
         (step_in_step, "not inside one of its steps"),
-        (forgets_await, r"write `await self.context.sleep"),
+        pytest.param(forgets_await, r"write `await self.context.sleep", marks=AT_ONCE),
         (forgets_last_await, r"step 'last' has done nothing"),
         (uses_without_await, r"write `await self.context.wait"),
         (lambda me: me.context.step("called", me.note("x")), "takes a function"),

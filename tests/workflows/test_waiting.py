@@ -2,13 +2,13 @@
 
 import asyncio
 import gc
+import weakref
 from contextlib import suppress
 
 import pytest
 
 from orbit_lite import InvocationFailed, SerializationError, WorkflowCancelled
 from orbit_lite.actors._workflows import service
-from orbit_lite.actors._workflows.replay import Replay
 from orbit_lite.testing import virtual_time
 
 
@@ -18,9 +18,10 @@ def now():
 
 @virtual_time
 async def test_a_waiting_run_holds_no_task_no_code_and_no_actor(node):
-    effects = []
+    effects, variables = [], []
 
     async def flow(me):
+        variables.append(weakref.ref(_variable := node.Balance()))
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(me.context.sleep("3d"))
@@ -33,9 +34,10 @@ async def test_a_waiting_run_holds_no_task_no_code_and_no_actor(node):
     tasks, began = len(asyncio.all_tasks()), now()
     run = await node.start(flow)
     await asyncio.sleep(1)
-    gc.collect()
+    for _ in range(3):  # PyPy frees what has a finalizer in a later round
+        gc.collect()
     assert (node.system.count(), len(asyncio.all_tasks()), effects) == (0, tasks, [])
-    assert not [one for one in gc.get_objects() if type(one) is Replay]
+    assert [variable() for variable in variables] == [None]
     await node.job.tell("go")
     await run.result()
     assert (effects, round((now() - began) / 86_400, 3)) == (["finally"], 3)

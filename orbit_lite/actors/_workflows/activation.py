@@ -29,7 +29,7 @@ from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.values._arguments import json_copy, render_arguments
 
-__all__ = ["CANCEL", "Activation", "Observer"]
+__all__ = ["CANCEL", "Observer", "RunHost"]
 
 #: The name of the signal that cancels a run. Users' names have no NUL.
 CANCEL = "\0cancel"
@@ -51,7 +51,7 @@ class Observer:
         return nullcontext()
 
 
-class Activation:
+class RunHost:
     """system: the actor system. is_closed: the activation has ended, or ends now."""
 
     def __init__(self, system: Any, cell: Cell, turns: Turns) -> None:

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from orbit_lite.actors._threads import Job
-from orbit_lite.actors._workflows.activation import Activation, Observer
+from orbit_lite.actors._workflows.activation import Observer, RunHost
 from orbit_lite.actors._workflows.replay import Request
 from orbit_lite.actors._workflows.requests import Place, Step, text_of
 from orbit_lite.actors.calls import ActorCall, current_call
@@ -75,7 +75,7 @@ class Owner(Protocol):
     """The step's `Execution`."""
 
     run: RunRow
-    activation: Activation
+    activation: RunHost
     observer: Observer
     doubtful: set[Request]
     savers: dict[str, Any]

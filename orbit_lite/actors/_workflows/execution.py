@@ -18,7 +18,7 @@ from contextvars import Context
 from hashlib import sha256
 from typing import Any, Protocol
 
-from orbit_lite.actors._workflows.activation import CANCEL, Activation, Observer
+from orbit_lite.actors._workflows.activation import CANCEL, Observer, RunHost
 from orbit_lite.actors._workflows.attempts import StepAttempt, texts_of
 from orbit_lite.actors._workflows.declaring import is_workflow, keep_of
 from orbit_lite.actors._workflows.handle import failure_of
@@ -29,7 +29,7 @@ from orbit_lite.actors.calls import RUNNING, ActorCall
 from orbit_lite.actors.failures import method_failed
 from orbit_lite.actors.routing import Moved
 from orbit_lite.background import Tasks
-from orbit_lite.durable._runs import ENDED, MOST_WAITS, RunRow, Signal, StepRow
+from orbit_lite.durable._runs import CHILD, ENDED, MOST_WAITS, RunRow, Signal, StepRow
 from orbit_lite.durable._schedule import first_time
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 from orbit_lite.model import Json
@@ -89,7 +89,7 @@ class Execution:
     _replay: Replay
 
     def __init__(
-        self, activation: Activation, siblings: Siblings, observer: Observer, id: str, *, is_new: bool, was_lost: bool
+        self, activation: RunHost, siblings: Siblings, observer: Observer, id: str, *, is_new: bool, was_lost: bool
     ) -> None:
         self.activation = activation
         self.observer = observer
@@ -349,7 +349,7 @@ class Execution:
     # ------------------------------------------------------------ signals, times and children
 
     def _signal_of(self, request: Request) -> str:
-        return request.name if request.kind == "wait" else f"\0{self.key_of(request)}"
+        return request.name if request.kind == "wait" else CHILD + self.key_of(request)
 
     def _expired(self, now: int) -> Request | None:
         """Return the sleep or wait whose time was up first."""

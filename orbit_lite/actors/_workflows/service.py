@@ -11,7 +11,7 @@ from hashlib import sha256
 from threading import get_ident
 from typing import Any, TypeVar, cast
 
-from orbit_lite.actors._workflows.activation import CANCEL, Activation, Observer
+from orbit_lite.actors._workflows.activation import CANCEL, Observer, RunHost
 from orbit_lite.actors._workflows.declaring import is_workflow
 from orbit_lite.actors._workflows.execution import Execution
 from orbit_lite.actors._workflows.handle import Target, failure_of, run_id
@@ -57,7 +57,7 @@ class Workflows:
         """Return the runs of an activation, to any thread."""
         with turns.activation.buffer.lock:
             if turns.runs is None:
-                turns.runs = Runs(self, Activation(self._system, cast(Cell, turns.host), turns))
+                turns.runs = Runs(self, RunHost(self._system, cast(Cell, turns.host), turns))
         return cast(Runs, turns.runs)
 
     def _active(self) -> Iterator[Runs]:
@@ -165,7 +165,7 @@ class Runs:
     executions, waiters: by the id of their run. savers: by token, what a step's transaction does as its last call.
     """
 
-    def __init__(self, workflows: Workflows, activation: Activation) -> None:
+    def __init__(self, workflows: Workflows, activation: RunHost) -> None:
         self.activation = activation
         self.executions: dict[str, Execution] = {}
         self.waiters: dict[str, dict[asyncio.Future[_View | None], None]] = {}
