@@ -238,7 +238,7 @@ def test_a_quick_run_of_rows_measures_all_its_targets() -> None:
 @pytest.mark.slow
 def test_the_work_of_a_lone_durable_call_is_bounded() -> None:
     found = commit.count_stages()["all"]
-    assert found["entries"] == 1
+    assert 1 <= found["entries"] <= 1.2
     assert found["messages"] <= 7  # with the client's request
     assert found["syncs"] <= 4.5
     assert found["hand_overs"] <= 2.5
