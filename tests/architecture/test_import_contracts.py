@@ -53,6 +53,7 @@ SHELLS = {
     "orbit_lite.actors._workflows.replay",
     "orbit_lite.actors._workflows.requests",
     "orbit_lite.actors._workflows.service",
+    "orbit_lite.actors._workflows.telemetry",
     "orbit_lite.actors.at_once",
     "orbit_lite.actors.calls",
     "orbit_lite.actors.cell",
