@@ -67,9 +67,9 @@ def app(stage):
 async def test_def_endpoints_run_in_virtual_time(stage, app):
     httpx = pytest.importorskip("httpx2")
     async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://app") as web:
-        answers = await asyncio.gather(*(web.post("/add?seconds=20", headers={"Idempotency-Key": "k"}) for _ in "ab"))
+        answers = await asyncio.gather(*(web.post("/add?seconds=5", headers={"Idempotency-Key": "k"}) for _ in "ab"))
         assert [answer.json() for answer in answers] == [1, 1]
-        assert asyncio.get_running_loop().time() >= 20
+        assert asyncio.get_running_loop().time() >= 5
         await asyncio.sleep(30)  # beside idle workers
         assert (await web.post("/both")).json() == [2, 1]
         assert (await web.get("/value")).json() == 2

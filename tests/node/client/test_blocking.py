@@ -314,12 +314,13 @@ def test_closing_fails_the_calls_in_flight_and_all_later_ones(orbit, tills):
 
 def test_a_dropped_client_ends_its_thread(url):
     before = set(threading.enumerate())
-    BlockingClient(url).actor(Till, "dropped").balance()
-    for thread in set(threading.enumerate()) - before:
-        if thread.name.startswith("orbit-lite http"):
-            gc.collect()
-            thread.join(PATIENCE)
-            assert not thread.is_alive()
+    orbit = BlockingClient(url, request_timeout=PATIENCE)
+    assert orbit.actor(Till, "dropped").balance() == 0
+    (thread,) = (one for one in set(threading.enumerate()) - before if one.name == f"orbit-lite {url}")
+    del orbit
+    while thread.is_alive():  # PyPy may need several collections
+        gc.collect()
+        thread.join(0.05)
 
 
 PROGRAM = """
