@@ -43,7 +43,7 @@ class RecordsAdministration:
             found += await self._store.read(lambda state, start=start: state.names(start, _after(start), limit))  # type: ignore[misc]
         return [actor_from_text(name) for name in found[:limit]]
 
-    async def type_after(self, addressable_type: str) -> str:
+    async def _type_after(self, addressable_type: str) -> str:
         """Return the next type that has a saved actor: the first one after "", and "" after the last one."""
         start = f"{addressable_type};" if addressable_type else ""  # ";" follows ":"
         names = await self._store.read(lambda state: state.names(start, _after(""), 1))
@@ -70,7 +70,7 @@ class RecordsAdministration:
             for name, call in calls[:limit]
         ]
 
-    async def count_paused(self, limit: int) -> int:
+    async def _count_paused(self, limit: int) -> int:
         """Return how many of the first `limit` parked calls stand for paused runs."""
         return sum(is_paused_run(call) for _, call in await self._store.read(lambda state: state.parked(limit)))
 

@@ -102,7 +102,7 @@ class Runs:
         if start is not None:
             yield start
         last = None if start is None else start[0]
-        name = actor_type or (await self._kept.type_after("") if last is None else last.addressable_type)
+        name = actor_type or (await self._kept._type_after("") if last is None else last.addressable_type)
         while name:
             [page] = cast("list[ActorPage]", await self._records.read([ScanActors(name, after=last, limit=_PAGE)]))
             actors = [one.actor for one in page.actors]
@@ -114,7 +114,7 @@ class Runs:
             if page.actors:
                 yield (last := page.actors[-1].actor), _END
             if not page.has_more:
-                name, last = "" if actor_type else await self._kept.type_after(name), None
+                name, last = "" if actor_type else await self._kept._type_after(name), None
 
     async def _runs_of(
         self, actor: AddressableReference, space: str, start: bytes
@@ -173,7 +173,7 @@ class Runs:
 
     async def count_paused(self) -> int:
         """Return how many runs are paused. Raises OrbitError."""
-        self._paused = await self._kept.count_paused(_MOST_COUNTED)
+        self._paused = await self._kept._count_paused(_MOST_COUNTED)
         return self._paused
 
     def _samples(self) -> Iterator[Sample]:

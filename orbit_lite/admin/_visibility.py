@@ -114,7 +114,7 @@ class Visibility:
         return await perform(self._node, self._records, self._node.protection.operator(token), request)
 
     async def show_runs(self, token: str, request: Mapping[str, str]) -> str:
-        """See `Subject`. Without certificates, the command line asks no more of a local caller either."""
+        """Return runs as JSON to a local caller. With certificates, only to an operator. Raises OrbitError."""
         if self._node.protection.guard is not None:
             self._node.protection.operator(token)
         return json.dumps(await runs_for_page(self._runs, request))

@@ -51,7 +51,7 @@ _VERBS = {
     "top": ("top", "Watch the cluster live."),
     "tx": ("transactions", "Inspect open transactions, and resolve those in doubt."),
     "version": ("about", "Print the versions of orbit-lite and Python."),
-    "workflows": ("workflows", "Inspect, cancel and resume the runs of workflows."),
+    "workflows": ("_workflows", "Inspect, cancel and resume the runs of workflows."),
 }
 
 

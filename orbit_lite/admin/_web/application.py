@@ -68,10 +68,6 @@ class Subject(Protocol):
         """Carry out an operator's request, and describe the outcome. Raises AuthenticationError, OrbitError."""
         ...
 
-    async def show_runs(self, token: str, request: Mapping[str, str]) -> str:
-        """Return runs of workflows as JSON. Raises AuthenticationError, OrbitError."""
-        ...
-
     def watch(self) -> AsyncIterator[bytes]:
         """Keep yielding the current state of the cluster as JSON until the node stops."""
         ...
@@ -153,7 +149,9 @@ class Application:
         request = dict(parse_qsl(scope["query_string"].decode("latin-1")))
         try:
             if scope["path"] == "/runs":
-                return _Answer(200, (await self._subject.show_runs(token, request)).encode(), "application/json")
+                if (show_runs := getattr(self._subject, "show_runs", None)) is None:  # users' subjects have none
+                    return _Answer(404, b"This node shows no runs.\n")
+                return _Answer(200, (await show_runs(token, request)).encode(), "application/json")
             outcome = await self._subject.act(token, request)
         except OrbitError as error:
             status = 403 if isinstance(error, AuthenticationError) else 400 if isinstance(error, ParseError) else 409
