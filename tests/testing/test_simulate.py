@@ -22,8 +22,7 @@ from orbit_lite.testing import SimulatedCluster, simulate
 from orbit_lite.testing._scenarios.run import ScenarioSimulation
 from orbit_lite.testing.clock import Deadlock
 
-#: More seeds find more; these keep the suite quick.
-SEEDS = int(os.environ.get("SIMULATE_SEEDS", "6"))
+SEEDS = 6
 DAY = 86_400
 
 
@@ -280,6 +279,16 @@ def test_a_call_that_is_not_safe_to_repeat_fails_as_for_a_real_client():
     with pytest.raises(OrbitError) as raised:
         play_all(scenario)
     assert raised.value.executed is Executed.MAYBE
+
+
+def test_the_log_has_the_traceback_of_a_method(caplog):
+    async def scenario(cluster):
+        cluster.register(Order, charge=None)
+        await cluster.actor(Order, "77").charge_at_once(500)
+
+    with pytest.raises(OrbitError, match="TypeError"):
+        play(scenario, 0)
+    assert "in charge_at_once" in caplog.text
 
 
 def test_a_test_that_hangs_says_where(monkeypatch):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import os
 import random
 import time
@@ -121,6 +122,7 @@ class ScenarioSimulation(Cluster):
         """Run the test to its end. Raises what it or an invariant raises, or Deadlock."""
         __tracebackhide__ = True
         with quiet(self.world.broken, self.world, (Exception,)), repeatable(self), self._surroundings():
+            logging.getLogger("orbit_lite").propagate = True  # pytest shows the tracebacks of the user's methods
             task = self.client.begin(test)
             self.world.after(_LOOK, self._look)
             try:
