@@ -15,7 +15,7 @@ from orbit_lite.durable import _journal as journal_module
 from orbit_lite.durable._rules import SPAN_MS
 from orbit_lite.errors import CommitRefused, DrainingError, ParseError, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Outcome
-from orbit_lite.model._rows import IndexKey, SpaceChange
+from orbit_lite.model._rows import IndexKey, ScanRows, SpaceChange
 from orbit_lite.model.records import NestedTransaction
 from orbit_lite.raft import NotLeader, ProposalLost
 from orbit_lite.raft.core.errors import MachineMissing
@@ -61,6 +61,19 @@ async def test_changes_of_one_actor_that_wait_together_become_one_entry(journal:
     await asyncio.gather(*commits)
     assert journal.index == before + 1
     assert [await journal.answer(ALICE, f"c-{read}") for read in range(6)] == ["0", "1", "2", "3", "4", None]
+
+
+async def test_a_clear_stays_when_a_later_change_joins_it(journal: Journal) -> None:
+    epoch = (await journal.claim(ALICE)).epoch
+    spaces = SpaceChange({b"old": b""}), SpaceChange(is_cleared=True), SpaceChange({b"new": b""})
+    first, *rest = [
+        ChangeSet([replace(change(ALICE, epoch, read, b"{}"), spaces={"posts": space})])
+        for read, space in enumerate(spaces)
+    ]
+    await journal.commit(first)
+    await asyncio.gather(*map(journal.commit, rest))
+    [page] = await journal.read([ScanRows(ALICE, epoch, "posts")])
+    assert page.rows == [(b"new", b"")]
 
 
 async def test_a_change_of_an_earlier_life_is_refused(journal: Journal) -> None:
