@@ -98,7 +98,7 @@ class Subscribers:
         finally:
             system._in_flight.remove(call)
         if isinstance(place, Forward):
-            source = system._invoker.subscribe(place.node_id, topic, forwards=place.attempts)
+            source = system._invoker._subscribe(place.node_id, topic, forwards=place.attempts)
             # A forwarded subscription must not share a stream: that may lead back to the node that it came from.
             return (Relays() if forwards else self._relays).relay(topic, source, inbox)
         feed = await place.feed()

@@ -21,7 +21,7 @@ class OtherNodes(Invoker, Protocol):
         """Yield the values of a method that is an async generator. Close the generator to stop before its end."""
         ...
 
-    def subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
+    def _subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
         """Yield the updates of one attempt of a subscription. Close the generator to end it."""
         ...
 

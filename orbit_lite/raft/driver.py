@@ -67,7 +67,7 @@ class Driver:
     ) -> None:
         """thread: runs the store, and ends with the driver."""
         self.core = core
-        core.is_thrifty = True
+        core._is_thrifty = True
         self.loop = asyncio.get_running_loop()
         #: Why the node has left consensus; None while it takes part.
         self.failure: OrbitError | None = None

@@ -99,6 +99,7 @@ class RaftState:
 
     __slots__ = (
         "_draw",
+        "_is_thrifty",
         "_write_known_until",
         "_write_seconds",
         "applied",
@@ -108,7 +109,6 @@ class RaftState:
         "fault",
         "incoming",
         "is_reluctant",
-        "is_thrifty",
         "is_transfer_target",
         "leader",
         "leadership",
@@ -161,7 +161,7 @@ class RaftState:
         self.leadership: Leadership | None = None
         self.supporters: set[NodeId] = set()  # the nodes that granted our vote or pre-vote
         self.is_transfer_target = False  # whether the leader asked for this candidacy
-        self.is_thrifty = False  # whether a busy leader sends at once only to a majority; the driver may set it
+        self._is_thrifty = False  # whether a busy leader sends at once only to a majority; the driver may set it
         self.is_reluctant = False  # see `RaftCore.hesitate`
         # A leader's lease relies on what this node may have promised just before it was restarted.
         self.sticky_until = now + config.election_timeout_min if config.lease_reads else now

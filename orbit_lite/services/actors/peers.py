@@ -85,7 +85,7 @@ class PeerStreams:
             async for reply in replies:
                 yield read_result(reply)[0]
 
-    async def subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
+    async def _subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
         """See `OtherNodes`."""
         async with aclosing(subscribe_at(self._pool, await self.resolve_node(node_id), topic, forwards)) as updates:
             async for update in updates:

@@ -126,7 +126,7 @@ class SimulatedNode:
         self.is_up = True
         stored = self.disk.load()
         self.core = RaftCore(self.node_id, self.config, stored, now=self.clock(), random=self._random.random)
-        self.core.is_thrifty = True
+        self.core._is_thrifty = True
         self.invariants.started(self, stored)
         if self.world.trace is not None:
             self.world.note(self.node_id.key, f"starts: {self._shown()} log …{self.core.last_index}")

@@ -50,7 +50,7 @@ class Log:
         self.stored = stored
         self.loop = loop
         self.core = RaftCore(node_id, _CONFIG, stored, now=loop.time(), random=random)
-        self.core.is_thrifty = True
+        self.core._is_thrifty = True
         self.machine = DirectoryMachine()
         self.write_time = self.apply_time = 0.0
         self._network = network

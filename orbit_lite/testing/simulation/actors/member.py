@@ -155,7 +155,7 @@ class Calls:
         """See OtherNodes."""
         return stream_actor(self._network, self._member, node_id, request, timeout)
 
-    def subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
+    def _subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
         """See OtherNodes."""
         return _subscribe_at(self._network, self._member, node_id, topic, forwards)
 
