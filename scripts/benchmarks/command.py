@@ -20,7 +20,7 @@ from benchmarks import report, summary
 from benchmarks.actors import actors
 from benchmarks.balancing import balancing
 from benchmarks.codec import codec
-from benchmarks.commit import commit, release, stages
+from benchmarks.commit import commit, cost, release, stages
 from benchmarks.directory import directory
 from benchmarks.durable import durable, records, state_in_database, transactions
 from benchmarks.etcd import etcd
@@ -63,6 +63,7 @@ SCENARIOS = {
     "durable": durable,
     "commit": commit,
     "release": release,
+    "cost": cost,
     "stages": stages,
     "transactions": transactions,
     "records": records,

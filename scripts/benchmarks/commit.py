@@ -1,7 +1,8 @@
 """What a commit costs.
 
 `commit`: durable calls on one node and on three, beside one UPDATE of PostgreSQL. `release`: transfers, first calls and
-scheduled calls, beside the installation that `--against` names. `stages`: the work of one call, counted.
+scheduled calls, beside the installation that `--against` names. `cost`: the CPU of plain and durable calls on one node,
+beside that installation. `stages`: the work of one call, counted.
 
 Nodes are started by the command line with default settings, and the client is a process of its own.
 """
@@ -25,7 +26,7 @@ from benchmarks.processes import ROOT, Contender, Process, SideFailed, cpu_of, e
 from benchmarks.run import OURS, Run, Step
 from orbit_lite.testing.postgres import LocalPostgres
 
-COMMIT, RELEASE, STAGES = "commit", "release", "stages"
+COMMIT, RELEASE, COST, STAGES = "commit", "release", "cost", "stages"
 KEYS, QUICK_KEYS = 1_000, 50
 #: Case: nodes, calls in flight, and the least and the wanted ratio to PostgreSQL.
 CALLS = {
@@ -42,6 +43,7 @@ WORKS = {
     "chains of five scheduled calls, 1 in flight": ("chain", 1, 3, 6),
     "first calls of new actors, 64 in flight": ("first", IN_FLIGHT, 2, 4),
 }
+COSTS = {"plain calls, 64 in flight": "plain", "durable calls, 64 in flight": "call"}
 #: What `stages` counts, with its headings.
 COUNTS = {
     "python_calls": "Python calls",
@@ -152,12 +154,20 @@ def commit(run: Run) -> Iterator[Step]:
 
 
 def release(run: Run) -> Iterator[Step]:
+    cases = {case: (3, work, in_flight) for case, (work, in_flight, _, _) in WORKS.items()}
+    return _against_other(run, RELEASE, "three nodes", cases)
+
+
+def cost(run: Run) -> Iterator[Step]:
+    return _against_other(run, COST, "one node", {case: (1, work, IN_FLIGHT) for case, work in COSTS.items()})
+
+
+def _against_other(run: Run, scenario: str, setting: str, cases: dict[str, tuple[int, str, int]]) -> Iterator[Step]:
     contenders = run.of_kind(OURS)
     if run.against:
         contenders.append(Contender(OTHER, OTHER, run.against))
-    run.results.note(RELEASE, OURS, "three nodes" + "; no --against: nothing to compare with" * (not run.against))
-    cases = {case: (3, work, in_flight) for case, (work, in_flight, _, _) in WORKS.items()}
-    yield from Sides(run, RELEASE).steps(contenders, cases)
+    run.results.note(scenario, OURS, setting + "; no --against: nothing to compare with" * (not run.against))
+    yield from Sides(run, scenario).steps(contenders, cases)
 
 
 def stages(run: Run) -> Iterator[Step]:

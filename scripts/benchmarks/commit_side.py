@@ -34,6 +34,12 @@ class Counter:
         return self.state.value
 
 
+@actor("Plain")
+class Plain:
+    async def echo(self, number: int) -> int:
+        return number
+
+
 @actor("Chain")
 class Chain:
     """Each step schedules the next one, and the last one tells the caller's desk."""
@@ -74,7 +80,7 @@ class Desk:
 
 
 class Client:
-    """Does the works `call`, `transfer`, `first` and `chain`, and checks that the counters lose nothing."""
+    """Does the works `plain`, `call`, `transfer`, `first` and `chain`, and checks that the counters lose nothing."""
 
     def commands(self) -> dict[str, Command]:
         return {"connect": self.connect, "run": self.run, "check": self.check}
@@ -96,6 +102,7 @@ class Client:
 
     async def run(self, work: str, in_flight: int, seconds: float) -> dict[str, float]:
         works: dict[str, Callable[[], Awaitable[object]]] = {
+            "plain": self.plain,
             "call": self.call,
             "transfer": self.transfer,
             "first": self.first,
@@ -103,12 +110,16 @@ class Client:
         }
         return await load.closed_loop([works[work]], in_flight, seconds)
 
+    async def plain(self) -> None:
+        await self.client.actor(Plain, str(self._random.randrange(self._keys))).echo(1)
+
     async def call(self) -> None:
         self._added += 1
         await self.client.actor(Counter, self._added % self._keys).add(1)
 
     async def transfer(self) -> None:
-        await self.client.transact(self.move, *self._random.sample(range(self._keys), 2))
+        source, target = self._random.sample(range(self._keys), 2)
+        await self.client.transact(self.move, source, target)
 
     async def move(self, source: int, target: int) -> None:
         await self.client.actor(Counter, source).add(-1)

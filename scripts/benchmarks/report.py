@@ -116,6 +116,7 @@ PEER = {
     "durable": "a put",
     "commit": "PostgreSQL",
     "release": "the other installation",
+    "cost": "the other installation",
     "transactions": "PostgreSQL",
     "workflows": "Restate",
 }

@@ -259,6 +259,9 @@ def durable_targets() -> Iterator[Target]:
     for case, (_, _, least, goal) in commit.CALLS.items():
         beside = times(commit.COMMIT, case, theirs="PostgreSQL")
         yield Target(f"durable calls, {case}, against an UPDATE of PostgreSQL", beside, least, goal)
+    for case in commit.COSTS:
+        cpu = times(commit.COST, case, "server_us", theirs=failover.OTHER)
+        yield Target(f"a node's CPU for {case}, against the other installation", cpu, 1.05, 0.9, more=False)
     for case, (_, _, least, goal) in commit.WORKS.items():
         yield Target(f"{case}, against c440b405", times(commit.RELEASE, case, theirs=failover.OTHER), least, goal)
     for text, least, goal in (("different actors", 2.5, 5), ("one actor", 1.5, 4)):
