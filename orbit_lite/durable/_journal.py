@@ -438,11 +438,13 @@ class Journal:
             await self._log.propose(ACTORS, b"", version=version, timeout=_VERSION_PATIENCE)
         except OrbitError as error:
             for commit in [commit for commit in self._commits if commit.version >= version]:
-                problem = f"{commit.novelty} needs a newer release on all members: {error.message}"
+                is_old = isinstance(error, MachineMissing)
+                needs = "a newer release on all members" if is_old else "to know the members' releases"
+                problem = f"{commit.novelty} needs {needs}: {error.message}"
                 if isinstance(error, ConfigurationError | StateUnavailable):  # a database says what it lacks
                     self._refuse(commit, _refusal(error.message, retryable=error.retryable))
                 else:
-                    self._refuse(commit, _refusal(problem, retryable=not isinstance(error, MachineMissing)))
+                    self._refuse(commit, _refusal(problem, retryable=not is_old))
         else:
             self._version = version
         finally:

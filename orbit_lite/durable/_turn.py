@@ -195,6 +195,8 @@ class DurableTurn:
         except OrbitError as error:
             if isinstance(error, IndexNotReady):
                 error.executed = Executed.YES
+            elif error.retryable:  # the method has run: the actors that it called must recognise a retry
+                error.executed = Executed.MAYBE
             if turn.method is not None:  # a hook fails as if it had raised the error
                 turn.call.refused = error
             raise

@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 
 from orbit_lite import DurableList, Unique, UniqueViolation, actor
-from orbit_lite.errors import CommitRefused, TimeoutError
+from orbit_lite.errors import CommitRefused, Executed, TimeoutError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
 from orbit_lite.testing import MemoryNode, virtual_time
 
@@ -171,3 +171,18 @@ async def test_a_retry_that_was_refused_keeps_its_answer_and_leaves_no_record():
         await node.actor(Chat, "owner").open("other")
         assert [await attempt(kind) for kind in (Attempt.FIRST, Attempt.AGAIN)] == ["Chat:s:owner"] * 2
         assert await node.find(Chat).count() == 1
+
+
+@virtual_time
+async def test_a_refusal_for_another_reason_does_not_say_that_the_method_has_not_run():
+    """Else the retry would count as a first attempt, and the actors that the method has called would count twice."""
+
+    async def refuse():
+        raise CommitRefused("the members did not answer")
+
+    async with Chats() as node:
+        node.system.transactions.records.commit = lambda _: asyncio.ensure_future(refuse())
+        request = InvocationRequest(AddressableReference.of("Chat", "one"), "open", '["free"]', call_id="call")
+        with pytest.raises(CommitRefused, match="did not answer") as refusal:
+            await node.system.handle(request, source=None)
+        assert refusal.value.executed is Executed.MAYBE
