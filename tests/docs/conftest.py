@@ -49,6 +49,8 @@ CLUSTER = (
 
 _DATABASE = "postgresql://orbit@db/shop"
 _TOKEN = re.compile(r"ORB\d-[\w<>]+-[\w<>]+")
+#: A client may warn at any moment about a node that the reader has stopped.
+_NODE_IS_AWAY = re.compile(r"WARNING orbit_lite\.(rpc: cannot connect|node\.client: ).*\n")
 #: Short names of certificate authorities and stores, numbers, and the Python.
 _VARIES = re.compile(r"\b[a-z2-7]{8}\b|\b[0-9a-f]{6}\b|\d[\d.,:]*|CPython|PyPy")
 
@@ -78,7 +80,7 @@ class Program:
                 data = b""
             if not data:
                 return False
-            self.output += data.decode(errors="replace").replace("\r\n", "\n")
+            self.output = _NODE_IS_AWAY.sub("", (self.output + data.decode(errors="replace")).replace("\r\n", "\n"))
         return True
 
     def type(self, text: str) -> None:
