@@ -36,7 +36,8 @@ async def perform(node: Node, records: RecordsAdministration, operator: str, req
             parked = [(actor, one.call.name) for actor, one in await records.recorded(_MOST_RETRIED) if one.at is None]
             for actor, name in dict.fromkeys(parked):
                 await records.retry(actor, name, only_parked=True)
-            outcome = f"Parked calls retried: {len(parked)}."
+            more = " More may be parked: retry again." if len(parked) == _MOST_RETRIED else ""
+            outcome = f"Parked calls retried: {len(parked)}.{more}"
         case _:
             raise ParseError("expected do=sign-in, do=lead&node=NAME or do=retry")
     _log.info("operator %s on the admin page: %s", quote(operator), outcome)

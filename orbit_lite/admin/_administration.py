@@ -101,11 +101,17 @@ class Administration:
         )
 
     async def find(
-        self, addressable_type: str, prefix: str, limit: int | None, *, parked: bool
+        self,
+        addressable_type: str,
+        prefix: str,
+        limit: int | None,
+        *,
+        parked: bool,
+        after: AddressableReference | None = None,
     ) -> Sequence[AddressableReference]:
         if parked:
             return await self._records.parked(_limited(limit))
-        return await self._records.find(addressable_type, prefix, _limited(limit))
+        return await self._records.find(addressable_type, prefix, _limited(limit), after)
 
     async def change_call(self, reference: AddressableReference, name: str, *, cancel: bool) -> None:
         change = self._records.cancel if cancel else self._records.retry

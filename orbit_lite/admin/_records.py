@@ -8,11 +8,12 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from dataclasses import astuple
+from functools import partial
 
 from orbit_lite.converters.records import actor_from_text, actor_to_text, call_from_proto
 from orbit_lite.durable._deliveries import is_paused_run
 from orbit_lite.durable._journal import Journal
-from orbit_lite.durable._rules import Record
+from orbit_lite.durable._rules import Record, RecordsState
 from orbit_lite.durable._store import Store
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, RecordedCall, Resolution, StringKey
@@ -35,12 +36,17 @@ class RecordsAdministration:
         self._journal = journal
         self._store = store
 
-    async def find(self, addressable_type: str, prefix: str, limit: int) -> list[AddressableReference]:
-        """Return the actors of a type that have a state, sorted. prefix: a key prefix."""
+    async def find(
+        self, addressable_type: str, prefix: str, limit: int, after: AddressableReference | None = None
+    ) -> list[AddressableReference]:
+        """Return the actors of a type that have a state, sorted. prefix: a key prefix. after: ended the page before."""
         found: list[str] = []
+        first = "" if after is None else actor_to_text(after) + "\0"
         for kind in _KINDS:
             start = f"{addressable_type}:{kind}:{prefix}"
-            found += await self._store.read(lambda state, start=start: state.names(start, _after(start), limit))  # type: ignore[misc]
+            found += await self._store.read(
+                partial(RecordsState.names, start=max(start, first), end=_after(start), limit=limit)
+            )
         return [actor_from_text(name) for name in found[:limit]]
 
     async def _type_after(self, addressable_type: str) -> str:
@@ -54,9 +60,14 @@ class RecordsAdministration:
         return await self._store.read(lambda state: state.record(actor_to_text(actor)))
 
     async def parked(self, limit: int) -> list[AddressableReference]:
-        """Return actors with recorded calls that are no longer retried."""
-        calls = await self._store.read(lambda state: state.parked(limit))
-        return [actor_from_text(name) for name in dict.fromkeys(name for name, _ in calls)]
+        """Return up to `limit` actors with recorded calls that are no longer retried."""
+        most = limit
+        while True:
+            calls = await self._store.read(partial(RecordsState.parked, limit=most))
+            names = list(dict.fromkeys(name for name, _ in calls))
+            if len(names) >= limit or len(calls) < most:
+                return [actor_from_text(name) for name in names[:limit]]
+            most *= 4  # an actor may have many such calls
 
     async def recorded(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
         """Return recorded calls with the actors that recorded them: first the calls that are no longer retried, then

@@ -6,6 +6,7 @@ The service only translates; the node itself is behind `NodeAdministration`.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from orbit_lite import _compat
@@ -82,9 +83,15 @@ class NodeAdministration(Protocol):
         ...
 
     async def find(
-        self, addressable_type: str, prefix: str, limit: int | None, *, parked: bool
+        self,
+        addressable_type: str,
+        prefix: str,
+        limit: int | None,
+        *,
+        parked: bool,
+        after: AddressableReference | None = None,
     ) -> Sequence[AddressableReference]:
-        """Return actors whose state the cluster keeps. prefix: filters their keys.
+        """Return actors whose state the cluster keeps. prefix: filters their keys. after: ended the page before.
 
         parked: instead return those with recorded calls that are no longer retried.
         """
@@ -176,9 +183,10 @@ class NodeAdminService(lite.NodeAdminBase):
         """Return actors whose state the cluster keeps."""
         self._check_caller("search for actors")
         request = find_actors_request
-        found = await self._administration.find(
-            request.addressable_type, request.prefix, request.limit or None, parked=request.parked
-        )
+        find = partial(self._administration.find, parked=request.parked)
+        if (after := optional(fields(request), "after", AddressableReferenceConverter.from_proto)) is not None:
+            find = partial(find, after=after)  # users' administrations may not take it
+        found = await find(request.addressable_type, request.prefix, request.limit or None)
         return lite.FindActorsResponse([AddressableReferenceConverter.to_proto(actor) for actor in found])
 
     async def change_call(self, change_call_request: lite.ChangeCallRequest) -> lite.ChangeCallResponse:
@@ -298,10 +306,13 @@ class AdminClient:
         *,
         limit: int | None = None,
         parked: bool = False,
+        after: AddressableReference | None = None,
         timeout: float | None = None,
     ) -> tuple[AddressableReference, ...]:
         """Return actors whose state the cluster keeps; see `NodeAdministration.find`."""
         request = lite.FindActorsRequest(addressable_type, prefix, limit or 0, parked)
+        if after is not None:
+            request.after = AddressableReferenceConverter.to_proto(after)
         answer = await self._stub.find_actors(request, timeout=timeout)
         return each(fields(answer), "actors", AddressableReferenceConverter.from_proto)
 

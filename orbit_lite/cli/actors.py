@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite.cli._listings import shown_of, tell_cut, tell_more
 from orbit_lite.cli.options import (
     WholeNumber,
     actor_of,
@@ -23,7 +24,7 @@ from orbit_lite.cli.problems import Problem
 from orbit_lite.errors import ClusterError, quote
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from orbit_lite.actors import ActorView
     from orbit_lite.admin._reports import ActorListing, ActorReport
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 __all__ = ["actors"]
 
 _SHOWN = 100
+#: Saved actors in one answer. With the longest keys, they still fit into a message.
+_PAGE = 500
 _SIGNS = {"=": "eq", "<": "lt", "<=": "lte", ">": "gt", ">=": "gte", "^=": "startswith"}
 
 
@@ -58,7 +61,7 @@ def actors() -> None:
 @click.option("--saved", is_flag=True, help="List all actors of TYPE that have a state, active or not.")
 @click.option("--prefix", default="", metavar="TEXT", help="With --saved: only keys that begin with TEXT.")
 @click.option("--parked", is_flag=True, help="List actors whose recorded calls have failed too often.")
-@click.option("--limit", type=WholeNumber(1, (1 << 32) - 1), help="Show at most this many. Default: the node's limit.")
+@click.option("--limit", type=WholeNumber(1, (1 << 32) - 1), help="Show at most this many. Default: 100; --saved: all.")
 @endpoint_option
 @timeout_option
 @json_option
@@ -78,12 +81,17 @@ def list_(
         raise click.UsageError("--saved needs --type, too", click.get_current_context())
     if prefix and not saved:
         raise click.UsageError("--prefix needs --saved, too", click.get_current_context())
-    if saved or parked:
-        found = run(_find(actor_type or "", prefix, limit, endpoint, timeout, parked=parked))
-        if as_json:
-            print_json([_name(actor) for actor in found])
-        else:
-            print("\n".join(quote(str(actor), 2000) for actor in found) or "no actor")
+    if parked:
+        found, shown = run(_parked(shown_of(limit) + 1, endpoint, timeout)), shown_of(limit)
+        _print_actors(found[:shown], as_json=as_json)
+        if len(found) > shown:
+            tell_more(shown, as_json=as_json)
+        return
+    if saved:
+        found, note = run(_saved(actor_type or "", prefix, limit, endpoint, timeout))
+        _print_actors(found, as_json=as_json)
+        if note:
+            tell_cut(note, as_json=as_json)
         return
     listing = run(_list(actor_type, limit, endpoint, timeout))
     if as_json:
@@ -95,7 +103,7 @@ def list_(
     ]
     print_table(["actor", "state", ">waiting", ">calls", ">idle", "busy with"], rows, empty="no active actor")
     if listing.total > len(rows):
-        print(f"… {listing.total - len(rows)} more; --limit shows more")
+        print(f"… {listing.total - len(rows)} more; --limit shows up to 10,000, and --type only one type")
 
 
 async def _list(actor_type: str | None, limit: int | None, endpoint: str, timeout: float) -> ActorListing:
@@ -105,13 +113,38 @@ async def _list(actor_type: str | None, limit: int | None, endpoint: str, timeou
         return await AdminClient(channel).actors(actor_type, limit=limit, timeout=timeout)
 
 
-async def _find(
-    actor_type: str, prefix: str, limit: int | None, endpoint: str, timeout: float, *, parked: bool
-) -> tuple[AddressableReference, ...]:
+async def _parked(limit: int, endpoint: str, timeout: float) -> Sequence[AddressableReference]:
     from orbit_lite.admin._service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
-        return await AdminClient(channel).find(actor_type, prefix, limit=limit, parked=parked, timeout=timeout)
+        return await AdminClient(channel).find(limit=limit, parked=True, timeout=timeout)
+
+
+async def _saved(
+    actor_type: str, prefix: str, limit: int | None, endpoint: str, timeout: float
+) -> tuple[Sequence[AddressableReference], str]:
+    """Return saved actors, and a note if there are more."""
+    from orbit_lite.admin._service import AdminClient
+
+    found: list[AddressableReference] = []
+    async with connected(endpoint, timeout) as channel:
+        while True:
+            after = found[-1] if found else None
+            page = await AdminClient(channel).find(actor_type, prefix, limit=_PAGE, after=after, timeout=timeout)
+            if after is not None and not {*page}.isdisjoint(found[-_PAGE:]):  # it has begun again
+                return found, "more may follow, but this node is of an older release: upgrade it, or add --prefix"
+            found += page
+            if limit is not None and len(found) > limit:
+                return found[:limit], "more follow: raise --limit, or leave it out"
+            if len(page) < _PAGE:
+                return found, ""
+
+
+def _print_actors(found: Sequence[AddressableReference], *, as_json: bool) -> None:
+    if as_json:
+        print_json([_name(actor) for actor in found])
+    else:
+        print("\n".join(quote(str(actor), 2000) for actor in found) or "no actor")
 
 
 def _name(actor: AddressableReference) -> dict[str, Json]:
@@ -229,7 +262,14 @@ def indexes(*, actor_type: str, duplicates: bool, endpoint: str, timeout: float,
     found = run(_indexes(actor_type, endpoint, timeout, duplicates=duplicates))
     if as_json:
         print_json([_index_document(index, with_duplicates=duplicates) for index in found])
-        return
+    else:
+        _print_indexes(found)
+    for index in found:
+        if len(index.duplicates) >= _SHOWN:
+            tell_cut(f"more actors may share a {quote(index.field)}: repair these, and ask again", as_json=as_json)
+
+
+def _print_indexes(found: Sequence[IndexStatus]) -> None:
     rows = [(index.field, "yes" if index.is_unique else "no", "yes" if index.is_ready else "no") for index in found]
     print_table(["field", "unique", "ready"], rows, empty="no index")
     for index in found:

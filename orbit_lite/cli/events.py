@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit_lite._text import decode
+from orbit_lite.cli._listings import tell_cut
 from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli.options import WholeNumber, connected, endpoint_option, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json, print_table
@@ -75,7 +76,10 @@ def timeline(*, files: tuple[Path, ...], last: int, endpoint: str, timeout: floa
     from orbit_lite.telemetry.recorder import merge
 
     recordings, silent = (_read(files), {}) if files else run(_ask_all(endpoint, timeout))
-    merged = list(merge(recordings))[-last:]
+    events = list(merge(recordings))
+    merged = events[-last:]
+    if len(events) > last:
+        tell_cut(f"{len(events) - last:,} earlier events are left out: raise --last", as_json=as_json)
     if as_json:
         print_json({"events": [_document(name, event) for name, event in merged], "silent": silent})
         return

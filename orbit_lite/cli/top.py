@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 __all__ = ["bars", "looks", "top"]
 
 _BARS = " ▁▂▃▄▅▆▇█"
+_METHODS, _EVENTS = 8, 6
 _CHART = 60  # seconds
 _COLORS = {"up": "green", "draining": "yellow", "not ready": "yellow", "down": "red"}
 _MOODS = {"good": "", "bad": "red", "plain": ""}
@@ -94,12 +95,16 @@ def _picture(state: dict[str, Any]) -> Group:
     title = Text(f"{working} of {len(nodes)} nodes work{leader}", "bold" if working == len(nodes) else "bold red")
     parts: list[Text | Table] = [title, Text(), *_charts(load), Text(), _nodes(nodes)]
     if state["methods"]:
-        parts += [Text(), _methods(state["methods"])]
+        parts += [Text(), _methods(state["methods"][:_METHODS])]
+    if len(state["methods"]) > _METHODS:
+        parts.append(Text("… more methods, which fail less or are faster: /metrics has all", "dim"))
     waits = [f"{state['transactions_in_doubt']} transactions in doubt", f"{state['recorded_count']} calls planned"]
     parts += [Text(), Text(", ".join(waits), "dim")]
-    for event in state["events"][:6]:
+    for event in state["events"][:_EVENTS]:
         moment = datetime.fromtimestamp(event["at"]).astimezone().strftime("%H:%M:%S")
         parts.append(Text.assemble((f"{moment}  ", "dim"), (event["text"], _MOODS[event["mood"]])))
+    if len(state["events"]) > _EVENTS:
+        parts.append(Text("… earlier events: `orbit-lite timeline`", "dim"))
     return Group(*parts)
 
 
@@ -149,7 +154,7 @@ def _methods(methods: Sequence[dict[str, Any]]) -> Table:
     from rich.text import Text
 
     table = _table("method, last minute", ">calls", ">failed", ">median ms", ">slowest 1 % ms", "fails with")
-    for method in methods[:8]:
+    for method in methods:
         table.add_row(
             Text(method["method"]),
             f"{method['calls']:,}",

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite.cli._listings import shown_of, tell_more
 from orbit_lite.cli.options import (
     WholeNumber,
     connected,
@@ -43,27 +44,29 @@ def tx(context: click.Context) -> None:
 @tx.command("list", short_help="List open transactions.")
 @click.option("--in-doubt", is_flag=True, help="Only those that wait for a coordinator outside the cluster.")
 @click.option("--resolved", is_flag=True, help="List the decisions of operators instead, newest first.")
-@click.option("--limit", type=WholeNumber(1, (1 << 32) - 1), help="Show at most this many. Default: the node's limit.")
+@click.option("--limit", type=WholeNumber(1, (1 << 32) - 1), help="Show at most this many. Default: 100.")
 @endpoint_option
 @timeout_option
 @json_option
 def list_(*, in_doubt: bool, resolved: bool, limit: int | None, endpoint: str, timeout: float, as_json: bool) -> None:
     """List the cluster's open transactions, oldest first."""
-    listing = run(_list("", limit, endpoint, timeout, in_doubt=in_doubt, resolved=resolved))
-    views = listing.transactions
+    shown = shown_of(limit)
+    listing = run(_list("", shown + 1, endpoint, timeout, in_doubt=in_doubt, resolved=resolved))
+    views = listing.transactions[:shown]
     if as_json:
         print_json({"transactions": [_document(view) for view in views], "silent": list(listing.silent)})
-        return
-    if resolved:
+    elif resolved:
         rows = [(view.id, _decision(view.resolution)) for view in views if view.resolution is not None]
         print_table(["transaction", "decision"], rows, empty="no decision")
-        return
-    print_table(
-        ["transaction", "state", "coordinator", ">age", ">waiting", "actors"],
-        [(view.id, _state(view), view.coordinator, _age(view), view.waiting, _actors(view)) for view in views],
-        empty="no open transaction",
-    )
-    if listing.silent:
+    else:
+        print_table(
+            ["transaction", "state", "coordinator", ">age", ">waiting", "actors"],
+            [(view.id, _state(view), view.coordinator, _age(view), view.waiting, _actors(view)) for view in views],
+            empty="no open transaction",
+        )
+    if len(listing.transactions) > shown:
+        tell_more(shown, as_json=as_json)
+    if listing.silent and not as_json:
         print(f"{', '.join(listing.silent)} did not answer, and may know of more")
 
 

@@ -174,8 +174,8 @@ class RecordsState(Layers):
         """Return at most `limit` recorded calls that are no longer retried, by number."""
         if not self.head.parked:
             return []
-        found: dict[int, StoredCall | None] = {stored[1].number: stored for stored in self.tables.parked(limit)}
-        found |= self.before.calls | self.recent.calls
+        changed = self.before.calls | self.recent.calls
+        found = {stored[1].number: stored for stored in self.tables.parked(limit + len(changed))} | changed
         return [stored for _, stored in sorted(found.items()) if stored is not None and not stored[1].at_ms][:limit]
 
     def names(self, start: str, end: str, limit: int) -> list[str]:

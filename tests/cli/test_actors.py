@@ -94,6 +94,20 @@ def test_saved_actors_are_found_by_the_beginning_of_their_keys(orbit: Orbit, ban
     assert orbit("actors", "list", "-e", bank, "--parked").out == "no actor\n"
 
 
+def test_saved_actors_are_all_listed_or_a_note_says_that_more_follow(
+    orbit: Orbit, bank: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("orbit_lite.cli.actors._PAGE", 2)
+    names = [f"SavedAccount:many{number}" for number in range(5)]
+    for name in names:
+        assert orbit("invoke", "-e", bank, *name.split(":"), "credit", 5).status == 0
+    saved = ("actors", "list", "-e", bank, "--saved", "--type", "SavedAccount", "--prefix", "many")
+    assert orbit(*saved).out.split() == orbit(*saved, "--limit", 5).out.split() == names
+    assert orbit(*saved, "--limit", 4).out.splitlines() == [*names[:4], "… more follow: raise --limit, or leave it out"]
+    told = orbit(*saved, "--limit", 4, "--json")
+    assert (len(told.document), "more follow" in told.err) == (4, True)
+
+
 def test_an_unknown_actor_and_an_unknown_transaction_are_errors_with_a_hint(orbit: Orbit, bank: str) -> None:
     told = orbit("actors", "show", "SavedAccount", "alicx", "-e", bank)
     assert told.status == 1

@@ -29,6 +29,7 @@ def test_timeline_merges_files_by_term_and_entry(orbit: Orbit, tmp_path: Path) -
     assert [line.split()[3] for line in told.out.splitlines()[1:]] == ["a", "b", "a"]
     document = orbit("timeline", tmp_path / "a", tmp_path / "b", "--last", 2, "--json").document
     assert [item["text"] for item in document["events"]] == ["leads in term 2", "follows b"]
+    assert "2 earlier events are left out" in orbit("timeline", tmp_path / "a", tmp_path / "b", "--last", 1).out
 
 
 def test_timeline_asks_all_members_by_itself(orbit: Orbit, node: dict[str, Any]) -> None:

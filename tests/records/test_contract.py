@@ -356,6 +356,24 @@ async def test_operators_see_retry_and_cancel_parked_calls(place: Place) -> None
     assert len(await place.other.recorded(ALICE)) == 39
 
 
+async def test_listings_for_operators_leave_nothing_out(place: Place) -> None:
+    operator = RecordsAdministration(place.journal, place.store)
+    actors = [account(key) for key in ("a", "a\0", *("b" * 1020 + str(n) for n in range(7)), "c")]
+    for actor in actors:
+        await place.save(actor, later=[replace(REMIND, name=name) for name in "xyz"])
+    found = []
+    while page := await operator.find("Account", "", 2, found[-1] if found else None):
+        found += page
+    assert found == actors
+
+    for _, call in await place.store.take_due(DUE, 30, ()):
+        await place.journal.update(lite.RecordedCallUpdate(call.number, DUE, attempts=20, problem="no"))
+    for _ in range(2):
+        place.disturb(0)
+    await operator.cancel(actors[0], "x")
+    assert await operator.parked(4) == actors[:4]
+
+
 async def test_keys_and_states_may_be_anything(place: Place) -> None:
     long = "".join(map(chr, random.Random(1).choices(range(0x10000, 0x20000), k=1000)))
     keys = ["", "'; DROP TABLE records; --", "NULL", "a\0b", '{"\\,$schema:a}', long + "1", long + "2"]

@@ -350,6 +350,12 @@ class Excerpt:
         return iter(())
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
-        bounds = key_of(start)[:PLAIN], key_of(end)[:PLAIN] + b"\xff"
-        rows = self._rows(_NAMES.format(SAVED[self.version]), (*bounds, limit))
-        return [name for (actor,) in rows if start <= (name := actor.decode()) < end]
+        """Long names with the same beginning lie in the order of their digests, so read all of them or none."""
+        low, high, found = key_of(start)[:PLAIN], key_of(end)[:PLAIN] + b"\xff", list[str]()
+        while rows := self._rows(_NAMES.format(SAVED[self.version]), (low, high, limit + 1)):
+            found += [name for (actor,) in rows if start <= (name := actor.decode()) < end]
+            last = key_of(rows[-1][0].decode())
+            if len(rows) <= limit or sum(key_of(name) < last[:PLAIN] for name in found) >= limit:
+                break
+            low = last + b"\0"
+        return sorted(found)[:limit]

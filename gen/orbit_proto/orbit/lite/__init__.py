@@ -584,6 +584,9 @@ class FindActorsRequest(orbit_lite.codec.Message):
     Return the actors with recorded calls that nobody makes any more, because too many attempts have failed.
     """
 
+    after: "_shared__.AddressableReferenceProto" = betterproto.message_field(5)
+    """Without `parked`: the actor with which the page before ended."""
+
 
 @dataclass(eq=False, repr=False)
 class FindActorsResponse(orbit_lite.codec.Message):

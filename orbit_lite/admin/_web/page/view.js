@@ -66,7 +66,7 @@ function say(place, text) {
 }
 
 function summary(state) {
-  const actors = state.types.reduce((sum, type) => sum + type.actors, 0);
+  const actors = state.nodes.reduce((sum, node) => sum + node.actors, 0);
   const parts = state.leader ? [`${state.leader} leads`] : [];
   parts.push(count(actors, "actor is active", "actors are active"));
   return parts.join(" · ");
@@ -79,7 +79,8 @@ function top(state) {
   $("summary").textContent = summary(state);
   $("cluster").textContent = `cluster ${state.cluster}`;
   const problems = state.nodes.filter(node => node.state === "not ready").map(node => `${node.name}: ${node.problems[0]}`);
-  list($("problems"), problems.slice(0, 5), problem => problem, () => element("li"), (row, text) => { row.textContent = text; });
+  if (problems.length > 5) problems.splice(4, Infinity, `and ${problems.length - 4} more nodes are not ready`);
+  list($("problems"), problems, problem => problem, () => element("li"), (row, text) => { row.textContent = text; });
   document.title = `${state.cluster} · orbit-lite`;
 }
 
@@ -239,13 +240,19 @@ function waiting(state) {
   return rows;
 }
 
+/* Returns the first items of a list, and shows the note below it if there are more. */
+function first(name, items, most) {
+  $(`more-${name}`).hidden = items.length <= most;
+  return items.slice(0, most);
+}
+
 function show(state) {
   top(state);
   orbit(state);
   list($("nodes"), state.nodes, node => node.name, nodeRow, updateNode);
   certificates(state);
-  list($("methods"), state.methods.slice(0, 7), method => method.method, methodRow, updateMethod);
-  list($("events"), state.events.slice(0, 8), event => event.at + event.text, eventRow, () => {});
-  list($("types"), state.types.slice(0, 8), type => type.type, typeRow, updateType);
+  list($("methods"), first("methods", state.methods, 7), method => method.method, methodRow, updateMethod);
+  list($("events"), first("events", state.events, 8), event => event.at + event.text, eventRow, () => {});
+  list($("types"), first("types", state.types, 8), type => type.type, typeRow, updateType);
   list($("waiting"), waiting(state), text => text, () => element("li"), (row, text) => { row.textContent = text; });
 }
