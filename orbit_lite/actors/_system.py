@@ -191,6 +191,23 @@ class ActorSystem(Dispatcher):
                     cell.reactivate()
             await self._population.retire(cell for cell in batch if cell.may_run())
 
+    async def _step_aside(self, references: Sequence[AddressableReference], limit: float) -> None:
+        """Deactivate durable actors after their running call, and wait for that for at most `limit` seconds."""
+        cells = [cell for reference in references if (cell := self._cells.get(reference)) is not None]
+        active = [(cell, cell.durable) for cell in cells if cell.durable is not None]
+        for cell in cells:
+            cell.step_aside()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(limit):
+                while active := [(cell, durable) for cell, durable in active if cell.durable is durable]:  # noqa: ASYNC110
+                    await asyncio.sleep(0.002)
+
+    async def _supersede(self, claims: Sequence[tuple[AddressableReference, int | None]]) -> None:
+        """End activations at once that an operator's claims have outdated; see `Cell.supersede`."""
+        for reference, epoch in claims:
+            if (cell := self._cells.get(reference)) is not None:
+                cell.supersede(epoch)
+
     async def make_room(self) -> int:
         """Deactivate the least recently used idle actors, to make room for others: 1% of the limit."""
         places = self._population.around.places

@@ -106,6 +106,7 @@ class Cell:
         "_deactivation",
         "_gone",
         "_is_dropped",
+        "_is_outdated",
         "_is_permanent",
         "_is_unlocking",
         "_late_change",
@@ -145,7 +146,7 @@ class Cell:
         self._activation: asyncio.Task[None] | None = None
         self._deactivation: asyncio.Task[None] | None = None
         self._retire_requested = False
-        self._is_dropped = False
+        self._is_dropped = self._is_outdated = False
         self._is_unlocking = False
         self._late_change: Change | None = None  # what the holder has committed while a thread of it still ran
         self._is_permanent = actor_type.idle_timeout(around.config) is None
@@ -355,7 +356,8 @@ class Cell:
                 turns.undecided.add_done_callback(lambda _: self.end_turn(call), context=Context())
                 return
             turns.watch()
-            if not turns.is_alive and len(self.mailbox.running) == 1:
+            has_ended = not turns.is_alive or (self._is_outdated and self.mailbox.holder is None)
+            if has_ended and len(self.mailbox.running) == 1:
                 self._begin_anew()
                 return
         self.last_used = self.loop.time()
@@ -594,7 +596,9 @@ class Cell:
         actor_type, around, claimed = self.actor_type, self.around, None
         if actor_type.state is not None and around.records is not None:
             try:
-                claimed = actor_type.state, await around.records.claim(self.reference), around.records
+                while claimed is None or self._is_outdated:
+                    self._is_outdated = False
+                    claimed = actor_type.state, await around.records.claim(self.reference), around.records
             except OrbitError as error:
                 self._close(error)
                 return
@@ -700,6 +704,19 @@ class Cell:
     def reactivate(self) -> None:
         """Deactivate the actor after its running call or transaction. Waiting calls get a new activation."""
         self._request_retirement()
+
+    def step_aside(self) -> None:
+        """Deactivate the actor after its running call, however many wait: an operator is about to change it."""
+        self._is_outdated = True
+        if self.mailbox.is_idle:
+            self._request_retirement()
+
+    def supersede(self, epoch: int | None) -> None:
+        """End an activation from before an operator's claim with this epoch; None: any activation."""
+        if self.durable is None:
+            self._is_outdated = True  # the answer to its claim may be on its way
+        elif epoch is None or self.durable.turns.activation.epoch < epoch:
+            self.durable.turns.lose("an operator changes its saved data")
 
     def move(self) -> None:
         """Deactivate the actor after its running call or transaction. Waiting calls then raise `Moved`."""

@@ -169,6 +169,8 @@ class Journal:
         self._gathering: float | None = None  # while the journal is busy: the seconds that the last entry took
         self._is_closed = False
         self._committed = self._refused = self._claimed = 0
+        #: The actors that an operator is changing. Their claims wait for the event.
+        self.held: dict[str, asyncio.Event] = {}
 
     # ------------------------------------------------------------ what this node knows
 
@@ -248,11 +250,20 @@ class Journal:
 
     async def claim(self, actor: AddressableReference) -> Life:
         name = actor_to_text(actor)
+        if (released := self.held.get(name)) is not None:
+            await released.wait()
         epoch = await self._ask(lite.RecordsEntry(claims=[name]))
         self._claimed += 1
         if (life := await self._store.read(lambda state: state.life(name, epoch))) is None:
             raise _refusal("another node has claimed the actor since")
         return life
+
+    async def claim_all(self, actors: Sequence[str]) -> list[int]:
+        """Claim actors for an operator, even held or prepared ones. Return their epochs. Raises OrbitError."""
+        size = max(1, _LONGEST_QUESTION // (4 * max(map(len, actors)) + 4))
+        groups = [list(actors[start : start + size]) for start in range(0, len(actors), size)]
+        epochs = await asyncio.gather(*(self._ask(lite.RecordsEntry(claims=group)) for group in groups))
+        return [epoch for group, epoch in zip(groups, epochs, strict=True) for _ in group]
 
     async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:
         aborts = [transaction, _final(transaction)] if is_final else [transaction]

@@ -25,6 +25,7 @@ from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSyst
 from orbit_lite.actors.transactions.driver import LocalRun
 from orbit_lite.admin._administration import Administration
 from orbit_lite.admin._containment import Containment
+from orbit_lite.admin._data import DataService
 from orbit_lite.admin._diagnosis import DiagnosisService
 from orbit_lite.admin._examiner import Examiner
 from orbit_lite.admin._health import NodeHealth
@@ -200,6 +201,7 @@ class OrbitNode(LocalNode, ActorAccess):
             make_pool=lambda: make_pool(self.config, protection),
         )
         runs = Runs(self.actors, wiring.records, wiring.kept, allow_remote=self.config.allow_remote_drain)
+        data = self._data = DataService(self, wiring.records, wiring.storage.store)
         self._visibility = Visibility(self, wiring.kept, runs, examiner.recorder, examiner.stalls)
         self.health = HealthState()
         self._health = NodeHealth(self.health, self._facts)
@@ -225,6 +227,7 @@ class OrbitNode(LocalNode, ActorAccess):
             *wiring.work,
             Rebalancer(self.actors, self.directory, self.config).part,
             runs.part,
+            data.part,
             self._visibility.past,
             Part(
                 "health",

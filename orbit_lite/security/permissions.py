@@ -64,6 +64,8 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.NodeAdmin", _OPERATORS, "ChangeCall ResolveTransaction Drain"),
         ("orbit.lite.Runs", _OPERATORS, "ListRuns GetRun ChangeRun"),
         ("orbit.lite.Runs", _MEMBERS | _OPERATORS, "CountPausedRuns"),
+        ("orbit.lite.Data", _OPERATORS, "Export Import ListAudit"),
+        ("orbit.lite.Data", _MEMBERS, "Hold Release"),
         ("orbit.lite.Rebalancing", _OPERATORS, "Rebalance"),
         ("orbit.lite.Diagnosis", _MEMBERS | _OPERATORS, "ListEvents Examine"),
         ("orbit.lite.Diagnosis", _MEMBERS, "NoteStall JudgeAttempt"),

@@ -520,6 +520,7 @@ class ReplicatedDirectory:
     async def refresh(self, reference: AddressableReference | None = None) -> None:
         """Return once this node knows everything that the cluster had decided at the call. Raises NotLeader."""
         await self._log.read(self._request_timeout)
+        self._listed = None
 
     # ------------------------------------------------------------ the log
 

@@ -133,7 +133,9 @@ class Shard:
         self._server = hosting.make_server(self._parts.services)
         link.serve(self.register, self.set_certificates, self.serve, self.quiesce, self.finish, hosting.peers.forget)
         link.serve(actors.hold, actors.let_in, actors.give_way, actors.move_out, actors.make_room, actors.leave)
-        link.serve(actors.reactivate, actors.references, actors.move, actors.drain)
+        link.serve(
+            actors.reactivate, actors.references, actors.move, actors.drain, actors._step_aside, actors._supersede
+        )
         link.serve(actors.snapshot, actors.view, self.transactions, self.report, self.work, hosting.probation.verdict)
 
     def register(self, registration: Registration) -> None:

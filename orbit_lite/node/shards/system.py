@@ -125,6 +125,12 @@ class NodeActors(ShardActors):
     async def reactivate(self, references: Sequence[AddressableReference]) -> None:
         await self._everywhere(super().reactivate(references), "reactivate", references)
 
+    async def _step_aside(self, references: Sequence[AddressableReference], limit: float) -> None:
+        await self._everywhere(super()._step_aside(references, limit), "_step_aside", references, limit)
+
+    async def _supersede(self, claims: Sequence[tuple[AddressableReference, int | None]]) -> None:
+        await self._everywhere(super()._supersede(claims), "_supersede", claims)
+
     async def make_room(self) -> int:
         return sum(await self._everywhere(super().make_room(), "make_room"))
 
