@@ -6,6 +6,7 @@ import gc
 import os
 import re
 import secrets
+import shutil
 import signal
 import sys
 import time
@@ -80,6 +81,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def _state(tmp_path_factory: pytest.TempPathFactory) -> None:
     """Keep notes about the clusters of tests out of the user's home, for programs that tests start, too."""
     os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
+
+
+@pytest.fixture(autouse=True)
+def _forget_folders() -> None:
+    """Let no test meet the remembered folder of an earlier test's node, whose name and port it may have."""
+    shutil.rmtree(Path(os.environ["XDG_STATE_HOME"], "orbit-lite", "nodes"), ignore_errors=True)
 
 
 class _Uvloop:

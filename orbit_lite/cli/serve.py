@@ -80,14 +80,14 @@ def serve_node(
     def reload() -> NodeConfig:
         return load(options).config
 
-    config = _invited(reload())
-    if reloader is not None:
-        config = _with_disk(config)
+    given = _invited(reload())
+    config = given if reloader is None else _with_disk(given)
     configure_logging(config.log_level, config.log_format)
     sys.path.insert(0, str(Path.cwd()))  # users keep their actors there; `python -m` does the same
     if die_with_parent:
         threading.Thread(target=_end_with_stdin, name="parent watch", daemon=True).start()
     node = make(config)
+    node._is_remembered = config is given  # without --reload, that command keeps the state in memory
     node._containment.exit = _exit_blocked
     tasks = Tasks()
 

@@ -49,6 +49,7 @@ from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
 from orbit_lite.node.parts import DrainReport, Part, Parts
 from orbit_lite.node.process import process_samples, shard_count
+from orbit_lite.node.settings._known_folders import check_folder, remember_folder
 from orbit_lite.node.settings.loading import Reload, reloadable
 from orbit_lite.node.settings.modules import load_actors
 from orbit_lite.node.settings.naming import identified, with_raft
@@ -112,6 +113,8 @@ class OrbitNode(LocalNode, ActorAccess):
     _draining: asyncio.Task[DrainReport] | None = None
     _stopping: asyncio.Task[None] | None = None
     _is_open = False
+    #: Whether this machine remembers the node's folder; see `check_folder`.
+    _is_remembered = True
 
     def __init__(
         self,
@@ -374,6 +377,10 @@ class OrbitNode(LocalNode, ActorAccess):
             )
         self._one_start.take()
         self.state = NodeState.STARTING
+        if (folder := self.config.data_dir) is not None and self.config.raft:
+            _log.info(
+                "node %s keeps its data in %s", self.node_id, folder.absolute(), extra={"node": str(self.node_id)}
+            )
         try:
             await self._setup.run()
             for module in filterfalse(names_function, self.config.actor_modules):
@@ -384,6 +391,8 @@ class OrbitNode(LocalNode, ActorAccess):
         except BaseException:
             await self._close()
             raise
+        if self.config.raft and self._is_remembered:
+            remember_folder(self.config)
         _log.info("node %s serves at %s", self.node_id, self._url, extra={"node": str(self.node_id)})
 
     async def _serve(self) -> None:
@@ -550,6 +559,7 @@ def _complete(config: NodeConfig, overrides: dict[str, Any], *, has_machines: bo
     config = with_raft(with_cluster_file(dataclasses.replace(config, **overrides)))
     if has_machines and not config.raft:
         raise ConfigurationError("machines need consensus: say new_cluster=True, join=[...] or raft=True")
+    check_folder(config)
     return identified(config) if config.raft else config
 
 
