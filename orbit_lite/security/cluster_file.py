@@ -10,7 +10,8 @@ certificates takes this file, too:
     endpoints: https://10.0.0.1:50051, https://10.0.0.2:50051
     -----BEGIN PRIVATE KEY-----          of the identity
     -----BEGIN CERTIFICATE-----          of the identity, then those that lead from it to an older authority
-    -----BEGIN TRUSTED CERTIFICATE-----  of each authority that is trusted
+    -----BEGIN CERTIFICATE-----          of each authority that is trusted: Go reads no other kind of block
+    -----BEGIN TRUSTED CERTIFICATE-----  the same again, which tells them from the chain
 
 Anyone who has the file can act as its identity. So only its owner may read it, and we refuse one that others can read.
 """
@@ -73,6 +74,7 @@ class ClusterFile:
             f"endpoints: {', '.join(self.endpoints)}",
             self.key,
             *self.chain,
+            *self.roots,
             *(root.replace(" CERTIFICATE-", " TRUSTED CERTIFICATE-") for root in self.roots),
         )
         return "\n".join(lines) + "\n"
@@ -84,6 +86,8 @@ class ClusterFile:
         if re.fullmatch(r"[1-9][0-9]{0,8}", version := head.get("format", "")):
             check_format("this cluster file", int(version), _FORMAT)
         keys, chain, roots = (blocks(text, kind) for kind in ("PRIVATE KEY", "CERTIFICATE", "TRUSTED CERTIFICATE"))
+        roots = [root.replace(" TRUSTED ", " ") for root in roots]
+        chain = [certificate for certificate in chain if certificate not in roots]
         try:
             if len(keys) != 1 or not chain or not roots:
                 raise ValueError("blocks")
@@ -95,7 +99,7 @@ class ClusterFile:
                 endpoints=tuple(filter(None, map(trim, head["endpoints"].split(",")))),
                 key=keys[0],
                 chain=tuple(chain),
-                roots=tuple(root.replace(" TRUSTED ", " ") for root in roots),
+                roots=tuple(roots),
             )
         except (LookupError, ValueError, OrbitError):
             raise ConfigurationError(

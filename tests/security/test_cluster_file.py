@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.authority import Authority
-from orbit_lite.security.cluster_file import ClusterFile, read_private
+from orbit_lite.security.cluster_file import ClusterFile, blocks, read_private
 
 NOW = 1_800_000_000
 
@@ -30,6 +30,17 @@ def file() -> ClusterFile:
 def test_a_file_is_read_as_it_was_written(file: ClusterFile, tmp_path: Path) -> None:
     file.write(tmp_path / "new" / "cluster.pem")
     assert ClusterFile.read(tmp_path / "new" / "cluster.pem") == file
+
+
+def test_programs_that_read_only_plain_certificates_find_the_authority(file: ClusterFile) -> None:
+    context = ssl.create_default_context(cadata="\n".join(blocks(file.text, "CERTIFICATE")))
+    assert context.get_ca_certs(binary_form=True) == [ssl.PEM_cert_to_DER_cert(file.roots[0])]
+
+
+def test_a_file_that_has_its_authorities_only_as_trusted_certificates_is_read_alike(file: ClusterFile) -> None:
+    earlier = file.text.replace(f"{file.roots[0]}\n", "")
+    assert len(blocks(earlier, "CERTIFICATE")) == 1
+    assert ClusterFile.parse(earlier) == file
 
 
 def test_openssl_takes_the_file_for_key_certificate_and_authorities(file: ClusterFile, tmp_path: Path) -> None:
