@@ -289,6 +289,14 @@ def _load(files: CredentialFiles) -> _Loaded:
     return _Loaded(server, client, identity, began, expires, signature)
 
 
+def _hosts_in(path: Path) -> list[str]:
+    """Return the host names and addresses in the certificate of a cluster file. Raises OSError, ConfigurationError."""
+    files = CredentialFiles(certificate=path, key=path, roots=path)
+    server = _context(files, ssl.PROTOCOL_TLS_SERVER)
+    server.verify_mode = ssl.CERT_REQUIRED
+    return [name.strip() for kind, name in _try(files, server).get("subjectAltName", ()) if kind != "URI"]
+
+
 def _context(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     restrict_to_http2(context)

@@ -1,12 +1,14 @@
 """Keeps the certificate of a node valid, and its copy of the cluster's CA complete.
 
 A certificate is renewed at a random moment between 50 and 80 % of its life. So the nodes of a cluster do not all renew
-at once, and there is time left if nobody can sign. It is renewed soon after the CA is rotated.
+at once, and there is time left if nobody can sign. It is renewed soon after the CA is rotated, and when the node has
+moved to an address that the certificate does not name.
 """
 
 from __future__ import annotations
 
 import asyncio
+import ipaddress
 import logging
 import random
 import time
@@ -21,7 +23,9 @@ from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.model import Role
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.security.cluster_file import ClusterFile
+from orbit_lite.security.authority import check_hosts
+from orbit_lite.security.cluster_file import ClusterFile, read_private
+from orbit_lite.security.credentials import _hosts_in
 from orbit_lite.security.enrolment import EnrolmentClient
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.registrar import Registrar
@@ -44,6 +48,13 @@ _POLL: Final = 1.0
 def renewal_time(file: ClusterFile, draw: float) -> float:
     """Return when to renew a certificate, in seconds since 1970. draw: a random number from 0 to 1."""
     return file.issued + (file.expires - file.issued) * (_EARLIEST + (_LATEST - _EARLIEST) * draw)
+
+
+def _canonical(host: str) -> str:
+    try:
+        return str(ipaddress.ip_address(host))
+    except ValueError:
+        return host.lower()
 
 
 class Upkeep:
@@ -119,7 +130,7 @@ class Upkeep:
         issued = self._record.issued.get(f"{file.serial:x}")
         is_old = issued is not None and issued.authority != self._record.newest
         due = renewal_time(file, self._draw)
-        if is_old or now >= due:
+        if is_old or now >= due or await asyncio.to_thread(self._has_moved):
             file = await self._renew(file)
             due = renewal_time(file, self._draw)
         roots = self._record.roots
@@ -127,10 +138,18 @@ class Upkeep:
         await self._keep(file, endpoints=self._registrar.others, roots=roots, chain=chain)
         return max(1.0, min(_INTERVAL, due - now))
 
+    def _has_moved(self) -> bool:
+        """Return whether the certificate lacks a name of the node that a new one would have."""
+        try:
+            check_hosts(self._hosts)
+            return not {*map(_canonical, self._hosts)} <= {*map(_canonical, _hosts_in(self._path))}
+        except (OSError, OrbitError):  # the node's credentials report a file that they cannot load
+            return False
+
     async def _keep(self, file: ClusterFile, **news: tuple[str, ...]) -> None:
         """Write the node's file if anything is new."""
         current = replace(file, **news)  # type: ignore[arg-type]  # names of its fields
-        if current != await asyncio.to_thread(ClusterFile.read, self._path):
+        if current.text != await asyncio.to_thread(read_private, self._path):
             await asyncio.to_thread(current.write, self._path)
             await asyncio.to_thread(self._changed)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from orbit_lite.model import Identity, NodeId
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
+from orbit_lite.security.credentials import _hosts_in
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.registrar import INVITED, Registrar
 from orbit_lite.security.signing import can_sign
@@ -40,12 +42,12 @@ class Log:
 class Node:
     """The founder of a cluster, at a moment that the test sets."""
 
-    def __init__(self, folder: Path, pool: ConnectionPool) -> None:
+    def __init__(self, folder: Path, pool: ConnectionPool, *, now: int = NOW, host: str = "10.0.0.1") -> None:
         self.log, self.path, self.changes = Log(), folder / "cluster.pem", 0
-        authority = Authority.found(NOW)
+        authority = Authority.found(now)
         authority.write(folder / "authority.pem")
         identity = Identity.of_node("shop", NodeId("node-1"), *INVITED["voter"])
-        authority.issue(identity, serial=1, now=NOW, life=100 * DAY).write(self.path)
+        authority.issue(identity, serial=1, now=now, life=100 * DAY).write(self.path)
         self.registrar = Registrar(
             self.log,
             self.log.record,
@@ -59,7 +61,7 @@ class Node:
         self.registrar.open()
         self.upkeep = Upkeep(
             *(self.path, self.log.record, self.registrar, pool),
-            hosts=["10.0.0.1"],
+            hosts=[host],
             leads=lambda: True,
             changed=self._changed,
         )
@@ -106,6 +108,17 @@ async def test_a_certificate_that_is_due_is_replaced(node: Node) -> None:
     await node.upkeep.look(NOW + 81 * DAY)
     assert node.file.serial != 1
     assert node.file.identity.name == "node-1"
+
+
+@pytest.mark.parametrize("host", ["10.0.0.2", "fd00::a", "Node-1.example"])
+async def test_a_node_at_a_new_address_gets_one_new_certificate(tmp_path: Path, host: str) -> None:
+    async with ConnectionPool() as pool:
+        node = Node(tmp_path, pool, now=int(time.time()), host=host)
+        await node.upkeep.look(time.time())
+        renewed = node.file.serial
+        await node.upkeep.look(time.time())
+    assert node.file.serial == renewed != 1
+    assert _hosts_in(node.path)[1] in (host, "FD00:0:0:0:0:0:0:A")
 
 
 async def test_a_new_authority_signs_anew_at_once_and_both_count(node: Node) -> None:
