@@ -220,7 +220,7 @@ class ActorAccess:
         context = None if turn is None or turn.instance is None else turn.instance.context
         if context is not None and context.reference == target.reference and context._way() is target.caller:
             return WorkflowRun(target, (await context._runs().start(target.method.name, name, arguments)).id)
-        return WorkflowRun(target, await target.start(name, arguments))
+        return WorkflowRun(target, (await target.start(name, arguments))["id"])
 
     def get_run(self, workflow: Callable[..., Awaitable[_Result]], /, id: str | UUID | int) -> WorkflowRun[_Result]:
         """Return the handle of a run, as in `get_run(order.fulfil, "order-77")`. This does not call the actor."""

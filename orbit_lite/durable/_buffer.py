@@ -241,11 +241,13 @@ class WriteBuffer:
 
     def problem_with(self, space: str, change: SpaceChange, *, share: int = 1) -> str:
         """Return the limit that the pending changes would pass with this one. share: allow only this part of it."""
-        layers = [layer for name, layer in self._pending.items() if name != space or not change.is_cleared]
-        rows = {} if change.is_cleared or space not in self._pending else self._pending[space].rows
-        replaced = {key: rows[key] for key in change.rows if key in rows}
-        count = sum([len(layer.rows) for layer in layers]) + len(change.rows) - len(replaced)
-        size = sum([layer.size for layer in layers]) + size_of(change.rows) - size_of(replaced)
+        count, size = len(change.rows), size_of(change.rows)
+        for name, layer in self._pending.items():
+            if name != space:
+                count, size = count + len(layer.rows), size + layer.size
+            elif not change.is_cleared:
+                replaced = {key: layer.rows[key] for key in change.rows if key in layer.rows}
+                count, size = count + len(layer.rows) - len(replaced), size + layer.size - size_of(replaced)
         return rows_problem(count * share, size * share)
 
     def write(self, space: str, change: SpaceChange) -> None:
@@ -293,15 +295,15 @@ class WriteBuffer:
     def accept(self, version: int) -> None:
         """Note that the kept changes are on their way to the log, as this version of the record."""
         with self.lock:
-            changes = self.kept
-            size = sum([size_of(change.rows) + _PER_ROW * (1 + len(change.rows)) for change in changes.values()])
-            self._in_flight.append((version, changes, size))
-            self.bytes_in_flight += size
+            changes, size = self.kept, 0
             for space, change in changes.items():
+                size += size_of(change.rows) + _PER_ROW * (1 + len(change.rows))
                 if change.header is not None:
                     self._headers[space] = change.header
                 if space in self._merged:
                     self._merge(space, changes)
+            self._in_flight.append((version, changes, size))
+            self.bytes_in_flight += size
             if not self.has_written:  # else the next change repeats the kept ones, which does no harm
                 self._pending, self._savepoint = {}, NO_CHANGES
             self.kept = NO_CHANGES

@@ -16,6 +16,7 @@ __all__ = ["Pending", "Scan"]
 
 _T = TypeVar("_T")
 
+_set = object.__setattr__  # for speed: `Pending.__setattr__` is a Python call
 _OPERATORS = ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "and", "or", "xor", "lshift", "rshift")
 _USES = (
     *("int", "float", "index", "str", "format", "len", "reversed", "contains", "neg", "abs", "round"),
@@ -31,17 +32,21 @@ class Pending(Coroutine[Any, Any, _T]):
     __slots__ = ("_begin", "_form", "_name", "_work")
 
     _why = "reads from the store"
+    _name: str
+    _form: str
+    _begin: Callable[[], Coroutine[Any, Any, _T]]
+    _work: Coroutine[Any, Any, _T] | None
 
     def __init__(self, name: str, form: str, begin: Callable[[], Coroutine[Any, Any, _T]]) -> None:
-        self._name = name
-        self._form = form
-        self._begin = begin
-        self._work: Coroutine[Any, Any, _T] | None = None
+        _set(self, "_name", name)
+        _set(self, "_form", form)
+        _set(self, "_begin", begin)
+        _set(self, "_work", None)
 
     def _started(self) -> Coroutine[Any, Any, _T]:
-        if self._work is None:
-            self._work = self._begin()
-        return self._work
+        if (work := self._work) is None:
+            _set(self, "_work", work := self._begin())
+        return work
 
     def __await__(self) -> Generator[Any, None, _T]:
         return self._started().__await__()

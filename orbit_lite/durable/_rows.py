@@ -113,7 +113,8 @@ class Rows:
     def _change(self, space_id: bytes, space: StoredSpace, change: SpaceChange) -> StoredSpace:
         size, floor, rows = None, max(space.floor, change.floor), change.rows
         if floor or space.size is None:
-            rows = {key: value for key, value in rows.items() if key >= floor}
+            if min(rows, default=floor) < floor:
+                rows = {key: value for key, value in rows.items() if key >= floor}
             if floor != space.floor and space is not NO_SPACE:
                 self._layers.recent.dropped[space_id] = floor
         else:

@@ -20,6 +20,7 @@ import json
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
+from json.encoder import encode_basestring_ascii as _quoted
 from typing import Any, ClassVar, Final, Self, cast
 
 from orbit_lite.durable._access import Access
@@ -61,6 +62,8 @@ CHILD: Final = "\0child "
 _VERSION: Final = 1
 #: The header of a space that needs none: a space without a header has no rows.
 _IN_USE: Final = b"1"
+#: It hides no step. But the store counts the rows of a space without a floor, which costs a read for each new one.
+_STEPS_FLOOR: Final = b"\0"
 _encode = json.JSONEncoder(separators=(",", ":")).encode
 
 
@@ -70,9 +73,13 @@ class _Row:
 
     def to_bytes(self) -> bytes:
         """Return the row as it is stored. Empty fields are left out."""
-        fields = {name: value for name, value in vars(self).items() if value}
-        texts = [fields.pop(name, "") for name in self._texts]
-        return "\n".join([_encode([_VERSION, fields]), *texts]).encode()
+        values, texts = vars(self), self._texts
+        fields = [  # for speed: a call of the JSON encoder costs more than all of this
+            f'"{name}":{value if type(value) is int else _quoted(value) if type(value) is str else _encode(value)}'
+            for name, value in values.items()
+            if value and name not in texts
+        ]
+        return "\n".join([f"[{_VERSION},{{{','.join(fields)}}}]", *map(values.__getitem__, texts)]).encode()
 
     @classmethod
     def read(cls, data: bytes) -> Self:
@@ -218,8 +225,9 @@ class RunRows:
     def _write(self, space: str, rows: Mapping[bytes, bytes | None], header: bytes | None = None) -> None:
         with self._buffer.lock:
             if header is None and not self._buffer.header(space):
-                header = _IN_USE
-            change = SpaceChange(rows, header=header)
+                change = SpaceChange(rows, floor=_STEPS_FLOOR if space == STEPS else b"", header=_IN_USE)
+            else:
+                change = SpaceChange(rows, header=header)
             if problem := self._buffer.problem_with(space, change):
                 raise InvocationFailed.because(f"{problem}: spread the changes over several calls")
             self._buffer.write(space, change)
@@ -230,6 +238,12 @@ class RunRows:
         """Return a run, unless there is none or it has expired."""
         data = await self._access(RUNS).get(id.encode())
         return None if data is None else RunRow.read(data)
+
+    def accepted_run(self, id: str) -> RunRow | None:
+        """Return a run whose last change is on its way to the store. This needs no turn: nothing rolls that back."""
+        with self._buffer.lock:
+            data = self._buffer.view(RUNS, with_pending=False).get(id.encode())
+        return RunRow.read(data) if isinstance(data, bytes) else None
 
     def add(self, run: RunRow) -> None:
         """Save a new run. The signals from now on reach it."""

@@ -35,6 +35,7 @@ LARGEST_ROW: Final = 1_000_000
 LONGEST_ROW_KEY: Final = 1_024
 LARGEST_HEADER: Final = 1_024
 LONGEST_INDEX_KEY: Final = 1_024
+_ALWAYS_FITS: Final = min(LARGEST_ROW, LONGEST_ROW_KEY, LARGEST_HEADER)
 #: Rows that one commit writes or deletes, and their bytes for one actor, which must fit into a message.
 MOST_ROWS: Final = 100_000
 LARGEST_ROWS: Final = 8 << 20
@@ -76,7 +77,9 @@ def schedule_problem(calls: int, size: int) -> str:
 
 def rows_problem(rows: int, size: int) -> str:
     """Return why an actor cannot change so many rows with so many bytes at once, or an empty text."""
-    return _past(rows, MOST_ROWS, "rows changed at once") or _past(size, LARGEST_ROWS, "bytes of rows changed at once")
+    if rows > MOST_ROWS:
+        return _past(rows, MOST_ROWS, "rows changed at once")
+    return _past(size, LARGEST_ROWS, "bytes of rows changed at once")
 
 
 def change_problem(change: Change) -> str:
@@ -90,7 +93,12 @@ def change_problem(change: Change) -> str:
         return ""
     if change.version == change.read:
         return "a change of rows needs a new version"
+    rows = total = 0
     for name, space in change.spaces.items():
+        size = size_of(space.rows)
+        rows, total = rows + len(space.rows), total + size
+        if len(name) <= LONGEST_NAME and size + len(space.floor) + len(space.header or b"") <= _ALWAYS_FITS:
+            continue
         longest_key = max(map(len, [space.floor, *space.rows]))
         if problem := (
             _past(len(name), LONGEST_NAME, "characters in the name of a collection")
@@ -99,7 +107,7 @@ def change_problem(change: Change) -> str:
             or _past(len(space.header or b""), LARGEST_HEADER, "bytes in the header of a collection")
         ):
             return problem
-    return rows_problem(*rows_in([change]))
+    return rows_problem(rows, total)
 
 
 def rows_in(changes: Iterable[Change]) -> tuple[int, int]:

@@ -61,6 +61,7 @@ class RunHost:
         self.rows = RunRows(turns)
         self.now = turns.records.now
         self.is_closed = False
+        self._is_saving = False  # `save` runs its function without a turn
 
     async def turn(self, work: Callable[[ActorCall], Awaitable[None]], *, is_durable: bool = False) -> None:
         """Do work in a turn of this activation. Raises OrbitError, or Moved.
@@ -95,33 +96,53 @@ class RunHost:
                     raise
             await asyncio.sleep(_PAUSE)
 
-    async def save(self, write: Callable[[], None]) -> None:
-        """Commit rows that depend on no others. That needs no turn while the actor is idle. Raises as `turn`."""
+    async def save(self, write: Callable[[], None], *, is_durable: bool = False) -> None:
+        """Like `turn`, for work that reads no rows and never waits. That needs no turn while the actor is idle."""
         turns, activation = self.turns, self.turns.activation
 
         async def in_turn(_: object) -> None:
             write()
 
-        if FAST and self.cell.is_idle and turns.is_alive and turns.may_commit_alone() and not turns.is_congested:
+        if not (FAST and self.cell.is_idle and turns.is_alive and turns.may_commit_alone()) or turns.is_congested:
+            await self.turn(in_turn, is_durable=is_durable)
+            return
+        self._is_saving = True
+        try:
             write()
-            if activation.has_written():
-                activation.keep(activation.state)
-                turns.commit(activation.change())
-        else:
-            await self.turn(in_turn)
+        except BaseException:
+            activation.roll_back()
+            raise
+        finally:
+            self._is_saving = False
+        if activation.has_written():
+            activation.keep(activation.state)
+            turns.commit(activation.change())
+        if is_durable:
+            await self.saved()
+
+    async def saved(self) -> None:
+        """Like `Turns.saved`, at half the cost of `asyncio.shield`."""
+        if (commit := self.turns.last_commit) is not None:
+            done = self.cell.loop.create_future()
+            commit.add_done_callback(lambda _: None if done.done() else done.set_result(None))
+            await done
+            commit.result()
 
     # ------------------------------------------------------------ in a turn
 
     def schedule(self, name: str, due: int, *arguments: Json, to: AddressableReference | None = None) -> None:
         """Schedule a call of WORKFLOW. It replaces the one of the same name."""
-        self.turns.schedule(LaterCall(name, to or self.cell.reference, WORKFLOW, render_arguments(arguments), due))
+        self._record(LaterCall(name, to or self.cell.reference, WORKFLOW, render_arguments(arguments), due))
+
+    def _record(self, call: LaterCall | str) -> None:
+        (self.turns.activation.record if self._is_saving else self.turns.schedule)(call)
 
     def schedule_run(self, operation: str, id: str, due: int) -> None:
         """Set the scheduled call of a run. due: 0 for none."""
         if due:
             self.schedule(f"workflow {id}", due, operation, id)
         else:
-            self.turns.schedule(f"workflow {id}")
+            self._record(f"workflow {id}")
 
     def park(self, id: str) -> None:
         """Set the scheduled call of a paused run; see `is_paused_run`."""

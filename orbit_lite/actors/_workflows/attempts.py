@@ -21,6 +21,7 @@ from orbit_lite.actors._workflows.replay import Request
 from orbit_lite.actors._workflows.requests import Place, Step, text_of
 from orbit_lite.actors.calls import ActorCall, current_call
 from orbit_lite.actors.raised import write_exception
+from orbit_lite.backoff import Backoff
 from orbit_lite.durable._declared import Misuse
 from orbit_lite.durable._runs import RunRow, StepRow
 from orbit_lite.durable._turns import current_workflow
@@ -46,6 +47,8 @@ _current_key: ContextVar[str | None] = ContextVar("orbit_lite.step_key", default
 
 #: Milliseconds before a step runs again that the cluster could not serve, at least and at most.
 _SHORTEST_PAUSE, _LONGEST_PAUSE = 100, 60_000
+#: Seconds between two attempts at most, unless `backoff` itself is longer.
+_LONGEST_BACKOFF = 3_600.0
 #: Retries of a transaction that has met the default time limit: a node may have hung.
 _AFTER_SILENCE = 2
 #: Seconds for a step's transaction and its calls. The step's own limit comes first.
@@ -86,6 +89,8 @@ class Owner(Protocol):
 
     def row_for(self, request: Request, status: str = ...) -> StepRow: ...
 
+    def poke(self) -> None: ...
+
     def reserve(self, request: Request) -> None: ...
 
     def settle(self, request: Request, row: StepRow | None) -> None: ...
@@ -121,7 +126,7 @@ class StepAttempt:
     async def run(self) -> StepRow | None:
         """Make the attempt, and return its row. Raises OrbitError or Moved if the actor cannot save that."""
         owner, activation, step = self._owner, self._activation, self._step
-        await activation.turns.saved()
+        await activation.saved()
         call = _StepCall(activation.system, activation.cell.reference, owner.run.method)
         self._identify(call)
         current_call.set(call)
@@ -130,12 +135,13 @@ class StepAttempt:
         limit = asyncio.timeout(None)
         try:
             with owner.observer.attempt(activation.cell.reference, owner.run, self._request.name):
-                async with limit:
-                    if step.place is Place.OUTSIDE:
-                        result = await self._outside(call, limit)
-                    elif step.place is Place.CALL:
+                if step.place is Place.OUTSIDE:
+                    result = await self._outside(call, limit)
+                elif step.place is Place.CALL:
+                    async with limit:
                         await self._beside_turn(limit)
-                    else:
+                else:
+                    async with limit:
                         await activation.turn(lambda turn: self._in_turn(turn, limit), is_durable=True)
         except (KeyboardInterrupt, GeneratorExit):
             raise
@@ -158,14 +164,13 @@ class StepAttempt:
 
     def _start(self, limit: asyncio.Timeout) -> None:
         self._entries += 1
-        seconds = self._step.timeout or (None if self._step.place is Place.OUTSIDE else LONGEST_SHARED_STEP)
-        if seconds is not None and limit.when() is None:
-            limit.reschedule(self._activation.cell.loop.time() + seconds)
+        if limit.when() is None:
+            limit.reschedule(self._activation.cell.loop.time() + (self._step.timeout or LONGEST_SHARED_STEP))
 
     def _text_of(self, result: object) -> str:
         request = self._request
         try:
-            return text_of(result, request.form, f"the result of the {request}")
+            return text_of(result, request.form, request.result_name)
         except SerializationError as error:
             advice = "" if request.form else "; annotate what its function returns, or return JSON values"
             raise _Unsaved(error.message + advice) from error
@@ -183,19 +188,25 @@ class StepAttempt:
     # ------------------------------------------------------------ the four places
 
     async def _outside(self, call: ActorCall, limit: asyncio.Timeout) -> str:
-        self._start(limit)
-        if inspect.iscoroutinefunction(function := self._step.call):
-            return self._text_of(await function())
-        job = self._activation.system._threads.submit(call, function)
+        work = self._step.call if self._step.is_async else partial(self._on_thread, call)
+        if self._step.timeout is None:
+            return self._text_of(await work())
+        async with limit:
+            self._start(limit)
+            return self._text_of(await work())
+
+    async def _on_thread(self, call: ActorCall) -> object:
+        job = self._activation.system._threads.submit(call, self._step.call)
         try:
             await asyncio.shield(job.done)
         finally:
             job.abandon()
         result = job.result()
-        return self._text_of(await result if inspect.isawaitable(result) else result)
+        return await result if inspect.isawaitable(result) else result
 
     def _save_result(self, result: str) -> None:
         if self._owner.is_pending(self._request):
+            self._owner.poke()  # the code then goes on before the commit leaves, and the run's end can join that
             self._write(result)
 
     async def _in_turn(self, call: ActorCall, limit: asyncio.Timeout) -> None:
@@ -277,7 +288,8 @@ class StepAttempt:
         if is_passing := self._is_passing(error, is_late=is_late):
             pause = min(max((now - request.began) // 2, _SHORTEST_PAUSE), _LONGEST_PAUSE)
         elif self._number <= retries and self._row is None and not isinstance(error, _Unsaved | Misuse):
-            pause = int(1000 * step.backoff.after(self._number, random.random()))
+            pauses = Backoff(step.backoff, max(step.backoff, _LONGEST_BACKOFF), growth=2.0)
+            pause = int(1000 * pauses.after(self._number, random.random()))
         else:
             self._write(error=texts_of(SerializationError(error.message) if isinstance(error, _Unsaved) else error))
             return

@@ -83,7 +83,7 @@ def workflow_calls(owner: str, methods: Mapping[str, Method]) -> Iterator[Method
     yield Method(owner, WORKFLOW, _serve, "operation, *arguments", 1, math.inf)
     for name, method in methods.items():
         if is_workflow(method.function):
-            yield Method(owner, f"{name}$start", partial(_serve_caller, "start", name), "id, arguments", 2, 2)
+            yield Method(owner, f"{name}$start", partial(_serve_caller, "start", name), "id, arguments, waits", 2, 3)
             for operation in ("status", "wait", "cancel", "resume"):
                 serve, is_read_only = partial(_serve_caller, operation, name), operation in ("status", "wait")
                 yield Method(owner, f"{name}${operation}", serve, "id", 1, 1, is_read_only=is_read_only)

@@ -16,7 +16,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
 from hashlib import sha256
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from orbit_lite.actors._workflows.activation import CANCEL, Observer, RunHost
 from orbit_lite.actors._workflows.attempts import StepAttempt, texts_of
@@ -28,7 +28,6 @@ from orbit_lite.actors._workflows.requests import check_size
 from orbit_lite.actors.calls import RUNNING, ActorCall
 from orbit_lite.actors.failures import method_failed
 from orbit_lite.actors.routing import Moved
-from orbit_lite.background import Tasks
 from orbit_lite.durable._runs import CHILD, ENDED, MOST_WAITS, RunRow, Signal, StepRow
 from orbit_lite.durable._schedule import first_time
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
@@ -109,21 +108,30 @@ class Execution:
         self._unread = {} if is_new else {CANCEL: None}  # the names under which the run may have a signal
         self._unsaved: list[Request] = []  # children to start, and rows to mark as cancelled
         self._news: asyncio.Future[None] | None = None
-        self._tasks = Tasks()
+        self._tasks: dict[asyncio.Task[None], None] = {}
         self._name = f"run {id} of {activation.cell.reference}"
-        Context().run(self._spawn, self._live)  # the callbacks of its task must not keep the running turn alive
+        self._spawn(self._live)
 
     def _spawn(self, work: Callable[..., Awaitable[None]], *arguments: object) -> asyncio.Task[None]:
-        return self._tasks.spawn(self._guarded(work, *arguments), self._name)
+        """Like `Tasks.spawn`, without its two callbacks for each step."""
+        task = self.activation.cell.loop.create_task(
+            self._guarded(work, *arguments), name=self._name, context=Context()
+        )
+        self._tasks[task] = None
+        return task
 
     async def _guarded(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
+        task = cast("asyncio.Task[None]", asyncio.current_task(self.activation.cell.loop))
         try:
             await work(*arguments)
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001  # nobody awaits the task
             self.stop()
-            if not isinstance(error, OrbitError | Moved):
-                raise
-            _log.debug("= run %s of %s is left to its recovery: %s", quote(self._id), self._actor, error)
+            if isinstance(error, OrbitError | Moved):
+                _log.debug("= run %s of %s is left to its recovery: %s", quote(self._id), self._actor, error)
+            else:
+                _log.exception("run %s of %s is left to its recovery", quote(self._id), self._actor)
+        finally:
+            self._tasks.pop(task, None)
 
     @property
     def _actor(self) -> str:
@@ -144,7 +152,7 @@ class Execution:
     def stop(self) -> None:
         """End at once. While the node drains, stay listed, so that the activation's end hands the run over."""
         self._is_stopped = True
-        for task in self._tasks.running:
+        for task in self._tasks:
             if task is not asyncio.current_task():
                 task.cancel()
         if not self._siblings.is_draining:
@@ -162,7 +170,10 @@ class Execution:
         presence.stop, presence.stage = self.stop, RUNNING
         in_flight.add(presence)
         try:
-            await activation.turn(self._load, is_durable=self._was_lost)
+            if self._is_new and (run := activation.rows.accepted_run(self._id)) is not None:
+                self._take_up(run, [])
+            else:
+                await activation.turn(self._load, is_durable=self._was_lost)
             while self._history is not None:
                 history, self._history = self._history, None
                 await self._play(history)
@@ -177,13 +188,15 @@ class Execution:
         if (run := await rows.run(self._id)) is None or run.status in ENDED:  # its start was rolled back
             self._leave()
             return
-        self.run, self._was_paused = run, run.status == "paused"
-        self._history = history = [] if self._is_new else await rows.steps(run)
-        self.is_parked = run.status != "running"
-        self._next = history[-1].number + 1 if history else run.first
+        self._take_up(run, [] if self._is_new else await rows.steps(run))
         if self._was_lost:
             run.losses, run.lost_at = run.losses + 1 if run.lost_at == self._next else 1, self._next
             rows.save(run)
+
+    def _take_up(self, run: RunRow, history: Sequence[StepRow]) -> None:
+        self.run, self._history = run, history
+        self._was_paused, self.is_parked = run.status == "paused", run.status != "running"
+        self._next = history[-1].number + 1 if history else run.first
 
     async def _play(self, history: Sequence[StepRow]) -> None:
         """Run the workflow's code until the run ends, starts over, pauses or waits."""
@@ -231,16 +244,26 @@ class Execution:
             if replay.advance():
                 continue
             self._note_requests()
-            now = activation.now()
-            due = min((one.due for one in replay.pending if one.due and not self._is_under_way(one)), default=0)
+            now, due = activation.now(), 0
+            ready: list[Request] = []
+            for one in replay.pending:
+                if one not in self._attempts and one not in self._slots:
+                    due = min(due or one.due, one.due or due)
+                    if one.kind == "step" and one.due <= now:
+                        ready.append(one)
             if self._siblings.is_draining:
                 if not self._attempts:
                     break
                 await self._wait(None)
             elif self._unread or self._unsaved or (0 < due <= now and (self.is_parked or self._expired(now))):
                 await (self._wait(None) if self._slots else activation.turn(self._poll))
-            elif self._begin_attempts(now):
-                pass
+            elif ready and self.is_parked:
+                self._unread[CANCEL] = None  # the turn that looks for it also notes that the run runs
+            elif ready:
+                for one in ready:
+                    self._attempts[one] = self._spawn(self._attempt, one)
+                if not due:  # else the earliest time may have been one of theirs
+                    await self._wait(None)
             elif self._attempts or self._slots or (0 < due <= now + _SHORT_WAIT and not self.is_parked):
                 await self._wait((due - now) / 1000 if due else None)
             elif not await self._park(due):
@@ -280,19 +303,6 @@ class Execution:
 
     # ------------------------------------------------------------ steps
 
-    def _is_under_way(self, request: Request) -> bool:
-        return request in self._attempts or request in self._slots
-
-    def _begin_attempts(self, now: int) -> bool:
-        due = (one for one in self._replay.pending if one.kind == "step" and one.due <= now)
-        ready = [request for request in due if not self._is_under_way(request)]
-        if ready and self.is_parked:
-            self._unread[CANCEL] = None  # the turn that looks for it also notes that the run runs
-            return True
-        for request in ready:
-            self._attempts[request] = self._spawn(self._attempt, request)
-        return bool(ready)
-
     async def _attempt(self, request: Request) -> None:
         self.settle(request, await StepAttempt(self, request).run())
         self._attempts.pop(request, None)
@@ -300,7 +310,9 @@ class Execution:
     def _cancel_attempt(self, request: Request) -> None:
         """Cancel a step, unless it may have taken effect in the cluster."""
         if request in self._attempts and request not in self._slots:
-            self._attempts.pop(request).cancel()
+            task = self._attempts.pop(request)
+            task.add_done_callback(lambda _: self._tasks.pop(task, None))  # it may never begin
+            task.cancel()
 
     async def _end_attempts(self) -> None:
         """Give up all requests, because the code has ended. Wait for the steps that may still take effect."""
@@ -438,7 +450,7 @@ class Execution:
         """Save that the run waits. Return whether the execution goes on."""
         run, steps = self.run, self._next - self.run.first
 
-        async def park(_: object) -> None:
+        def park() -> None:
             if self._unread:
                 return
             for request in self._replay.pending:
@@ -452,7 +464,7 @@ class Execution:
             if steps < _LONG_RUN:
                 self._leave()
 
-        await self.activation.turn(park)
+        await self.activation.save(park)
         if not self.is_parked or self._siblings.executions.get(run.id) is not self:
             return not self.is_parked
         return bool(self._unread) or self._siblings.is_draining or await self._wait(steps * _STAY_PER_STEP)
@@ -527,7 +539,7 @@ class Execution:
         run, activation = self.run, self.activation
         method = activation.cell.actor_type.methods.get(run.method)
 
-        async def finish(_: object) -> None:
+        def finish() -> None:
             self._save_requests()
             run.ended, run.waits = activation.now(), []
             run.due = first_time(run.ended, keep_of(method), None, "")
@@ -538,7 +550,7 @@ class Execution:
             activation.tell_parent(run)
             self._leave()
 
-        await activation.turn(finish, is_durable=True)
+        await activation.save(finish, is_durable=True)
         self._siblings.announce(run)
         self.observer.run_changed(activation.cell.reference, run)
 

@@ -75,13 +75,17 @@ class Target:
     timeout: float | None = None
     key: str = ""
 
-    async def start(self, id: str | None, arguments: str, call_id: str = "") -> str:
-        """Start a run, unless there is one of this id, and return its id. call_id: that of an idempotency key."""
+    async def start(self, id: str | None, arguments: str, call_id: str = "", *, waits: bool = False) -> dict[str, Any]:
+        """Start a run, unless there is one of this id, and return `RunRow.view`.
+
+        call_id: that of an idempotency key. waits: for a moment, so that a short run needs no second call.
+        """
         name = f"{self.method.name}$start"
         if self.key:
             call_id = keyed_id(self.key, name, f"[{json.dumps(id)},{arguments}]")
-        view = await self.caller.invoke(self.reference, name, (id, arguments), timeout=self.timeout, keyed_id=call_id)
-        return cast("dict[str, str]", view)["id"]
+        args = (id, arguments, True) if waits else (id, arguments)
+        view = await self.caller.invoke(self.reference, name, args, timeout=self.timeout, keyed_id=call_id)
+        return cast("dict[str, Any]", view)
 
     async def ask(self, operation: str, id: str, *, timeout: float | None = None) -> dict[str, Any]:
         """Make one of the workflow's calls, and return `RunRow.view`."""
@@ -91,7 +95,18 @@ class Target:
 
     async def call(self, args: Sequence[object]) -> Any:
         """Start a run, and return its result."""
-        return await WorkflowRun(self, await self.start(None, arguments_for(self.method, args))).result(self.timeout)
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        view = await self.start(None, arguments_for(self.method, args), waits=True)
+        if view["status"] in ENDED:
+            return self.result_of(view)
+        return await WorkflowRun[Any](self, view["id"])._result(self.timeout, spent=clock() - began)
+
+    def result_of(self, view: Mapping[str, Any]) -> Any:
+        """Return the result of a run that has ended, or raise its exception."""
+        if view["status"] != "completed":
+            raise failure_of(view, self.errors)
+        return self.method.read_result(parse_result(view["result"]))
 
     async def end_of(self, id: str) -> dict[str, Any]:
         """Wait until a run has ended, and return `RunRow.view`."""
@@ -118,7 +133,10 @@ class WorkflowRun(Generic[_Result]):
 
         Raises what a call of the method would, WorkflowCancelled, or TimeoutError, after which the run goes on.
         """
-        limit = asyncio.timeout(seconds := limit_of(timeout))
+        return await self._result(limit_of(timeout), spent=0)
+
+    async def _result(self, seconds: float | None, *, spent: float) -> _Result:
+        limit = asyncio.timeout(None if seconds is None else seconds - spent)
         try:
             async with limit:
                 view = await self._target.end_of(self.id)
@@ -127,9 +145,7 @@ class WorkflowRun(Generic[_Result]):
                 raise
             problem = f"{self._name} did not end in {seconds:g} s, and goes on"
             raise TimeoutError(problem, executed=Executed.YES, retryable=False) from error
-        if view["status"] != "completed":
-            raise failure_of(view, self._target.errors)
-        return cast(_Result, self._target.method.read_result(parse_result(view["result"])))
+        return cast(_Result, self._target.result_of(view))
 
     async def status(self) -> RunStatus:
         """Return how far the run is."""

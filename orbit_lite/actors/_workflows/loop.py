@@ -9,8 +9,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Coroutine
 from contextvars import Context
 from typing import Any, NoReturn, Protocol, cast
 
@@ -50,15 +49,14 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._timers: dict[int, asyncio.Future[Any]] = {}  # by the id of their handle
 
-    @contextmanager
-    def _running(self) -> Iterator[None]:
-        """Be this thread's running loop, instead of the node's."""
+    def _running(self, work: Callable[[], bool]) -> bool:
+        """Do work as this thread's running loop, instead of the node's."""
         outer = asyncio.get_running_loop()
         if (task := asyncio.current_task(outer)) is not None:
             asyncio._leave_task(outer, task)
         asyncio._set_running_loop(self)
         try:
-            yield
+            return work()
         finally:
             asyncio._set_running_loop(outer)
             if task is not None:
@@ -66,26 +64,31 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
 
     def run_ready(self) -> bool:
         """Run until all tasks wait. Return False if they never do."""
-        with self._running():
-            for _ in range(_MOST_CALLBACKS):
-                if not self._ready:
-                    return True
-                try:
-                    if not (handle := self._ready.popleft()).cancelled():
-                        handle._run()
-                except SystemExit:  # its task has it as its exception
-                    pass
+        return self._running(self._run_ready)
+
+    def _run_ready(self) -> bool:
+        for _ in range(_MOST_CALLBACKS):
+            if not self._ready:
+                return True
+            try:
+                if not (handle := self._ready.popleft()).cancelled():
+                    handle._run()
+            except SystemExit:  # its task has it as its exception
+                pass
         return False
 
     def unwind(self) -> None:
         """End all tasks. Python cannot drop a coroutine without running its `finally` blocks, so do it now."""
         if self._tasks:
-            with self._running():
-                for task in list(self._tasks):
-                    _unwind(task.get_coro())
+            self._running(self._unwind_tasks)
         self._tasks.clear()
         self._ready.clear()
         self._timers.clear()
+
+    def _unwind_tasks(self) -> bool:
+        for task in list(self._tasks):
+            _unwind(task.get_coro())
+        return True
 
     # ------------------------------------------------------------ what asyncio asks of a loop
 

@@ -8,10 +8,11 @@ come in the order of their rows, so each race has the same winner in every repla
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, deque
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Callable, Sequence
 from contextvars import Context
 from dataclasses import dataclass
+from functools import lru_cache, partial
 from heapq import heappop, heappush
 from typing import Any
 
@@ -44,6 +45,7 @@ class Request:
         work: what a step or a child does.
         row: its saved row, while that is no outcome.
         cause: the exception of its last attempt, if that ran in this execution.
+        on_end: the callback of its future, while it is pending.
     """
 
     kind: str
@@ -57,13 +59,20 @@ class Request:
     work: Any = None
     row: StepRow | None = None
     cause: BaseException | None = None
+    on_end: Callable[[object], None] | None = None
 
     def __str__(self) -> str:
-        return _named(self)
+        return _named(self.kind, self.name, self.count)
+
+    @property
+    def result_name(self) -> str:
+        """What errors call its result."""
+        return f"the result of the {_named(self.kind, self.name, self.count)}"
 
 
-def _named(step: Request | StepRow) -> str:
-    return f"{step.kind} {quote(step.name)!r}" + (f" (use {step.count})" if step.count > 1 else "")
+@lru_cache(256)
+def _named(kind: str, name: str, count: int) -> str:
+    return f"{kind} {quote(name)!r}" + (f" (use {count})" if count > 1 else "")
 
 
 class Replay:
@@ -94,7 +103,7 @@ class Replay:
         self._unasked = {(row.kind, row.name, row.count): row for row in history if row.kind != "cancel"}
         self._cancels = deque(row for row in history if row.kind == "cancel")
         self._outcomes: list[tuple[int, StepRow, Request]] = []  # a heap
-        self._counts = Counter[tuple[str, str]]()
+        self._counts: dict[tuple[str, str], int] = {}
         self._made = self._guesses = 0
         self._unawaited: dict[Request, None] = {}
         self._newest: Request | None = None
@@ -117,8 +126,8 @@ class Replay:
         self._made += 1
         if self._made == MOST_STEPS + 1:  # only once, so that `finally` blocks can run their steps
             raise Misuse(f"a run has at most {MOST_STEPS:,} steps: let its loop call `self.context.start_over(…)`")
-        count = self._counts[kind, name] = self._counts[kind, name] + 1
-        request = self._newest = Request(kind, name, count, self._loop.create_future(), self.now)
+        count = self._counts[kind, name] = self._counts.get((kind, name), 0) + 1
+        request = self._newest = Request(kind, name, count, asyncio.Future(loop=self._loop), self.now)
         self._unawaited[request] = None
         return request
 
@@ -146,10 +155,12 @@ class Replay:
                 request.row, request.due = row, row.due
             self.pending[request] = None
             self.fresh.append(request)
-            request.future.add_done_callback(lambda _: self._note_end(request))
+            request.on_end = partial(self._note_end, request)
+            request.future.add_done_callback(request.on_end)
         return request.future
 
-    def _note_end(self, request: Request) -> None:
+    def _note_end(self, request: Request, _: object) -> None:
+        request.on_end = None
         if request in self.pending:
             del self.pending[request]
             self.dropped.append(request)
@@ -168,6 +179,9 @@ class Replay:
             self._cancels.append(row)
         else:
             self.pending.pop(request, None)
+            if request.on_end is not None:
+                request.future.remove_done_callback(request.on_end)
+                request.on_end = None
             heappush(self._outcomes, (row.number, row, request))
 
     def advance(self) -> bool:
@@ -202,7 +216,7 @@ class Replay:
         try:
             value = parse_result(row.result) if row.result else None
             if row.result and request.form is not None:
-                value = request.form.load(value, f"the result of the {request}")
+                value = request.form.load(value, request.result_name)
         except OrbitError as error:
             if request.kind == "wait":  # the sender is to blame
                 request.future.set_exception(error)
@@ -231,14 +245,18 @@ class Replay:
 
     def unasked(self) -> StepRow | None:
         """Return the first saved step or signal that the code has not asked for."""
-        rows = self._unasked.values()
-        return next((row for row in rows if row.kind != "sleep" and (row.is_outcome or row.kind != "wait")), None)
+        for row in self._unasked.values():
+            if row.kind != "sleep" and (row.is_outcome or row.kind != "wait"):
+                return row
+        return None
 
     def note_unasked(self) -> None:
         """Set `misfit` if the code has not asked for all that is saved."""
         if not self.misfit and (row := self.unasked()) is not None:
             instead = f"asks for the {next(iter(self.pending))}" if self.pending else "ends"
-            self.misfit = f"the run has saved the {_named(row)}, but the code {instead} instead"
+            self.misfit = (
+                f"the run has saved the {_named(row.kind, row.name, row.count)}, but the code {instead} instead"
+            )
 
     def guess(self) -> bool:
         """Answer the oldest pending request with None, to see what the code asks next. Return False if that is vain."""
@@ -254,6 +272,8 @@ class Replay:
         """Drop the code. From now on each of its requests raises `Suspended`."""
         self._is_closed = True
         self._context.copy().run(self._loop.unwind)
+        for request in self.pending:
+            request.on_end = None
         del self._loop.clock  # without this cycle, all is freed at once
 
 

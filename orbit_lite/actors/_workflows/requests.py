@@ -21,7 +21,6 @@ from orbit_lite.actors._workflows.loop import running_workflow
 from orbit_lite.actors._workflows.replay import Replay, Request, StartOver
 from orbit_lite.actors.proxy import Proxy, target_of
 from orbit_lite.actors.transactions.running import _result_form
-from orbit_lite.backoff import Backoff
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.durable._declared import Misuse
 from orbit_lite.durable._pending import Pending
@@ -46,10 +45,9 @@ __all__ = [
     "wait",
 ]
 
-#: Seconds between two attempts at most, unless `backoff` itself is longer.
-_LONGEST_PAUSE = 3_600.0
 #: Levels of an argument that its digest covers.
 _DEPTH = 8
+_SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class Place(enum.Enum):
@@ -61,14 +59,15 @@ class Place(enum.Enum):
     CALL = "beside the actor, as a transaction whose last call saves its result"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Step:
-    """A function with its arguments. timeout: seconds for each attempt, if the workflow has given any."""
+    """A function with its arguments. backoff: seconds. timeout: seconds for each attempt, if the workflow gave any."""
 
     place: Place
     call: Callable[[], Any]
+    is_async: bool
     retries: int
-    backoff: Backoff
+    backoff: float
     timeout: float | None
 
 
@@ -86,20 +85,25 @@ class _Requested(Pending[Any]):
     __slots__ = ("_replay", "_request")
 
     _why = "has no result yet"
+    _replay: Replay
+    _request: Request
 
     def __init__(self, replay: Replay, request: Request, method: str) -> None:
-        async def outcome() -> Any:
-            return await replay.submit(request)
-
-        def begin() -> Coroutine[Any, Any, Any]:
-            replay.withdraw(request)
-            return outcome()
-
-        super().__init__("context", f"{{}}.{method}(…)", begin)
-        self._replay, self._request = replay, request
+        super().__init__("context", f"{{}}.{method}(…)", partial(_begin, replay, request))
+        object.__setattr__(self, "_replay", replay)
+        object.__setattr__(self, "_request", request)
 
     def __del__(self) -> None:
         self._replay.note_lost(self._request)
+
+
+def _begin(replay: Replay, request: Request) -> Coroutine[Any, Any, Any]:
+    replay.withdraw(request)
+    return _outcome(replay, request)
+
+
+async def _outcome(replay: Replay, request: Request) -> Any:
+    return await replay.submit(request)
 
 
 def running_replay(method: str) -> Replay:
@@ -115,7 +119,7 @@ def check_name(name: object, what: str) -> str:
         raise Misuse(
             f"the first argument is the {what}'s name, of 1 to {LONGEST_NAME} characters: got {quote(repr(name))}"
         )
-    return cast(str, json_copy(name, f"the {what}'s name"))
+    return name if type(name) is str and name.isascii() else cast(str, json_copy(name, f"the {what}'s name"))
 
 
 def check_size(text: str, what: str) -> str:
@@ -173,17 +177,19 @@ def step(
     timeout: float | None,
 ) -> Coroutine[Any, Any, Any]:
     """See `ActorContext.step`."""
-    replay, named = running_replay("step"), dict[str, Any]()
-    name = check_name(name, "step")
+    replay, name = running_replay("step"), check_name(name, "step")
+    named: dict[str, Any] = {}
     while isinstance(function, partial):
         function, args, named = function.func, (*function.args, *args), function.keywords | named
-    if not callable(function) or inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function):
+    is_async = inspect.iscoroutinefunction(function)
+    if not is_async and not _is_plain_function(function):
         if asyncio.iscoroutine(function):
             function.close()
         raise Misuse(f"a step takes a function without `yield` and its arguments, as in step({name!r}, charge, 500)")
     if type(retries) is not int or retries < 0 or (timeout is not None and timeout <= 0):
         raise Misuse(f"step {name!r}: `retries` is a whole number from 0, and `timeout` more than 0")
-    digest = sha256(repr(_plain([args, named], _DEPTH)).encode(errors="backslashreplace")).hexdigest()[:12]
+    plain = [_plain(args, _DEPTH - 1), _plain(named, _DEPTH - 1) if named else []]
+    digest = sha256(repr(plain).encode(errors="backslashreplace")).hexdigest()[:12]
     work: Step | Child
     if is_workflow(function):
         if retries or timeout is not None or named:
@@ -201,11 +207,14 @@ def step(
         if place is Place.CALL:
             function = _with_time(function)
         pause = max(0.0, seconds_of(backoff, "backoff"))
-        pauses = Backoff(pause, max(pause, _LONGEST_PAUSE), growth=2.0)
-        work = Step(place, partial(function, *args, **named), retries, pauses, timeout)
+        work = Step(place, partial(function, *args, **named), is_async, retries, pause, timeout)
     request = replay.make(kind, name)
     request.digest, request.form, request.work = digest, form, work
     return _Requested(replay, request, "step")
+
+
+def _is_plain_function(function: object) -> bool:
+    return callable(function) and not inspect.isasyncgenfunction(function) and not inspect.isgeneratorfunction(function)
 
 
 def _form_of_step(name: str, function: Any) -> Form | None:
@@ -236,12 +245,12 @@ def _plain(value: object, depth: int) -> object:
     """Return the part of an argument that is the same in every process, and after a class has got a new field."""
     if isinstance(value, enum.Enum):
         value = value.value
-    if value is None or type(value) in (bool, int, float, str, bytes):
+    if type(value) in _SCALARS:
         return value
+    if depth and isinstance(value, list | tuple):
+        return [item if type(item) in _SCALARS else _plain(item, depth - 1) for item in value]
     if isinstance(value, UUID | Decimal | date | time | timedelta):
         return str(value)
-    if depth and isinstance(value, list | tuple):
-        return [_plain(item, depth - 1) for item in value]
     if depth and isinstance(value, dict | set | frozenset):
         items = value.items() if isinstance(value, dict) else value
         return sorted(repr(_plain(item, depth - 1)) for item in items)

@@ -27,7 +27,7 @@ from orbit_lite.errors import DrainingError, InvocationFailed, OrbitError, Statu
 from orbit_lite.model import Attempt, Json
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
-from orbit_lite.values._arguments import json_copy, parse_arguments, parse_result, render_arguments
+from orbit_lite.values._arguments import parse_arguments, parse_result, render_arguments
 from orbit_lite.values._methods import refusal
 
 __all__ = ["Runs", "Workflows"]
@@ -41,6 +41,8 @@ _INBOX, _INBOX_DELAY = "signals of workflows", 1_000
 _AT_ONCE = 200
 #: Executions of an actor beyond which a signal leaves the waking of a run to a scheduled call, which is paced.
 _MOST_WOKEN = 200
+#: Most seconds for which a call waits for the end of a run. Unlike a `wait`, a `start` cannot be repeated for ever.
+_PATIENCE = {"start": 1.0, "wait": 43_200.0}
 
 
 class Workflows:
@@ -96,24 +98,28 @@ class Workflows:
         if not operation:
             return give(await self._call(cell, call), "the result")
         cell.workflow_calls += 1
-        if operation != "wait":
+        if operation not in ("start", "wait"):
             result = await cell.run_saved(call, give, None)
             if call.method == WORKFLOW and (runs := _runs_in(cell)) is not None:
                 runs.rest()
             return result
-        if self.is_draining:
+        if operation == "wait" and self.is_draining:
             cell.close_unused()
             raise DrainingError("the node is shutting down: wait for the run on another one")
         try:
-            view = await cell.run_saved(call, json_copy, None)
-            if (end := self.waits.get(call)) is not None:
-                patience = min(call.deadline - cell.loop.time(), 86_400) / 2
-                await _while_running(call, asyncio.wait([end], timeout=max(patience, 0.01)))
-                view = (end.done() and end.result()) or view
+            result = await cell.run_saved(call, give, None)
+            if (end := self.waits.get(call)) is None:
+                return result
+            patience = min((call.deadline - cell.loop.time()) / 2, _PATIENCE[operation])
+            timer = cell.loop.call_later(max(patience, 0.01), _release, end, context=Context())
+            try:
+                view = await _while_running(call, end)
+            finally:
+                timer.cancel()
+            return result if view is None else give(view, "the result")
         finally:
             if (end := self.waits.pop(call, None)) is not None:
                 end.cancel()
-        return give(view, "the result")
 
     async def _call(self, cell: Cell, call: ActorCall) -> Json:
         """Start a run for a caller that knows only the method's name, and return its result."""
@@ -126,10 +132,13 @@ class Workflows:
         arguments = text if isinstance(text, str) else text.decode(errors="replace")
 
         async def run() -> Json:
-            started = await target.start(id, arguments, call.id if call.attempt is Attempt.KEYED else "")
+            key = call.id if call.attempt is Attempt.KEYED else ""
+            view = await target.start(id, arguments, key, waits=delivery is None)
             if delivery is not None:  # nobody waits for a scheduled call
                 return None
-            if (view := await target.end_of(started))["status"] != "completed":
+            if view["status"] not in ENDED:
+                view = await target.end_of(view["id"])
+            if view["status"] != "completed":
                 raise failure_of(view, ())
             return parse_result(view["result"])
 
@@ -149,6 +158,12 @@ async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:
         if call.was_cut() and call.ending is not None:
             raise call.ending from error
         raise
+
+
+def _release(end: asyncio.Future[_View | None], view: _View | None = None) -> None:
+    """End the wait of a caller. Without a view, it asks again."""
+    if not end.done():
+        end.set_result(view)
 
 
 def _runs_in(cell: Cell) -> Runs | None:
@@ -182,14 +197,20 @@ class Runs:
 
     # ------------------------------------------------------------ calls, each in its turn
 
-    async def serve_caller(self, operation: str, method: str, id: Any, arguments: Any = None) -> _View:
+    async def serve_caller(
+        self, operation: str, method: str, id: Any, arguments: Any = None, waits: Any = False
+    ) -> _View:
         """Serve one of the calls that a workflow adds to its actor."""
+        call = cast(ActorCall, current_call.get())
         with _for_caller(method, self._cell.actor_type.name):
             if operation == "start":
-                return (await self.start(method, None if id is None else run_id(id), arguments)).view()
-            run = await self._find(run_id(id), method)
-        if operation == "wait" and run.status not in ENDED and not self.is_draining:
-            self._add_waiter(run.id)
+                run = await self.start(method, None if id is None else run_id(id), arguments)
+                # A repeated call may be on probation, which must end soon.
+                waits = waits and call.transaction is None and call.attempt in (Attempt.FIRST, Attempt.KEYED)
+            else:
+                run, waits = await self._find(run_id(id), method), operation == "wait"
+        if waits and run.status not in ENDED and not self.is_draining:
+            self._add_waiter(call, run.id)
         elif operation in ("cancel", "resume"):
             self._steer(operation, run)
         return run.view()
@@ -331,28 +352,26 @@ class Runs:
 
     # ------------------------------------------------------------ callers that wait
 
-    def _add_waiter(self, id: str) -> None:
+    def _add_waiter(self, call: ActorCall, id: str) -> None:
         def remove(_: object) -> None:
             del self.waiters[id][end]
             if not self.waiters[id]:
                 del self.waiters[id]
 
-        end = self._workflows.waits[current_call.get()] = self._cell.loop.create_future()
+        end = self._workflows.waits[call] = self._cell.loop.create_future()
         self.waiters.setdefault(id, {})[end] = None
         end.add_done_callback(remove, context=Context())
 
     def announce(self, run: RunRow) -> None:
         """Tell the callers that wait for a run of its end, which is durable."""
         for end in self.waiters.get(run.id, ()):
-            if not end.done():
-                end.set_result(run.view())
+            _release(end, run.view())
 
     def release_waiters(self) -> None:
         """Have the callers that wait ask again."""
         for ends in self.waiters.values():
             for end in ends:
-                if not end.done():
-                    end.set_result(None)
+                _release(end)
 
     # ------------------------------------------------------------ the end of the activation
 

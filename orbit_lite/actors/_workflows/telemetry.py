@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager
 from hashlib import sha256
 from typing import Any
 
@@ -22,6 +22,28 @@ from orbit_lite.telemetry.metrics import CallStats, Sample
 __all__ = ["Telemetry"]
 
 _STEPS = "orbit_workflow_step_duration_seconds"
+
+
+class _Timer:
+    """Counts an attempt that begins now, with its duration and its error."""
+
+    def __init__(self, attempts: CallStats, workflow: str) -> None:
+        self._stats, self._began = attempts.method(workflow), time.perf_counter()
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        if error is None:
+            self._stats.latency.record(time.perf_counter() - self._began)
+        else:
+            self._stats.failed(getattr(error, "orb_code", type(error).__name__), time.perf_counter() - self._began)
+
+
+@contextmanager
+def _both(outer: AbstractContextManager[object], inner: AbstractContextManager[object]) -> Iterator[None]:
+    with outer, inner:
+        yield
 
 
 class Telemetry(Observer):
@@ -42,21 +64,11 @@ class Telemetry(Observer):
                 if run.status in ("failed", "paused"):
                     tracing.fail(span, run.status)
 
-    @contextmanager
-    def attempt(self, reference: AddressableReference, run: RunRow, name: str) -> Iterator[None]:
-        stats, began = self._attempts.method(f"{reference.addressable_type}.{run.method}"), time.perf_counter()
-        trace = self._trace_of(run)
-        try:
-            with (
-                nullcontext()
-                if trace is None
-                else tracing.span(f"step {name}", _attributes(reference, run), context=trace)
-            ):
-                yield
-        except BaseException as error:
-            stats.failed(getattr(error, "orb_code", type(error).__name__), time.perf_counter() - began)
-            raise
-        stats.latency.record(time.perf_counter() - began)
+    def attempt(self, reference: AddressableReference, run: RunRow, name: str) -> AbstractContextManager[object]:
+        timer = _Timer(self._attempts, f"{reference.addressable_type}.{run.method}")
+        if (trace := self._trace_of(run)) is None:
+            return timer
+        return _both(timer, tracing.span(f"step {name}", _attributes(reference, run), context=trace))
 
     def _trace_of(self, run: RunRow) -> tracing.Moment | None:
         if int(run.uid, 16) >= self._ratio * (1 << 64):

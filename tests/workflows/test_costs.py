@@ -1,0 +1,67 @@
+"""What a run costs, in counts that do not depend on the machine."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from orbit_lite import TimeoutError as OrbitTimeout
+from orbit_lite.actors.cell import Cell
+from orbit_lite.durable._journal import Journal
+from orbit_lite.durable._sqlite import SqliteTables
+from orbit_lite.fast import FAST
+from orbit_lite.testing import virtual_time
+
+
+async def add_one(value: int) -> int:
+    return value + 1
+
+
+async def count(me, steps):
+    value = 0
+    for _ in range(steps):
+        value = await me.context.step("add", add_one, value)
+    return value
+
+
+@pytest.fixture
+def counts(monkeypatch):
+    found = Counter()
+
+    def watch(name, cls, method):
+        def counted(*args, **named):
+            found[name] += 1
+            return usual(*args, **named)
+
+        usual = getattr(cls, method)
+        monkeypatch.setattr(cls, method, counted)
+
+    watch("turns", Cell, "run_turn")
+    watch("entries", Journal, "_decide")
+    watch("reads", Journal, "read")
+    watch("counted rows", SqliteTables, "count_rows")
+    return found
+
+
+@pytest.mark.skipif(not FAST, reason="each step takes a turn")
+@pytest.mark.parametrize("steps", [1, 5, 50])
+@virtual_time
+async def test_a_run_takes_one_turn_and_an_entry_for_its_start_and_each_step(node, counts, steps):
+    await node.run(count, 1)
+    counts.clear()
+    assert await node.run(count, steps) == steps
+    assert counts.pop("counted rows") <= 4  # for the run's own two rows, at its start and its end
+    assert counts == {"turns": 1, "entries": 1 + steps}
+
+
+@virtual_time
+async def test_a_call_of_a_workflow_keeps_its_time_limit_while_its_start_waits(node):
+    async def flow(me):
+        await me.context.sleep("1h")
+
+    clock = asyncio.get_running_loop().time
+    await node.run(count, 1)
+    began = clock()
+    with pytest.raises(OrbitTimeout, match="did not end in 3 s, and goes on"):
+        await node.actor(node.Job, "1", timeout=3).flow(node.script(flow))
+    assert clock() - began == pytest.approx(3, abs=0.1)
