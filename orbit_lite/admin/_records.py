@@ -6,13 +6,14 @@ With Raft, queries read this node's replica, so they work even while the cluster
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import astuple
 from functools import partial
 
 from orbit_lite.converters.records import actor_from_text, actor_to_text, call_from_proto
 from orbit_lite.durable._deliveries import is_paused_run
 from orbit_lite.durable._journal import Journal
+from orbit_lite.durable._layers import StoredSpace
 from orbit_lite.durable._rules import Record, RecordsState
 from orbit_lite.durable._store import Store
 from orbit_lite.errors import ClusterError, quote
@@ -54,6 +55,17 @@ class RecordsAdministration:
         start = f"{addressable_type};" if addressable_type else ""  # ";" follows ":"
         names = await self._store.read(lambda state: state.names(start, _after(""), 1))
         return names[0].partition(":")[0] if names else ""
+
+    async def _types(self) -> list[str]:
+        """Return the types that have saved actors, sorted."""
+        types = [""]
+        while name := await self._type_after(types[-1]):
+            types.append(name)
+        return sorted(types[1:])
+
+    async def _spaces(self, actor: AddressableReference) -> Mapping[str, StoredSpace]:
+        """Return an actor's spaces by name."""
+        return await self._store.read(lambda state: state.rows.spaces(actor_to_text(actor)))
 
     async def record(self, actor: AddressableReference) -> Record | None:
         """Return epoch, version and state of an actor; None: it has neither a state nor a life."""

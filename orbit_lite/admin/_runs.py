@@ -9,7 +9,7 @@ import asyncio
 import json
 import logging
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
@@ -17,6 +17,7 @@ from typing import Any, cast
 from orbit_lite._part import Part
 from orbit_lite.actors import ActorSystem
 from orbit_lite.admin._records import RecordsAdministration
+from orbit_lite.admin._saved import latest_rows
 from orbit_lite.background import Tasks
 from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.converters.presence import fields, optional, required
@@ -24,7 +25,7 @@ from orbit_lite.durable._runs import ENDED, OPEN, RUNS, STEPS, RunRow, StepRow, 
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, Status, quote
 from orbit_lite.model import AddressableReference, Records
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
-from orbit_lite.model._rows import ActorPage, GetActors, GetRows, RowPage, ScanActors, ScanRows
+from orbit_lite.model._rows import ActorPage, GetRows, RowPage, ScanActors, ScanRows
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.rpc import current_call
 from orbit_lite.services.callers import refuse_remote
@@ -40,8 +41,6 @@ _STATUSES = frozenset({"running", "waiting", "paused", *ENDED})
 _PAGE = 100
 #: Reads after which a listing answers with what it has.
 _READS = 100
-#: Attempts to read the rows of an actor that is activated again and again.
-_ATTEMPTS = 10
 _MOST_COUNTED = 10_000
 #: A key after the ids of all runs, since UTF-8 has no such byte.
 _END = b"\xff"
@@ -59,6 +58,7 @@ class Runs:
         self._system = system
         self._records = records
         self._kept = kept
+        self._rows = partial(latest_rows, records)
         self._paused = 0
         self._counted_for: object = None
         self._tasks = Tasks()
@@ -126,16 +126,6 @@ class Runs:
             page = await self._rows(actor, partial(GetRows, space=RUNS, keys=[key for key, _ in page.rows]))
         runs = [RunRow.read(data) for _, data in page.rows if data is not None]
         return runs, page.rows[-1][0] + b"\0" if page.rows and (has_more or page.has_more) else None
-
-    async def _rows(self, actor: AddressableReference, question: Callable[..., GetRows | ScanRows]) -> RowPage:
-        """Return rows of an actor's latest activation. question: takes the actor and its epoch."""
-        for _ in range(_ATTEMPTS):
-            [saved] = cast(ActorPage, (await self._records.read([GetActors([actor])]))[0]).actors
-            if not saved.version:
-                return RowPage(0, 0, ())
-            with suppress(CommitRefused):
-                return cast(RowPage, (await self._records.read([question(actor, saved.epoch)]))[0])
-        raise ClusterError(f"{quote(str(actor))} is activated again and again: try once more", retryable=True)
 
     # ------------------------------------------------------------ one run
 

@@ -14,6 +14,7 @@ import orbit_lite
 from orbit_lite._part import Part
 from orbit_lite.admin._actions import perform, runs_for_page
 from orbit_lite.admin._activity import ActivityService, NodeActivity
+from orbit_lite.admin._browsing import Browsing
 from orbit_lite.admin._chronicle import Standing
 from orbit_lite.admin._node import Node
 from orbit_lite.admin._overview import ClusterState, WatchedMember, short_name, state_of
@@ -118,6 +119,11 @@ class Visibility:
         if self._node.protection.guard is not None:
             self._node.protection.operator(token)
         return json.dumps(await runs_for_page(self._runs, request))
+
+    async def browse(self, token: str, request: Mapping[str, str]) -> str:
+        """Answer an operator's request about actors, as JSON. Raises OrbitError."""
+        operator = self._node.protection._operator(token)
+        return json.dumps(await Browsing(self._node, self._records).serve(operator, request))
 
     async def watch(self) -> AsyncIterator[bytes]:
         """See `Subject`."""

@@ -123,9 +123,12 @@ class Protection:
 
     def operator(self, token: str) -> str:
         """Return the name of the operator who has this bearer token. Raises AuthenticationError."""
+        return self._operator(token).name
+
+    def _operator(self, token: str) -> Identity:
         if self._guard is None:
             raise AuthenticationError("this node has no TLS, so it takes no tokens: use the command line")
-        return self._guard.operator(token)
+        return self._guard._operator(token)
 
     def admit(self, sender: NodeId, message: TransactionMessage) -> None:
         """Raise AuthenticationError if the caller may not send this message of two-phase commit."""

@@ -131,11 +131,14 @@ class Guard:
 
     def operator(self, token: str) -> str:
         """Return the name of the operator who enters this token on the admin page. Raises AuthenticationError."""
+        return self._operator(token).name
+
+    def _operator(self, token: str) -> Identity:
         identity = self._authenticate(token) if token and self._authenticate is not None else None
         if identity is None or Role.OPERATOR not in identity.roles:
             text = "the admin page needs the token of an operator: see security.tokens"
             raise self._forbidden("identity" if identity is None else "role", "admin page", text)
-        return identity.name
+        return identity
 
     def check_sender(self, sender: NodeId, message: TransactionMessage, partners: Container[NodeId]) -> None:
         """Raise AuthenticationError unless a node or partner sends this message of two-phase commit in its own name.

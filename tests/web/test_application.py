@@ -172,4 +172,5 @@ async def test_an_action_needs_a_post_from_this_machine_and_this_site(node: Node
     assert (await ask(application, path, "GET")).status == 405
     assert (await ask(application, path, "POST", "10.0.0.9")).status == 403
     assert (await ask(application, "/runs", "POST", "10.0.0.9")).status == 403
+    assert (await ask(application, "/actors", "POST", "10.0.0.9")).status == 403
     assert (await ask(application, path, "POST", sec_fetch_site="cross-site")).status == 403

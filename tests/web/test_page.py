@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import importlib.util
+import json
 import time
 from asyncio import to_thread
+from dataclasses import dataclass
 from importlib import resources
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from orbit_lite import ActorContext, InvocationFailed, OrbitClient, OrbitNode, actor, workflow
+from orbit_lite import ActorContext, DurableDict, DurableList, InvocationFailed, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.model import Identity, Role
+from orbit_lite.rpc import current_call
 from orbit_lite.security.signing import can_sign
 
 _spec = importlib.util.spec_from_file_location(
@@ -173,3 +176,83 @@ def _look_at_runs(url: str, secure: bool) -> None:
         assert visitor.run("document.images.length") == 0
         assert visitor.run("document.documentElement.scrollWidth") <= 390, "a phone has to scroll to the side"
         assert all("403" in problem for problem in visitor.problems)
+
+
+@dataclass
+class Note:
+    text: str = ""
+    number: int = 2**63 + 1
+
+
+@actor("Diary")
+class Diary:
+    state: Note
+    pages: DurableList[str]
+    tags: DurableDict[tuple[str, int], str]
+    context: ActorContext
+
+    async def fill(self, text: str, pages: int) -> None:
+        self.state.text = self.tags[text, 100] = text
+        for number in range(pages):
+            self.pages.append(f"{number} {text}")
+        self.context.later("fill", text, 0, after="30d", name=text)
+
+    async def sign(self, text: str) -> str:
+        self.state.text = text
+        return f"{text} by {current_call().identity.name}"
+
+
+@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+async def test_an_operator_finds_an_actor_sees_its_data_as_text_and_calls_it(tmp_path: Path) -> None:
+    tokens = {role.value: Identity("default", "ann", frozenset({role})) for role in Role}
+    settings = {"new_cluster": True, "secure": True, "authenticate": tokens.get}
+    async with OrbitNode(port=0, http_port=0, data_dir=tmp_path, actors=[Diary], **settings) as node:
+        await node.actor(Diary, EVIL).fill(EVIL * 3, 25)
+        for number in range(21):
+            await node.actor(Diary, f"d{number}").fill("x", 0)
+        await to_thread(_browse, node.http_url)
+
+
+def _browse(url: str) -> None:
+    with browser.Browser(390, 800) as visitor:
+
+        def click(selector: str) -> None:
+            visitor.wait(f"document.querySelector({selector!r})")
+            visitor.run(f"document.querySelector({selector!r}).click()")
+
+        def texts(selector: str, count: int) -> list[str]:
+            visitor.wait(f"document.querySelectorAll({selector!r}).length == {count}")
+            return visitor.run(f"[...document.querySelectorAll({selector!r})].map(one => one.textContent)")
+
+        def call(method: str, arguments: str) -> str:
+            visitor.run(f"call[0].value = {method!r}; call[1].value = {arguments!r}; call.requestSubmit()")
+            visitor.wait("result.textContent != '…'")
+            return visitor.run("result.textContent")
+
+        visitor.open(url)
+        visitor.wait("document.querySelector('#nodes tr')")
+        assert visitor.run("document.querySelector('#browse').hidden")
+        visitor.run("token.value = 'operator'; token.form.requestSubmit()")
+        assert texts("#actor-type option", 1) == ["Diary"]
+        click("#actor-filter button")
+        assert texts("#found li", 20)[0] == f"Diary:{EVIL}"
+        click("#found > div > button")
+        assert len(set(texts("#found li", 22))) == 22
+
+        click("#found li button")
+        assert texts("#collections summary", 2) == ["pages25 rows", "tags1 row"]
+        assert json.loads(*texts("#actor-state", 1)) == {"text": EVIL * 3, "number": 2**63 + 1}
+        assert f'fill("{EVIL * 3}",0)' in texts("#scheduled li", 1)[0]
+        click("#collections details:last-child summary")
+        assert texts("#collections code", 2) == [f"('{EVIL * 3}', 100)", f'"{EVIL * 3}"']
+        click("#collections summary")
+        click("#collections details:first-child button:not([hidden])")
+        assert texts("#collections details:first-child li", 25)[-1] == f'24"24 {EVIL * 3}"'
+        assert visitor.run("document.documentElement.scrollWidth") <= 390, "a phone has to scroll to the side"
+
+        assert call("sign", f'"{EVIL}"') == f'"{EVIL} by ann"'
+        assert json.loads(*texts("#actor-state", 1))["text"] == EVIL
+        assert visitor.problems == []
+        assert "write the arguments as JSON" in call("sign", "text")
+        assert "did you mean sign?" in call("sing", "")
+        assert visitor.run("document.images.length") == 0

@@ -1,7 +1,7 @@
 """The ASGI application of the admin port: the page, its event stream, probes, metrics and the version.
 
-Only POST /actions changes anything. It needs an operator's token, and a caller on loopback, since the port has no TLS.
-POST /runs needs such a caller, too, and the token if the node has certificates.
+Only POST /actions and /actors change anything, or show states. They need an operator's token, and a caller on loopback,
+since the port has no TLS. POST /runs needs such a caller, too, and the token if the node has certificates.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, MutableMapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import Any, Protocol, TypeAlias
@@ -26,7 +26,9 @@ Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]
 Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 
 _TEXT = "text/plain; charset=utf-8"
-_FOR_OPERATORS = ("/actions", "/runs")
+_FOR_OPERATORS = ("/actions", "/actors", "/runs")
+#: Bytes of a request's body, and the seconds in which it must arrive.
+_LARGEST_BODY, _PATIENCE = 1 << 20, 10.0
 _COMMON = {
     "cache-control": "no-store",
     "cross-origin-resource-policy": "same-origin",
@@ -105,7 +107,7 @@ class Application:
         if refusal is not None:
             await _send(send, refusal)
         elif scope["path"] in _FOR_OPERATORS:
-            await _send(send, await self._act(scope, headers))
+            await _send(send, await self._act(scope, headers, receive))
         elif scope["path"] == "/events":
             await self._stream(scope["method"], receive, send)
         else:
@@ -142,7 +144,7 @@ class Application:
         kind, text = expose(self._subject.samples(), headers.get("accept", ""))
         return _Answer(200, text.encode(), kind)
 
-    async def _act(self, scope: Mapping[str, Any], headers: Mapping[str, str]) -> _Answer:
+    async def _act(self, scope: Mapping[str, Any], headers: Mapping[str, str], receive: Receive) -> _Answer:
         if not scope.get("client") or not ip_address(scope["client"][0]).is_loopback:
             return _Answer(403, b"This port has no TLS, so it serves operators only on localhost. Use an SSH tunnel.\n")
         token = headers.get("authorization", "").removeprefix("Bearer ")
@@ -152,6 +154,10 @@ class Application:
                 if (show_runs := getattr(self._subject, "show_runs", None)) is None:  # users' subjects have none
                     return _Answer(404, b"This node shows no runs.\n")
                 return _Answer(200, (await show_runs(token, request)).encode(), "application/json")
+            if scope["path"] == "/actors":
+                if (browse := getattr(self._subject, "browse", None)) is None:
+                    return _Answer(404, b"This node shows no actors.\n")
+                return _Answer(200, (await browse(token, await _form(receive))).encode(), "application/json")
             outcome = await self._subject.act(token, request)
         except OrbitError as error:
             status = 403 if isinstance(error, AuthenticationError) else 400 if isinstance(error, ParseError) else 409
@@ -192,6 +198,20 @@ def _health(problems: Sequence[str], word: str, warnings: Sequence[str], *, is_v
         return _Answer(200, b"ok\n")
     lines = (f"the node is {word}", *(f"warning: {quote(text)}" for text in warnings))
     return _Answer(200, "".join(f"{line}\n" for line in lines).encode())
+
+
+async def _form(receive: Receive) -> dict[str, str]:
+    """Return the fields in a request's body. Raises ParseError."""
+    body = bytearray()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_PATIENCE):
+            while (message := await receive())["type"] == "http.request":
+                body += message.get("body", b"")
+                if len(body) > _LARGEST_BODY:
+                    raise ParseError(f"a request has at most {_LARGEST_BODY:,} bytes: use the command line")
+                if not message.get("more_body"):
+                    return dict(parse_qsl(body.decode("latin-1"), keep_blank_values=True))
+    raise ParseError("the request is incomplete")
 
 
 async def _until_gone(receive: Receive) -> None:

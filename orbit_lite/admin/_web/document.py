@@ -10,7 +10,7 @@ from typing import Self
 
 __all__ = ["Document"]
 
-_SCRIPTS = ("charts.js", "view.js", "actions.js", "runs.js", "live.js")
+_SCRIPTS = ("charts.js", "view.js", "actions.js", "runs.js", "actors.js", "live.js")
 
 
 @dataclass(frozen=True, slots=True)

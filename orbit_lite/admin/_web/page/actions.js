@@ -35,4 +35,5 @@ $("sign-in").addEventListener("submit", async event => {
   $("token").value = "";
   $("sign-in").hidden = await act({ do: "sign-in" });
   $("actions").hidden = !$("sign-in").hidden;
+  if ($("sign-in").hidden) beginBrowsing();
 });

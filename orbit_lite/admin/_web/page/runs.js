@@ -3,8 +3,6 @@
 let cursor = "";
 let listing = 0;  // numbers the listings, so that the answer to an earlier one is dropped
 
-const dated = ms => new Date(ms).toLocaleString("en-GB");
-
 async function ask(request) {
   const answer = await fetch(`/runs?${new URLSearchParams(request)}`, { method: "POST", headers: { authorization: `Bearer ${token}` } })
     .catch(() => { throw new Error("The node did not answer."); });

@@ -25,6 +25,7 @@ function span(seconds) {
 
 const days = seconds => count(Math.floor(seconds / 86400), "day", "days");
 const clock = seconds => new Date(seconds * 1000).toLocaleTimeString("en-GB");
+const dated = ms => new Date(ms).toLocaleString("en-GB");
 const count = (number, one, many) => `${whole.format(number)} ${number === 1 ? one : many}`;
 const kind = node => node.state.replace(" ", "-");
 const latest = values => values[values.length - 1] ?? 0;
@@ -231,7 +232,7 @@ function waiting(state) {
   const rows = state.transactions.map(one => `Transaction ${one.id} is in doubt since ${clock(one.since)}. ${one.coordinator} has to decide.`);
   for (const call of state.recorded) {
     const repeats = call.every ? `, every ${call.every}` : "";
-    const when = call.at === null ? `waits for an operator after ${count(call.attempts, "attempt", "attempts")}: ${call.problem}` : `${clock(call.at)}${repeats}`;
+    const when = call.at === null ? `waits for an operator after ${count(call.attempts, "attempt", "attempts")}: ${call.problem}` : `${call.at - state.at < 86400 ? clock(call.at) : dated(call.at * 1000)}${repeats}`;
     if (call.method !== "$workflow") rows.push(`${call.target} ${call.method}: ${when}`);
     else rows.push(call.at === null ? `${call.target} waits for an operator: ${call.problem}` : `${call.target} looks after a run: ${when}`);
   }
