@@ -34,6 +34,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, Attempt, Json, JsonText, NodeId
 from orbit_lite.model._limits import LONGEST_CALL_ID
+from orbit_lite.rpc.link.wakeup import Wakeup
 from orbit_lite.telemetry.tracing import step
 from orbit_lite.values._methods import refusal
 
@@ -179,8 +180,8 @@ class ActorCall(Call):
     async def wait_for(self, commit: asyncio.Future[None], stage: Stage) -> None:
         """Hold back the reply (SAVING) or the call itself (HELD) until a commit is durable. Raises OrbitError."""
         self.enter(stage)
-        done = commit.get_loop().create_future()
-        commit.add_done_callback(lambda _: None if done.done() else done.set_result(None))  # cheaper than `shield`
+        done = Wakeup(commit.get_loop())  # cheaper than `shield`, and the call goes on in the commit's own callback
+        commit.add_done_callback(lambda _: done.fire())
         try:
             with step("commit"):
                 await done
