@@ -29,6 +29,7 @@ from orbit_lite.raft import RaftConfig, store_thread
 CALLS = 24
 ALL = "all"
 PATIENCE = 120.0  # seconds
+_MAIN = threading.main_thread()
 #: A function belongs to the first stage that has a part of its file's path, or else to its caller's.
 STAGES = {
     "log": ("orbit_lite/storage/", "raft/store_thread"),
@@ -73,13 +74,15 @@ class StoppingLoop(asyncio.SelectorEventLoop):
 
 
 class Tally:
-    """A profile function for all threads."""
+    """A profile function for all threads but the watchdog's, which works by the real clock."""
 
     def __init__(self) -> None:
         self.is_on = False
         self.counts = defaultdict[str, Counter[str]](Counter)
 
     def __call__(self, frame: FrameType, event: str, argument: Any) -> None:
+        if frame.f_code.co_filename.endswith("_watchdog.py") and threading.current_thread() is not _MAIN:
+            sys.setprofile(None)
         if not self.is_on:
             return
         if event == "call" and frame.f_code is not StoppingLoop.time.__code__:
