@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
 from orbit_lite.converters.presence import build, each, fields, texts
@@ -81,7 +81,7 @@ class Examination:
 
     now: Unix time. problems: why it is not ready. loop_lag: its worst event loop lag. sync: how long a small write to
     `data_dir` takes to reach the disk. contacts: other members. etcd: its endpoints. stalls: the recent
-    ones of any member.
+    ones of any member. code: a digest of each actor type's source.
     """
 
     node_id: str
@@ -98,6 +98,7 @@ class Examination:
     contacts: tuple[Contact, ...] = ()
     etcd: tuple[Contact, ...] = ()
     stalls: tuple[Stall, ...] = ()
+    code: Mapping[str, str] = field(default_factory=dict, hash=False)
 
 
 _Value = TypeVar("_Value", Contact, Examination, Stall)
@@ -179,6 +180,7 @@ class DiagnosisClient:
             contacts=each(state, "contacts", _contact),
             etcd=each(state, "etcd", _contact),
             stalls=each(state, "stalls", _stall),
+            code={quote(name): quote(digest) for name, digest in answer.code.items()},
         )
 
     async def events(self, *, timeout: float | None = None) -> tuple[str, tuple[Event, ...]]:

@@ -14,6 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import orbit_lite
+from orbit_lite.admin._code import CodeDigests
 from orbit_lite.admin._diagnosis import Contact, DiagnosisClient, Examination
 from orbit_lite.admin._node import Node
 from orbit_lite.admin._service import AdminClient
@@ -48,6 +49,7 @@ class Examiner:
         self._node = node
         self.recorder = Recorder()
         self.stalls = Stalls()
+        self._code = CodeDigests(node.actors.registry)
         self._measuring: asyncio.Task[Examination] | None = None
         self._writing: asyncio.Task[tuple[float | None, int | None]] | None = None
         if node.config.raft:
@@ -91,6 +93,7 @@ class Examiner:
             election_timeout=node.config.consensus.election_timeout_min if raft else None,
             certificate_expires_in=next((value for value in expiry if isinstance(value, float)), None),
             stalls=self.stalls.recent,
+            code=dict(self._code.by_type),
             **measured,  # type: ignore[arg-type]  # fields of Examination
         )
 

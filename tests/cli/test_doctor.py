@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from dataclasses import replace
+from importlib.util import module_from_spec, spec_from_file_location
 from typing import Any
 
 import pytest
@@ -183,6 +185,32 @@ def test_a_node_without_consensus_has_no_quorum_to_judge() -> None:
     lone = replace(patient(A, election_timeout=None, data_dir="", contacts=()), raft=None)
     assert not wrong(lone)
     assert "quorum" not in {found.check for found in examine([lone])}
+
+
+def test_parked_calls_need_repair_and_those_of_paused_runs_count_once() -> None:
+    found = wrong(replace(patient(A), parked=3, paused=1), patient(B), patient(C))
+    assert (found["calls"].verdict, found["calls"].evidence[:30]) == (Verdict.BAD, "2 scheduled calls are parked: ")
+    assert wrong(replace(patient(A), parked=1, paused=1), patient(B), patient(C)).keys() == {"workflows"}
+
+
+async def test_nodes_that_lack_a_type_or_have_loaded_other_code_are_named(tmp_path, monkeypatch) -> None:
+    def load(name: str, result: int, newline: str = "\n") -> type:
+        source = f"import orbit_lite\n@orbit_lite.actor('Cart')\nclass Cart:\n  async def size(self): return {result}\n"
+        (tmp_path / f"{name}.py").write_text(source, newline=newline)
+        spec = spec_from_file_location(name, tmp_path / f"{name}.py")
+        monkeypatch.setitem(sys.modules, name, module_from_spec(spec))
+        spec.loader.exec_module(sys.modules[name])
+        return sys.modules[name].Cart
+
+    patients = []
+    for name, actors in {"a": [load("a", 1)], "b": [load("b", 1, "\r\n")], "c": [load("c", 2)], "d": []}.items():
+        async with OrbitNode(node_id=name, port=0, actors=actors) as node:
+            (tmp_path / f"{name}.py").write_text("# the next deploy")
+            patients += await see(node.url, 30.0)
+    found = wrong(*patients)
+    assert found["actor types"].evidence == "(default:d) lacks actor types that others host: Cart"
+    assert found["actor code"].evidence == f"the code of Cart differs: one version on {A}, {B}; another on {C}"
+    assert not wrong(*patients[:2]).keys() & {"actor types", "actor code"}
 
 
 async def test_a_node_that_cannot_examine_itself_hides_no_other_finding(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -70,6 +70,10 @@ class Patient:
     is_overdue: bool = False
     #: The paused runs of the cluster, as far as the node knows.
     paused: int = 0
+    #: The scheduled calls that are no longer retried. Each paused run has one.
+    parked: int = 0
+    #: The actor types that it hosts.
+    types: frozenset[str] = frozenset()
 
     @property
     def contacts(self) -> Sequence[Contact]:
@@ -397,6 +401,38 @@ def _workflows(cluster: _Cluster) -> _Found:
         yield Verdict.BAD, evidence, fix
 
 
+def _calls(cluster: _Cluster) -> _Found:
+    if (parked := max((patient.parked - patient.paused for patient in cluster.patients), default=0)) > 0:
+        calls = "1 scheduled call is" if parked == 1 else f"{parked:,} scheduled calls are"
+        fix = "`orbit-lite actors list --parked`, and `actors show` says why; then `actors retry`, or `actors cancel`"
+        yield Verdict.BAD, f"{calls} parked: no longer retried after too many failures", fix
+
+
+def _types(cluster: _Cluster) -> _Found:
+    """Only advice: nodes may host different types on purpose."""
+    hosted = {name for patient, _ in cluster.examined for name in patient.types}
+    for patient, _ in cluster.examined:
+        if lacking := sorted(hosted - patient.types):
+            fix = "unless that is intended, start it with the same --actors as the others: it cannot take theirs over"
+            yield Verdict.ADVICE, f"{patient.name} lacks actor types that others host: {', '.join(lacking)}", fix
+
+
+def _code(cluster: _Cluster) -> _Found:
+    """Only advice: that is so during every deploy."""
+    hosts: dict[str, dict[str, list[str]]] = {}  # by type and digest
+    for patient, found in cluster.examined:
+        for name, digest in found.code.items():
+            hosts.setdefault(name, {}).setdefault(digest, []).append(patient.name)
+    differing: dict[str, list[str]] = {}  # types, by how they split the nodes
+    for name, versions in sorted(hosts.items()):
+        if len(versions) > 1:
+            split = "; another on ".join(sorted(", ".join(sorted(nodes)) for nodes in versions.values()))
+            differing.setdefault(split, []).append(name)
+    for split, names in differing.items():
+        fix = "unless a deploy is under way, install the same code on all nodes, and restart those that run other code"
+        yield Verdict.ADVICE, f"the code of {', '.join(names)} differs: one version on {split}", fix
+
+
 def _ms(seconds: float) -> str:
     return f"{seconds * 1000:.0f} ms"
 
@@ -413,5 +449,8 @@ _CHECKS: dict[str, tuple[Callable[[_Cluster], _Found], str]] = {
     "timeouts": (_timeouts, "they fit the network and the disks"),
     "certificates": (_certificates, ""),
     "workflows": (_workflows, ""),
+    "calls": (_calls, ""),
+    "actor types": (_types, ""),
+    "actor code": (_code, ""),
     "versions": (_versions, "all the same"),
 }

@@ -11,7 +11,7 @@ import click
 from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json
 from orbit_lite.cli.problems import FAILED
-from orbit_lite.errors import OrbitError
+from orbit_lite.errors import OrbitError, quote
 
 if TYPE_CHECKING:
     from orbit_lite.admin._diagnosis import Examination
@@ -26,7 +26,7 @@ __all__ = ["doctor", "see"]
 @timeout_option
 @json_option
 def doctor(*, endpoint: str, timeout: float, as_json: bool) -> int:
-    """Check all members: quorum, addresses, clocks, disks, event loops, timeouts, certificates, versions, runs.
+    """Check all members: quorum, addresses, clocks, disks, event loops, timeouts, certificates, versions, actors.
 
     Each finding comes with its evidence and a fix. Exit status 1 means that something needs repair; advice alone
     leaves it at 0.
@@ -101,13 +101,24 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
         raft = await RaftAdminClient(channel).status(timeout=timeout)
     except Unimplemented:
         raft = None  # a node without consensus
-    warnings = (await AdminClient(channel).status(timeout=timeout)).warnings
-    is_overdue = any("certificate" in warning for warning in warnings)
+    status = await AdminClient(channel).status(timeout=timeout)
+    is_overdue = any("certificate" in warning for warning in status.warnings)
+    counts = (one.value for one in status.samples if one.name == "orbit_actor_recorded_calls_parked")
+    parked = int(next((count for count in counts if isinstance(count, float)), 0))
     paused = 0
     with suppress(OrbitError):  # an older release, or a database that is down, which the node reports itself
         runs = lite.RunsStub(channel)
         paused = (await runs.count_paused_runs(lite.CountPausedRunsRequest(), timeout=min(timeout, 2.0))).count
-    return Patient(name=name, address=address, examination=found, raft=raft, is_overdue=is_overdue, paused=paused)
+    return Patient(
+        name=name,
+        address=address,
+        examination=found,
+        raft=raft,
+        is_overdue=is_overdue,
+        paused=paused,
+        parked=parked,
+        types=frozenset(map(quote, status.node.capabilities.addressable_types)),
+    )
 
 
 async def _examine(channel: Channel, timeout: float) -> Examination:

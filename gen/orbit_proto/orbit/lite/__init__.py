@@ -830,6 +830,13 @@ class ExamineResponse(orbit_lite.codec.Message):
     stalls: List["Stall"] = betterproto.message_field(21)
     """Those of the last minutes, on any member."""
 
+    code: Dict[str, str] = betterproto.map_field(
+        22, betterproto.TYPE_STRING, betterproto.TYPE_STRING
+    )
+    """
+    By actor type: a digest of its source code, as it was when the type was registered.
+    """
+
 
 @dataclass(eq=False, repr=False)
 class Stall(orbit_lite.codec.Message):
@@ -1677,6 +1684,10 @@ class TakeSnapshotRequest(orbit_lite.codec.Message):
 class TakeSnapshotResponse(orbit_lite.codec.Message):
     index: int = betterproto.uint64_field(1)
     size: int = betterproto.uint64_field(2)
+    not_erased: Optional[str] = betterproto.string_field(3, optional=True)
+    """
+    Why deleted data may still be in the node's files; empty: it is gone. Absent from releases that erase nothing.
+    """
 
 
 @dataclass(eq=False, repr=False)
