@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
@@ -55,7 +55,10 @@ def is_paused_run(call: lite.RecordedCall) -> bool:
 
 
 class Deliveries:
-    """leads: whether this node does the work now. longest_pause: maximum seconds between polls."""
+    """leads: whether this node does the work now. longest_pause: maximum seconds between polls.
+
+    check_clock: awaited when this node takes the work over, before it trusts the journal's time.
+    """
 
     def __init__(
         self,
@@ -64,12 +67,14 @@ class Deliveries:
         *,
         leads: Callable[[], bool],
         longest_pause: float = _LONGEST_PAUSE,
+        check_clock: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self._journal = journal
         self._store = store
         self._leads = leads
         self._longest_pause = longest_pause
         self._now = journal.now
+        self._check_clock = check_clock
         self._news = asyncio.Event()
         self._under_way: dict[int, asyncio.Task[None]] = {}
         self._quick: dict[int, float] = {}  # recently started calls, oldest first
@@ -119,6 +124,8 @@ class Deliveries:
 
     async def _begin_due(self, calls: InvocationHandler) -> float:
         """Begin the calls that are due. Return the seconds until the next one."""
+        if self._missed is None and self._check_clock is not None:
+            await self._check_clock()
         now, moment = self._now(), asyncio.get_running_loop().time()
         while self._quick and moment - next(iter(self._quick.values())) >= _SLOW:
             del self._quick[next(iter(self._quick))]

@@ -11,6 +11,7 @@ from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.actors.ports import OtherNodes
 from orbit_lite.admin._readiness import NEEDS_RESTART
 from orbit_lite.admin._reports import Announcement
+from orbit_lite.durable._clock import Clock
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.model.shards import shard_tags
@@ -52,6 +53,7 @@ class LocalNode:
         #: Larger than at all earlier starts.
         self.incarnation = incarnation
         self.state = NodeState.NEW
+        self._clock = Clock()
         self._url = ""
         self._port = 0
         self._shard_ports: Sequence[int] = ()
@@ -67,6 +69,9 @@ class LocalNode:
             tags[ROWS_TAG] = "2"
         capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
+
+    async def _check_clock(self) -> None:
+        """Compare `_clock` with those of the members, if the node has a network and has not done so lately."""
 
     def announcement(self) -> Announcement:
         """Return what the node tells its peers about itself."""

@@ -11,13 +11,12 @@ from dataclasses import replace
 from importlib.util import find_spec
 from typing import Generic, TypeVar
 
-from orbit_lite.actors import ActorSystem
 from orbit_lite.admin._readiness import ConsensusFacts, Facts
 from orbit_lite.admin._records import RecordsAdministration
 from orbit_lite.durable._deliveries import Deliveries
 from orbit_lite.durable._machine import ACTORS
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.model import Directory, TransactionSender
+from orbit_lite.model import Directory, NodeId, TransactionSender
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster._fallback import Fallback
 from orbit_lite.node.cluster.announced import AnnouncedMembership
@@ -84,14 +83,20 @@ class Wiring(Generic[_Hosting]):
                 Part("two-phase commit", start=driver.start, close=driver.close, samples=driver.samples)
             )
         #: The parts that run actors, and after them those that give them work: these drain first.
-        self.work = [*self.hosting.parts, self._deliver(node.actors), membership.presence]
+        self.work = [*self.hosting.parts, self._deliver(node), membership.presence]
 
-    def _deliver(self, actors: ActorSystem) -> Part:
+    def _deliver(self, node: LocalNode) -> Part:
         storage = self.storage
-        deliveries = Deliveries(self.records, storage.store, leads=storage.leads, longest_pause=storage.poll_interval)
+        deliveries = Deliveries(
+            self.records,
+            storage.store,
+            leads=storage.leads,
+            longest_pause=storage.poll_interval,
+            check_clock=node._check_clock,
+        )
         return Part(
             "recorded calls",
-            start=lambda: deliveries.start(actors),
+            start=lambda: deliveries.start(node.actors),
             drain=lambda _: deliveries.close(),
             close=deliveries.close,
             samples=self.kept.samples,
@@ -108,6 +113,16 @@ class Wiring(Generic[_Hosting]):
         facts = ConsensusFacts() if self.raft is None else self.raft.standing()
         has_no_majority = not facts.has_leader and self.membership.directory.permit() is None
         return bool(facts.failure) or not facts.is_member or has_no_majority
+
+    def followers(self) -> dict[NodeId, str]:
+        """Return the members of the log with their addresses, if this node leads them."""
+        raft = self.raft
+        if raft is None or raft.transport is None or not raft.consensus.is_leader():
+            return {}
+        known = raft.transport.addresses()
+        return {
+            one.node_id: one.address or known.get(one.node_id, "") for one in raft.consensus.core.configuration.members
+        }
 
     def is_cut_off(self) -> bool:
         """Return whether the node has lost its lease, and cannot serve through other members either."""

@@ -34,6 +34,7 @@ from orbit_lite.admin._rebalancer import Rebalancer
 from orbit_lite.admin._reports import Announcement
 from orbit_lite.admin._runs import Runs
 from orbit_lite.admin._service import NodeAdminService
+from orbit_lite.admin._timekeeper import Timekeeper
 from orbit_lite.admin._visibility import Visibility
 from orbit_lite.config import Duration, limit_of, seconds_of, suggestion
 from orbit_lite.durable._scope import scope_of
@@ -186,6 +187,9 @@ class OrbitNode(LocalNode, ActorAccess):
         if supervisor is not None:
             supervisor.extend(self._hosting, wiring.homes, wiring.records)
 
+    async def _check_clock(self) -> None:
+        await self._timekeeper.catch_up()
+
     def _take_certificates(self) -> None:
         self.protection.refresh()
         if self.supervisor is not None:
@@ -206,6 +210,7 @@ class OrbitNode(LocalNode, ActorAccess):
         runs = Runs(self.actors, wiring.records, wiring.kept, allow_remote=self.config.allow_remote_drain)
         data = self._data = DataService(self, wiring.records, wiring.storage.store)
         self._visibility = Visibility(self, wiring.kept, runs, examiner.recorder, examiner.stalls)
+        self._timekeeper = Timekeeper(self.node_id, self._clock, self.directory, self.pool, wiring.followers)
         self.health = HealthState()
         self._health = NodeHealth(self.health, self._facts)
         admin = NodeAdminService(Administration(self, wiring.kept), allow_remote=self.config.allow_remote_drain)
@@ -226,6 +231,7 @@ class OrbitNode(LocalNode, ActorAccess):
             Part("server", services=[admin], start=self._serve, drain=self._drain_server, close=self._close_server),
             *wiring.foundation,
             *(() if self._certification is None else (self._certification.part,)),
+            *([self._timekeeper.part] if self.config.raft or self.config.state else []),
             containment.part,
             *wiring.work,
             Rebalancer(self.actors, self.directory, self.config).part,

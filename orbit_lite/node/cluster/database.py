@@ -54,6 +54,7 @@ class PostgresStorage(Storage):
             store,
             name=f"{node.node_id}/{node.incarnation}",
             clock=lambda: 0,  # the database has its own
+            now=node._clock.now,
             max_bytes=LARGEST_ENTRY,
             # A node without Raft waits until a node that knows the decision releases the actor.
             is_in_doubt=(lambda _: True) if raft is None else raft.decisions.is_in_doubt,

@@ -92,6 +92,7 @@ class RaftStorage(Storage):
             name=f"{node.node_id}/{node.incarnation}",
             # The directory's clock also runs while no records change, but only if the directory is in the log.
             clock=lambda: max(raft.directory.now_ms, raft.records.advance_clock()),
+            now=node._clock.now,
             max_bytes=node.config.consensus.max_entry_bytes,
             read=lambda seconds: raft.consensus.read(timeout=seconds),
             is_in_doubt=raft.decisions.is_in_doubt,

@@ -15,6 +15,7 @@ from time import monotonic
 from typing import Final
 
 from orbit_lite.actors._ownership import Ownership
+from orbit_lite.durable._clock import monotonic_ms
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, Directory, NodeId, Records, TransactionEnd
 from orbit_lite.model.shards import shard_of, split_shard
@@ -97,6 +98,7 @@ class Proxy:
             self._note_permit()
         self._check([self._unchecked.pop() for _ in range(min(len(self._unchecked), _CHECKED_AT_ONCE))])
         self._tell_state()
+        self._tell_change("set_clock", round(self._records.now() - monotonic_ms(), -2))
 
     def check_all(self) -> None:
         """Revoke all grants that have ended. The node calls it whenever it ends actors that it may no longer run."""
@@ -116,10 +118,13 @@ class Proxy:
 
     def _tell_state(self) -> None:
         lease = min(self._directory.lease_ends + self._clock_offset, self._ticked + self._silence)
-        for name, value in (("set_lease", lease), ("set_index", self._records.index)):
-            if self._told.get(name) != value:
-                self._told[name] = value
-                self._tell(name, value)
+        self._tell_change("set_lease", lease)
+        self._tell_change("set_index", self._records.index)
+
+    def _tell_change(self, name: str, value: float) -> None:
+        if self._told.get(name) != value:
+            self._told[name] = value
+            self._tell(name, value)
 
     def _transaction_ended(self, end: TransactionEnd) -> None:
         if end.changes is not None:

@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping,
 from time import monotonic
 from typing import Any, Final
 
+from orbit_lite.durable._clock import Clock, Reading
 from orbit_lite.model import AddressableReference, ChangeSet, NodeId, NodeInfo, NodeView, Records, TransactionEnd
 from orbit_lite.node.shards.link import Link
-from orbit_lite.raft.driver import unix_ms
 
 __all__ = ["RemoteDirectory", "RemoteRecords"]
 
@@ -142,11 +142,16 @@ class RemoteRecords:
         self._link = link
         self._listeners: list[tuple[Callable[[TransactionEnd], None], Collection[str]]] = []
         self._ended: dict[AddressableReference, int] = {}
-        link.serve(self.set_index, self.transaction_ended, self.life_ended)
+        self._clock = Clock()
+        link.serve(self.set_index, self.set_clock, self.transaction_ended, self.life_ended)
 
     def set_index(self, index: int) -> None:
         """Take the index of shard 0's records."""
         self.index = index
+
+    def set_clock(self, base_ms: int) -> None:
+        """Take the time of shard 0's records, as in `Reading`."""
+        self._clock.readings = dict.fromkeys(range(2), Reading(base_ms))  # twice, to outvote the machine's clock
 
     def transaction_ended(self, end: TransactionEnd) -> None:
         """Take the end of a transaction that was watched."""
@@ -171,7 +176,7 @@ class RemoteRecords:
     # ------------------------------------------------------------ Records
 
     def now(self) -> int:
-        return unix_ms()
+        return self._clock.now()
 
     def on_transaction(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
         self._listeners.append((listener, wanted))

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from orbit_lite.durable._clock import Clock
 from orbit_lite.model import ChangeSet
 from orbit_lite.node import NodeConfig
 from orbit_lite.node.cluster.storage import RaftStorage
@@ -30,7 +31,7 @@ class Group:
         )
 
     def member(self, name: str) -> Journal:
-        node: Any = SimpleNamespace(node_id=name, incarnation=1, config=NodeConfig())
+        node: Any = SimpleNamespace(node_id=name, incarnation=1, config=NodeConfig(), _clock=Clock())
         return RaftStorage(node, self.raft, None).records
 
 
