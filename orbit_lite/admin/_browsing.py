@@ -6,12 +6,12 @@ Keys, states and values go to the page as text, since JavaScript would round lar
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Mapping
 from decimal import Decimal
 from functools import partial
 
 from orbit_lite.admin._administration import Administration
+from orbit_lite.admin._editor import Editor
 from orbit_lite.admin._node import Node
 from orbit_lite.admin._records import RecordsAdministration
 from orbit_lite.admin._saved import latest_rows
@@ -29,8 +29,6 @@ from orbit_lite.rpc.wire.metadata import NOTHING
 
 __all__ = ["Browsing"]
 
-_log = logging.getLogger("orbit_lite.node")
-
 #: Actors, rows or scheduled calls in one answer.
 _PAGE = 20
 _TIMEOUT = 30.0  # seconds
@@ -43,7 +41,8 @@ _Document = dict[str, object]
 class Browsing:
     """Answers the requests of one node's page."""
 
-    def __init__(self, node: Node, records: RecordsAdministration) -> None:
+    def __init__(self, node: Node, records: RecordsAdministration, editor: Editor) -> None:
+        self._editor = editor
         self._node = node
         self._records = records
 
@@ -118,8 +117,7 @@ class Browsing:
         with call_scope(CallContext("/orbit.lite.Actors/Invoke", Peer("127.0.0.1"), NOTHING, identity=operator)):
             if (guard := self._node.protection.guard) is not None:
                 guard.check_actor(actor.addressable_type, method)
-            # Before the call, which may take effect without an answer. No template: the log drops repetitions of one.
-            _log.warning(f"operator {quote(operator.name)} calls {quote(method)} of {_name(actor)} on the admin page")
+            await self._editor.note(operator.name, f"call {method} on the admin page", actor)
             try:
                 return {"result": _indented(await self._node.actors.invoke(actor, method, values, timeout=_TIMEOUT))}
             except OrbitError as error:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from orbit_lite.admin._audit import AUDIT, MOST_NAMED, audit_actor, audit_state, new_audit_record
 from orbit_lite.admin._fences import Fences
@@ -62,6 +62,9 @@ class Edit:
     index_keys: Sequence[IndexKey] | None = None
 
 
+_Revise: TypeAlias = Callable[[], Awaitable[Sequence[Edit]]]
+
+
 @dataclass(slots=True)
 class Session:
     """One command of an operator. audit: its record, as last committed."""
@@ -69,10 +72,17 @@ class Session:
     editor: Editor
     audit: lite.AuditRecord
 
-    async def commit(self, edits: Sequence[Edit], *, counts: bool = True) -> list[int]:
+    async def commit(
+        self, edits: Sequence[Edit], *, counts: bool | int = True, revise: _Revise | None = None
+    ) -> list[int]:
         """Make all edits or none, within the limits of a transaction. Return the new versions.
 
-        When it returns, no node serves the old states. counts: whether the audit record counts these actors.
+        When it returns, no node serves the old states.
+
+        Args:
+            counts: whether the audit record counts these actors, or how many of the first ones.
+            revise: returns the edits to make instead, with the same actors, order and `is_whole`. It runs when nobody
+                else can change these actors, so edits that depend on saved data succeed on busy actors, too.
 
         Raises:
             CommitRefused: an actor does not have the version `read`; UniqueViolation; IndexNotReady.
@@ -82,12 +92,12 @@ class Session:
         if not edits:
             return []
         audit = replace(self.audit)
-        if counts:
-            audit.count += len(edits)
-            audit.actors = [*audit.actors, *(str(edit.actor) for edit in edits[:MOST_NAMED])][:MOST_NAMED]
+        if counted := edits if counts is True else edits[:counts]:
+            audit.count += len(counted)
+            audit.actors = [*audit.actors, *(str(edit.actor) for edit in counted[:MOST_NAMED])][:MOST_NAMED]
         if any(edit.actor.addressable_type == AUDIT for edit in edits):
             raise ParseError("audit records cannot be changed")
-        versions = await self.editor._commit(edits, audit)
+        versions = await self.editor._commit(edits, audit, revise)
         self.audit = audit
         return versions
 
@@ -127,6 +137,13 @@ class Editor:
             if count := session.audit.count:
                 _log.warning("operator %s has changed %d actors: %s", quote(operator), count, quote(action, 200))
 
+    async def note(self, operator: str, action: str, actor: AddressableReference) -> None:
+        """Save the audit record of something that an operator is about to ask of an actor. Raises OrbitError."""
+        audit = new_audit_record(operator, action, self._journal.now())
+        await self._try([_audit_edit(replace(audit, count=1, actors=[str(actor)], is_complete=True))], [])
+        # No template: the log drops repetitions of one.
+        _log.warning(f"operator {quote(operator)} asks {quote(str(actor))}: {quote(action, 200)}")
+
     def index_keys(self, actor_type: str, state: bytes) -> list[IndexKey]:
         """Return a state's keys, by this node's class. Without a class, none: a node that has it fills them in.
 
@@ -138,7 +155,7 @@ class Editor:
         keys = [(one, shortened(one.key_in(loaded))) for one in indexes.fields]
         return [IndexKey(one.index, key, one.is_unique and key != NONE) for one, key in keys]
 
-    async def _commit(self, edits: Sequence[Edit], audit: lite.AuditRecord) -> list[int]:
+    async def _commit(self, edits: Sequence[Edit], audit: lite.AuditRecord, revise: _Revise | None) -> list[int]:
         names = [actor_to_text(edit.actor) for edit in edits]
         if len(set(names)) < len(names):
             raise ParseError("nothing has changed: one commit cannot change an actor twice")
@@ -147,7 +164,7 @@ class Editor:
         while True:
             try:
                 async with self.fences.around(names) as epochs:
-                    return (await self._try(edits, epochs))[:-1]
+                    return (await self._try(edits, epochs, revise))[:-1]
             except CommitRefused as error:
                 if not (error.retryable or isinstance(error, IndexNotReady)) or (pause := next(pauses, None)) is None:
                     raise
@@ -162,7 +179,7 @@ class Editor:
             return edit
         return replace(edit, index_keys=self.index_keys(edit.actor.addressable_type, edit.state))
 
-    async def _try(self, edits: Sequence[Edit], epochs: list[int]) -> list[int]:
+    async def _try(self, edits: Sequence[Edit], epochs: list[int], revise: _Revise | None = None) -> list[int]:
         """Claim the actors and commit. epochs: gets those of the claims, as far as it is long."""
         names = [actor_to_text(edit.actor) for edit in edits]
         await self._journal.read([])  # a node that has left consensus, or is shutting down, says so
@@ -170,6 +187,8 @@ class Editor:
         epochs[:] = claimed[: len(epochs)]
         found = await self._store.read(lambda state: [_look(state, *pair) for pair in zip(names, edits, strict=True)])
         try:
+            if revise is not None:
+                edits = [*map(self._with_keys, await revise()), edits[-1]]
             changes = ChangeSet([_change(*one) for one in zip(edits, claimed, found, strict=True)])
             if problem := transaction_problem(changes):
                 raise ParseError(f"nothing has changed: {problem}")

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import astuple
 from functools import partial
 
+from orbit_lite.admin._audit import AUDIT
 from orbit_lite.converters.records import actor_from_text, actor_to_text, call_from_proto
 from orbit_lite.durable._deliveries import is_paused_run
 from orbit_lite.durable._journal import Journal
@@ -21,13 +22,15 @@ from orbit_lite.model import AddressableReference, Change, ChangeSet, RecordedCa
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
 
-__all__ = ["RecordsAdministration"]
+__all__ = ["OWN_TYPES", "RecordsAdministration"]
 
 #: The kinds of keys, as `actor_to_text` writes them.
 _KINDS = "ilns"
 #: Nodes without Raft keep the last decisions of operators in this record, up to this many bytes.
 _RESOLUTIONS = AddressableReference("TransactionResolutions", StringKey("all"))
 _RESOLUTION_BYTES = 200_000
+#: The types of the records that nodes keep for themselves.
+OWN_TYPES = frozenset({AUDIT, _RESOLUTIONS.addressable_type})
 
 
 class RecordsAdministration:
@@ -57,11 +60,11 @@ class RecordsAdministration:
         return names[0].partition(":")[0] if names else ""
 
     async def _types(self) -> list[str]:
-        """Return the types that have saved actors, sorted."""
+        """Return the users' types that have saved actors, sorted."""
         types = [""]
         while name := await self._type_after(types[-1]):
             types.append(name)
-        return sorted(types[1:])
+        return sorted({*types[1:]} - OWN_TYPES)
 
     async def _spaces(self, actor: AddressableReference) -> Mapping[str, StoredSpace]:
         """Return an actor's spaces by name."""

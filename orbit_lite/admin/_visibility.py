@@ -16,6 +16,7 @@ from orbit_lite.admin._actions import perform, runs_for_page
 from orbit_lite.admin._activity import ActivityService, NodeActivity
 from orbit_lite.admin._browsing import Browsing
 from orbit_lite.admin._chronicle import Standing
+from orbit_lite.admin._editor import Editor
 from orbit_lite.admin._node import Node
 from orbit_lite.admin._overview import ClusterState, WatchedMember, short_name, state_of
 from orbit_lite.admin._recent import Recent
@@ -46,7 +47,7 @@ class Visibility:
     """What one node shows. Implements `Subject`."""
 
     def __init__(
-        self, node: Node, records: RecordsAdministration, runs: Runs, recorder: Recorder, stalls: Stalls
+        self, node: Node, records: RecordsAdministration, runs: Runs, editor: Editor, recorder: Recorder, stalls: Stalls
     ) -> None:
         recent = self.recent = Recent(node.actor_samples, self._standing)
         #: URL of the admin page; empty: there is none.
@@ -54,6 +55,7 @@ class Visibility:
         self._node = node
         self._records = records
         self._runs = runs
+        self._browsing = Browsing(node, records, editor)
         self._recorder = recorder
         self._stalls = stalls
         self._watch = ClusterWatch(node.directory, node.pool, self.activity, self._state)
@@ -123,7 +125,7 @@ class Visibility:
     async def browse(self, token: str, request: Mapping[str, str]) -> str:
         """Answer an operator's request about actors, as JSON. Raises OrbitError."""
         operator = self._node.protection._operator(token)
-        return json.dumps(await Browsing(self._node, self._records).serve(operator, request))
+        return json.dumps(await self._browsing.serve(operator, request))
 
     async def watch(self) -> AsyncIterator[bytes]:
         """See `Subject`."""

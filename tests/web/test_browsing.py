@@ -11,6 +11,7 @@ from urllib.parse import urlencode, urlsplit
 import pytest
 
 from orbit_lite import OrbitNode, actor
+from orbit_lite.admin._audit import audit_page
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.permissions import Rule
 from orbit_lite.security.security_config import SecurityConfig
@@ -56,7 +57,7 @@ async def test_a_node_without_tokens_shows_nothing():
 
 
 @pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
-async def test_only_operators_see_actors_and_the_rules_limit_their_calls(tmp_path, caplog):
+async def test_only_operators_see_actors_and_the_rules_limit_their_calls(tmp_path):
     tokens = {role.value: Identity("default", "ann", frozenset({role})) for role in Role}
     settings = {"new_cluster": True, "secure": True, "authenticate": tokens.get}
     settings["security"] = SecurityConfig(allow=[Rule(actor="Safe", methods=frozenset({"read"}))])
@@ -67,7 +68,9 @@ async def test_only_operators_see_actors_and_the_rules_limit_their_calls(tmp_pat
                 assert (await post(node, token, request))[0] == 403
         assert "gold" in json.loads((await post(node, "operator", SHOW))[1])["state"]
         assert json.loads((await post(node, "operator", CALL))[1]) == {"result": '"gold"'}
-        assert "operator ann calls read of Safe:a" in caplog.text
+        [audit] = (await audit_page(node._wiring.records, 10, "")).records
+        assert (audit.operator, audit.action, audit.actors) == ("ann", "call read on the admin page", ["Safe:a"])
+        assert json.loads((await post(node, "operator", {"do": "types"}))[1]) == {"types": ["Safe"]}
         assert (await post(node, "operator", CALL | {"method": "put", "arguments": '"lead"'}))[0] == 403
         for mistake in ({"method": "$workflow"}, {"arguments": "1], [2"}, {"actor": "Safe"}, {"do": "rows"}):
             assert (await post(node, "operator", CALL | mistake))[0] == 400
