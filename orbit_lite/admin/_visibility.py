@@ -47,7 +47,14 @@ class Visibility:
     """What one node shows. Implements `Subject`."""
 
     def __init__(
-        self, node: Node, records: RecordsAdministration, runs: Runs, editor: Editor, recorder: Recorder, stalls: Stalls
+        self,
+        node: Node,
+        records: RecordsAdministration,
+        runs: Runs,
+        recorder: Recorder,
+        stalls: Stalls,
+        *,
+        editor: Editor,
     ) -> None:
         recent = self.recent = Recent(node.actor_samples, self._standing)
         #: URL of the admin page; empty: there is none.

@@ -209,7 +209,7 @@ class OrbitNode(LocalNode, ActorAccess):
         )
         runs = Runs(self.actors, wiring.records, wiring.kept, allow_remote=self.config.allow_remote_drain)
         data = self._data = DataService(self, wiring.records, wiring.storage.store)
-        self._visibility = Visibility(self, wiring.kept, runs, data.editor, examiner.recorder, examiner.stalls)
+        self._visibility = Visibility(self, wiring.kept, runs, examiner.recorder, examiner.stalls, editor=data.editor)
         self._timekeeper = Timekeeper(self.node_id, self._clock, self.directory, self.pool, wiring.followers)
         self.health = HealthState()
         self._health = NodeHealth(self.health, self._facts)
