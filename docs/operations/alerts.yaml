@@ -213,6 +213,15 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: a recorded call is due for {{ $value | humanizeDuration }}."
           runbook: docs/guides/alerts.md#orbitcallslate
+      - alert: OrbitBackupBehind
+        # Nodes forget a backup when they restart, so the rule looks back.
+        expr: time() - max by (job, folder) (max_over_time(orbit_backup_complete_timestamp_seconds[7d])) > 120
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: the backup in {{ $labels.folder }} is {{ $value | humanizeDuration }} behind."
+          runbook: docs/guides/alerts.md#orbitbackupbehind
       - alert: OrbitCertificateExpires
         expr: orbit_tls_cert_expiry_seconds < 7 * 86400
         labels:

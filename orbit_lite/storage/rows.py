@@ -13,10 +13,10 @@ import hashlib
 import json
 import struct
 from binascii import hexlify
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple
+from typing import IO, Any, Final, NamedTuple
 
 from orbit_lite.converters import RaftCommandConverter
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
@@ -48,6 +48,7 @@ EntryRow = tuple[int, int, int, bytes, bytes]
 
 CHAIN_START: Final = bytes(8)
 _ENTRY: Final = struct.Struct(">QQq")  # index, term, timestamp_ms
+_BACKUP_ENTRY: Final = struct.Struct(">QQqI")  # the same, and the bytes of the command
 _LITE: Final = struct.Struct(">cBQI")  # "L", kind, seq, length of the client's name
 _AGED: Final = struct.Struct(">cBQIQ")  # "S", the same, since; or "M" with the length of the kind, which follows
 _KINDS: Final = (LiteKind.DATA, LiteKind.NOOP, LiteKind.CONFIG, LiteKind.DIRECTORY)
@@ -178,6 +179,22 @@ def load_command(data: bytes) -> RaftCommand:
     if end > len(data):
         raise ParseError(f"command of {len(data)} bytes, {end} expected")
     return LiteCommand(kind, data[begin:end].decode("utf-8", "surrogatepass"), seq, data[end:], since)
+
+
+def _dump_entries(entries: Iterable[LogEntry]) -> bytes:
+    """Return entries as backups have them."""
+    parts: list[bytes] = []
+    for entry in entries:
+        command = dump_command(entry.command)
+        parts += _BACKUP_ENTRY.pack(entry.index, entry.term, entry.timestamp_ms, len(command)), command
+    return b"".join(parts)
+
+
+def _load_entries(source: IO[bytes]) -> Iterator[LogEntry]:
+    """Parse what `_dump_entries` returned. The caller knows how many to take. Raises as `load_command` does."""
+    while True:
+        index, term, timestamp_ms, size = _BACKUP_ENTRY.unpack(source.read(_BACKUP_ENTRY.size))
+        yield LogEntry(term, index, load_command(source.read(size)), timestamp_ms)
 
 
 # ---------------------------------------------------------------- the state

@@ -49,6 +49,7 @@ HELP: Mapping[str, str] = {
     "orbit_raft_wal_fsync_duration_seconds": "Time to write entries to the disk and sync it.",
     "orbit_raft_snapshot_save_duration_seconds": "Time to save a snapshot.",
     "orbit_raft_peer_round_trip_time_seconds": "Time until another member answers this node.",
+    "orbit_backup_complete_timestamp_seconds": "Latest moment that the backup in `folder` can restore, in Unix time.",
     # the directory on etcd
     "orbit_directory_has_lease": "1 while etcd confirms this node, so that it may run actors.",
     "orbit_directory_leases_lost_total": "Times that this node had to end all its actors.",

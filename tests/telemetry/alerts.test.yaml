@@ -137,3 +137,21 @@ tests:
             exp_annotations:
               summary: "orbit: 1 recorded calls have failed too often."
               runbook: docs/guides/alerts.md#orbitcallsparked
+
+  - name: A backup that has stopped stays noticed when the nodes restart, and beside one that goes on
+    interval: 1m
+    input_series:
+      - series: orbit_backup_complete_timestamp_seconds{job="orbit", instance="a", folder="/stopped"}
+        values: 0+60x10 600x5 stale
+      - series: orbit_backup_complete_timestamp_seconds{job="orbit", instance="a", folder="/running"}
+        values: 0+60x60
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: OrbitBackupBehind
+      - eval_time: 40m
+        alertname: OrbitBackupBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, job: orbit, folder: /stopped }
+            exp_annotations:
+              summary: "orbit: the backup in /stopped is 30m 0s behind."
+              runbook: docs/guides/alerts.md#orbitbackupbehind

@@ -28,6 +28,7 @@ from orbit_lite.security.registrar import INVITED
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.services import GrpcRaftTransport, raft_services
 from orbit_lite.services.raft._joining import Joining
+from orbit_lite.services.raft._log_feed import LogFeedService
 from orbit_lite.services.raft.admin import RaftAdminService
 from orbit_lite.services.raft.admission import AdmissionService, JoinHandler
 from orbit_lite.storage import SqliteLogStore, restore_machines
@@ -119,13 +120,20 @@ class NodeConsensus(ReplicatedState):
         self._joins = JoinHandler(self.consensus, self.transport)
         self._voters = Voters(self.consensus, may_vote=self._may_vote)
         self.consensus.on_failed(self._failed)
+        feed = LogFeedService(
+            self.consensus,
+            allow_remote=config.allow_remote_drain,
+            addresses=self.transport.addresses,
+            authority=lambda: self._certificates.newest,
+            has_records=config.state is None,
+        )
         self.part = Part(
             "consensus",
-            services=self._services(),
+            services=[*self._services(), feed],
             start=self._start,
             drain=self._hand_over,
             close=self._close,
-            samples=self.consensus.samples,
+            samples=lambda: [*self.consensus.samples(), *feed.samples()],
         )
 
     def _failed(self, failure: OrbitError) -> None:

@@ -363,7 +363,7 @@ class RaftCore(RaftState):
             meta.index + 1 - config.snapshot_trailing_entries,
             self.log.first_within(config.snapshot_trailing_bytes, meta.index),
         )
-        return max(self.first_index, min([first, *leader.needed_by_followers(self)]))
+        return max(self.first_index, min([first, *leader.needed_by_followers(self), *self._needed_by_backups()]))
 
     def compacted(self, meta: SnapshotMeta) -> None:
         """Note that the store holds a snapshot of our state machine, and no log before `first_index_after`."""

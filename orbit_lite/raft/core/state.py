@@ -6,7 +6,7 @@ these modules imports only the ones that come later on the way to leadership. `R
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from orbit_lite.model import NodeId
@@ -100,6 +100,7 @@ class RaftState:
     __slots__ = (
         "_draw",
         "_is_thrifty",
+        "_needed_by_backups",
         "_write_known_until",
         "_write_seconds",
         "applied",
@@ -162,6 +163,7 @@ class RaftState:
         self.supporters: set[NodeId] = set()  # the nodes that granted our vote or pre-vote
         self.is_transfer_target = False  # whether the leader asked for this candidacy
         self._is_thrifty = False  # whether a busy leader sends at once only to a majority; the driver may set it
+        self._needed_by_backups: Callable[[], Iterable[int]] = tuple  # entries that no compaction may drop
         self.is_reluctant = False  # see `RaftCore.hesitate`
         # A leader's lease relies on what this node may have promised just before it was restarted.
         self.sticky_until = now + config.election_timeout_min if config.lease_reads else now

@@ -1,0 +1,343 @@
+"""A backup that follows a cluster: it polls the members for committed entries, and takes a base now and then.
+
+Every member hears each second where the backup is, so each keeps the entries that it lacks, and has the metric. One of
+them sends entries. If that one fails, hangs or loses its majority, the next one does. It need not be the leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import statistics
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, suppress
+from functools import cache
+from pathlib import Path
+from typing import Final, NoReturn
+
+from orbit_lite.errors import ConfigurationError, IoError, NetworkError, OrbitError, Status, TimeoutError
+from orbit_lite.raft import StoreCorrupt, StoreFailed
+from orbit_lite.raft.driver import unix_ms
+from orbit_lite.raft.transfer import in_thread
+from orbit_lite.rpc import Channel
+from orbit_lite.services import RaftAdminClient
+from orbit_lite.storage import read_backup
+from orbit_lite.storage._archive import Archive, ArchiveWriter, Base, Batch, NotKept, is_archive
+from orbit_lite.storage.files import Lock, make_directory
+from orbit_proto.orbit import lite
+
+__all__ = ["Follower"]
+
+#: Seconds between two polls of a member, and without entries until other members are asked for them, too.
+_POLL: float = 1.0
+_PATIENCE: Final = 2.5
+#: Seconds until a base is tried again, and between two looks for what has expired.
+_RETRY: Final = 10.0
+#: A restore holds the entries since its base in memory. So a new base is due after these bytes, or the base's own size.
+_CHANGES_BYTES: Final = 128 << 20
+_DAY_MS: Final = 86_400_000
+#: A clock that differs more from this machine's gets a warning.
+_SKEW_MS: Final = 2_000
+
+
+class Follower:
+    """Keeps an archive up to date.
+
+    keep: for how many seconds each moment can be restored. connect: opens a channel to a URL. timeout: of one call.
+    tell: gets what happens, and whether it is a warning. download: writes a checked backup file, and returns its
+    last entry. has_keys: it saves the cluster's keys, too, so the start and each rotation need a new base.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        *,
+        keep: float,
+        connect: Callable[[str], AbstractAsyncContextManager[Channel]],
+        timeout: float,
+        tell: Callable[[str, bool], None],
+        download: Callable[[Channel, Path], Awaitable[int]],
+        has_keys: bool,
+    ) -> None:
+        self._folder = folder.absolute()
+        self._keep_ms = round(keep * 1000)
+        self._connect = connect
+        self._timeout = timeout
+        self._tell = tell
+        self._download = download
+        self._has_keys = has_keys
+        self._appending = asyncio.Lock()
+        self._tasks = asyncio.TaskGroup()
+        self._urls: dict[str, str] = {}  # of the members that have answered, by their ids
+        self._members: set[str] = set()  # the URLs to poll
+        self._polled: set[str] = set()
+        self._oldest: dict[str, float] = {}  # each member's first entry; infinite while it does not answer
+        self._offsets: dict[str, int] = {}  # how far each member's clock is ahead of ours
+        self._problems = {"behind"}  # the subjects of warnings, until they are over
+        self._source = ""  # the member that sends entries
+        self._authority = self._saved_authority = ""  # the digest of the cluster's CA: now, and at the last base
+        self._fetched = -math.inf  # monotonic time of the last batch
+        self._is_cut = False  # no member has the next entry any more
+        self._base: Base | None = None  # an intact one from which the batches lead to the tip
+        self._chain = 0  # the entry after which the latest gap ends
+        self._changes_bytes = 0  # since that base
+        self._begins_segment = False
+        self._restorable_ms = unix_ms()
+
+    async def run(self, url: str) -> NoReturn:
+        """Follow the cluster of the node at `url` until cancelled.
+
+        Raises OrbitError if it cannot begin, or cannot write entries. Other failures are warnings.
+        """
+        try:
+            if not (known := is_archive(self._folder)) and self._folder.exists() and _has_others(self._folder):
+                raise ConfigurationError(f"{self._folder} has other files: name a new or empty folder")
+            cluster = await self._greet(url, Archive(self._folder) if known else None)
+            make_directory(self._folder, mode=0o700)
+            lock = Lock(self._folder / "lock")
+            try:
+                if not is_archive(self._folder):
+                    ArchiveWriter.create(self._folder, cluster)
+                await self._follow(url)
+            finally:
+                lock.release()
+        except OrbitError:
+            raise
+        except OSError as error:
+            raise IoError(
+                f"{self._folder}: {error.strerror or error}. Mend that, and start the backup again"
+            ) from error
+
+    async def _greet(self, url: str, archive: Archive | None) -> str:
+        """Return the cluster of a node that lets us follow. A node that is down does not stop a backup that resumes."""
+        request = lite.ReadLogRequest(backup=str(self._folder), cluster=archive.cluster if archive else "")
+        try:
+            async with self._connect(url) as channel:
+                try:
+                    response = await lite.LogFeedStub(channel).read_log(request, timeout=self._timeout)
+                except OrbitError as error:
+                    if error.code is not Status.UNIMPLEMENTED:
+                        raise
+                    await RaftAdminClient(channel).status(timeout=self._timeout)  # which says if it has no log
+                    raise ConfigurationError(f"{url} is too old for a backup that follows: upgrade the nodes") from None
+        except OrbitError as error:
+            is_down = isinstance(error, NetworkError | TimeoutError) or error.code is Status.UNAVAILABLE
+            if archive is None or not is_down:
+                raise
+            return archive.cluster
+        return response.cluster
+
+    async def _follow(self, url: str) -> NoReturn:
+        self._archive = archive = ArchiveWriter(self._folder)
+        if archive.tip is not None:
+            self._restorable_ms = archive.tip.complete_ms or archive.tip.last_timestamp_ms
+        try:
+            async with self._tasks:
+                self._meet({url, *archive.members})
+                self._tasks.create_task(self._keep_bases())
+        except BaseExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+        raise AssertionError("the tasks end only by an error")
+
+    def _warn(self, subject: str, text: str) -> None:
+        """Tell of a problem once, until it is over."""
+        if subject not in self._problems:
+            self._problems.add(subject)
+            self._tell(text, True)
+
+    def _is_over(self, *subjects: str) -> bool:
+        """Forget problems. Return whether there was one."""
+        found = self._problems.intersection(subjects)
+        self._problems -= found
+        return bool(found)
+
+    def _now(self) -> int:
+        """Return the median of the members' clocks, so that one wrong clock does no harm. Ours breaks a tie."""
+        offsets = [self._offsets.get(url, 0) for url in self._members]
+        return unix_ms() + statistics.median_low(offsets if len(offsets) % 2 else [*offsets, 0])
+
+    # ------------------------------------------------------------ entries
+
+    def _meet(self, urls: Iterable[str]) -> None:
+        self._members = set(urls)
+        for url in self._members - self._polled:
+            self._polled.add(url)
+            self._tasks.create_task(self._keep_polling(url))
+
+    async def _keep_polling(self, url: str) -> None:
+        while url in self._members:
+            try:
+                async with self._connect(url) as channel:
+                    while url in self._members:
+                        if await self._poll(url, lite.LogFeedStub(channel)):
+                            await asyncio.sleep(_POLL)
+            except _Unwritable as error:
+                raise error.__cause__ or error from None
+            except OrbitError as error:
+                self._oldest[url] = math.inf
+                self._warn(url, f"{url}: {error}")
+                if self._source == url:
+                    self._source = ""
+                if all(self._oldest.get(member) == math.inf for member in self._members):
+                    self._warn("behind", "no member answers, so the backup falls behind")
+                await asyncio.sleep(_POLL)
+        self._polled.remove(url)
+
+    async def _poll(self, url: str, stub: lite.LogFeedStub) -> bool:
+        """Call a member once, and save what it sends. Return whether to pause."""
+        tip, was_cut = self._archive.tip, self._is_cut
+        request = lite.ReadLogRequest(
+            backup=str(self._folder),
+            cluster=self._archive.cluster,
+            wants_entries=self._source in (url, "") or time.monotonic() - self._fetched > _PATIENCE,
+            behind_ms=max(0, self._now() - self._restorable_ms),
+        )
+        if tip is not None and not was_cut:
+            request.after, request.after_term, request.after_timestamp_ms = (
+                tip.last,
+                tip.last_term,
+                tip.last_timestamp_ms,
+            )
+        sent_ms = unix_ms()
+        response = await stub.read_log(request, timeout=self._timeout)
+        took_ms = max(0, unix_ms() - sent_ms)
+        self._note_clock(url, sorted((response.now_ms - sent_ms - took_ms, 0, response.now_ms - sent_ms))[1])
+        now_ms = self._now()
+        if self._is_over(url):
+            self._tell(f"{url} answers again", False)
+        self._oldest[url] = response.oldest
+        async with self._appending:
+            if not request.wants_entries or self._archive.tip is not tip:
+                return True
+            if request.after is not None and response.oldest > request.after + 1:
+                self._look_for(request.after + 1, url)
+                return not self._is_cut
+            complete_ms = now_ms - took_ms - 1 if response.is_complete else 0
+            batch = Batch(
+                response.last, response.count, response.last_term, response.last_timestamp_ms, now_ms, complete_ms
+            )
+            try:
+                await self._append(batch, response.entries)
+                await self._note_members(url, response)
+            except OSError as error:
+                raise _Unwritable from error
+        self._source, self._authority = url, response.authority
+        return response.is_complete
+
+    def _note_clock(self, url: str, offset_ms: int) -> None:
+        self._offsets[url] = offset_ms
+        if abs(offset_ms) > _SKEW_MS:
+            self._warn(f"clock {url}", f"the clock of {url} differs from this machine's by {offset_ms / 1000:+.0f} s")
+
+    def _look_for(self, index: int, url: str) -> None:
+        """A member lacks the next entry: let the others try, or give it up once none that answers has it."""
+        if self._source == url:
+            self._source = ""
+        if not self._is_cut and all(self._oldest.get(member, 0) > index for member in self._members):
+            self._is_cut = True
+            self._problems.add("behind")
+            self._tell(
+                f"no member has entry {index} any more, since the backup was away for too long: the moments from then "
+                "until the next base cannot be restored",
+                True,
+            )
+
+    async def _append(self, batch: Batch, data: bytes) -> None:
+        archive, begins_segment = self._archive, self._begins_segment
+        if archive.tip is None or batch.after != archive.tip.last:
+            self._base, self._chain = None, batch.after
+        self._begins_segment = False
+        await in_thread(lambda: archive.append(batch, data, begins_segment=begins_segment))
+        self._is_cut, self._fetched = False, time.monotonic()
+        self._changes_bytes += len(data)
+        if self._base is not None and self._base.through <= batch.last and self._base.taken_ms <= batch.complete_ms:
+            self._restorable_ms = batch.complete_ms
+            if self._is_over("behind"):
+                self._tell("up to date", False)
+
+    async def _note_members(self, url: str, response: lite.ReadLogResponse) -> None:
+        """Poll each member at the URL at which it has sent entries, or else at the one that the cluster knows."""
+        self._urls = {node: known for node, known in self._urls.items() if self._oldest[known] < math.inf}
+        self._urls[response.node_id] = url
+        members = {self._urls.get(node, address) for node, address in response.members.items()}
+        self._meet({url, *members} - {""})
+        if self._members != set(self._archive.members):
+            self._archive.members = sorted(self._members)
+            await in_thread(self._archive.save)
+
+    # ------------------------------------------------------------ bases
+
+    async def _keep_bases(self) -> None:
+        base = await asyncio.to_thread(self._resumed_base)
+        if base is not None and base.through >= self._chain:
+            self._base = base
+        is_intact, pruned = cache(_is_intact), -math.inf
+        while True:
+            try:
+                if self._source and self._is_base_due():
+                    await self._take_base()
+                    self._is_over("base")
+                    pruned = -math.inf
+                if self._base is not None and time.monotonic() - pruned > _RETRY:
+                    pruned = time.monotonic()
+                    await in_thread(lambda: self._archive.prune(self._now() - self._keep_ms, is_intact))
+            except (OrbitError, OSError) as error:
+                self._warn("base", f"could not renew the bases, and tries again: {error}")
+                await asyncio.sleep(_RETRY)
+            await asyncio.sleep(_POLL / 4 if self._base is None else _POLL)
+
+    def _resumed_base(self) -> Base | None:
+        """Return the newest base if it and all entries since are intact."""
+        archive = Archive(self._folder)
+        for base in archive.bases()[-1:]:
+            try:
+                read_backup(base.path)
+                for _ in archive.entries(base, None, lambda _: None):
+                    pass
+            except (NotKept, StoreCorrupt, StoreFailed) as error:
+                self._tell(f"{error}: taking a new base", True)
+            else:
+                self._changes_bytes += sum(path.stat().st_size for _, path in archive.segments(base.through))
+                return base
+        return None
+
+    def _is_base_due(self) -> bool:
+        base = self._base
+        return (
+            base is None
+            or not base.path.exists()
+            or (self._has_keys and self._authority != self._saved_authority)
+            or self._now() - base.taken_ms >= min(_DAY_MS, self._keep_ms / 2)
+            or self._changes_bytes >= max(_CHANGES_BYTES, base.path.stat().st_size)
+        )
+
+    async def _take_base(self) -> None:
+        archive, source, authority, before = self._archive, self._source, self._authority, self._changes_bytes
+        self._begins_segment = True  # so that the earlier entries can be deleted by themselves
+        try:
+            async with self._connect(source) as channel:
+                through = await self._download(channel, archive.draft)
+            base = archive.add_base(through, self._now())
+        finally:
+            archive.draft.unlink(missing_ok=True)
+        if base.through >= self._chain:
+            self._base, self._saved_authority = base, authority
+            self._changes_bytes -= before
+        self._tell(f"took a base of {base.path.stat().st_size:,} bytes from {source}", False)
+
+
+class _Unwritable(Exception):
+    """The archive cannot be written, which is no fault of a member."""
+
+
+def _has_others(folder: Path) -> bool:
+    """Return whether a folder has more than a new disk does, or a start that was killed leaves."""
+    return any(path.name not in ("lock", "lost+found") and path.suffix != ".new" for path in folder.iterdir())
+
+
+def _is_intact(base: Base) -> bool:
+    with suppress(StoreCorrupt):
+        read_backup(base.path)
+        return True
+    return False

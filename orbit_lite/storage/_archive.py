@@ -1,0 +1,295 @@
+"""The folder of a backup that follows a cluster: bases, and every committed entry since the oldest of them.
+
+    archive.json            the format, the cluster, its members, and the name of the newest segment
+    base-TIME-THROUGH       an ordinary backup file, which was complete at TIME (Unix ms) and ends with entry THROUGH
+    changes-FIRST           a segment: batches of entries from entry FIRST on
+
+A batch has a header with its own checksum, which is keyed with the cluster, and a checksum of its entries. A reader
+skips what is damaged. That leaves a gap in the indices, as does a missing segment, and no restore crosses a gap.
+
+A moment is a prefix of the log. A transaction takes effect with one entry, so no moment has half of one. An entry's
+time is the one that its leader gave it, but not outside the span in which the backup saw it appear. So a leader with a
+wrong clock moves an entry by one poll at most.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import struct
+from collections.abc import Callable, Iterator, Sequence
+from hashlib import blake2b
+from io import BytesIO
+from itertools import islice, pairwise
+from pathlib import Path
+from typing import BinaryIO, Final, NamedTuple
+
+from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.model import LogEntry
+from orbit_lite.model._formats import check_format
+from orbit_lite.model.json import parse_json
+from orbit_lite.raft import StoreCorrupt
+from orbit_lite.storage.files import replacing, sync, sync_directory
+from orbit_lite.storage.rows import _load_entries
+
+__all__ = ["Archive", "ArchiveWriter", "Base", "Batch", "NotKept", "is_archive"]
+
+_VERSION: Final = 1
+_MANIFEST: Final = "archive.json"
+_BASE: Final = re.compile(r"base-([0-9]{1,19})-([0-9]{1,19})")
+_SEGMENT: Final = re.compile(r"changes-([0-9]{20})")
+#: What `replacing` and a download leave behind when their process is killed.
+_DRAFT: Final = re.compile(r"(archive\.json|base)\.[0-9a-z.]*new")
+_MAGIC: Final = b"\xf5ORC"
+_HEADER: Final = struct.Struct(">4sQIQqqqI16s")  # magic, the fields of Batch, size and checksum of the entries
+_CHECKSUM_BYTES: Final = 16
+_HEADER_BYTES: Final = _HEADER.size + _CHECKSUM_BYTES
+_SEGMENT_BYTES: Final = 16 << 20
+
+
+class NotKept(Exception):
+    """The archive cannot give the state at a moment. The text, if any, names the damage or gap that is the reason."""
+
+
+class Base(NamedTuple):
+    """A backup file in an archive. taken_ms: when it was complete."""
+
+    through: int
+    taken_ms: int
+    path: Path
+
+
+class Batch(NamedTuple):
+    """The entries of one poll, which may be none. Times are Unix milliseconds.
+
+    last, last_term, last_timestamp_ms: the entry with which the archive ends after this batch. fetched_ms: when it
+    arrived. complete_ms: all that was committed before this time is in the batch or before it; 0 if more was waiting.
+    """
+
+    last: int
+    length: int
+    last_term: int
+    last_timestamp_ms: int
+    fetched_ms: int
+    complete_ms: int
+
+    @property
+    def after(self) -> int:
+        """The entry before the first."""
+        return self.last - self.length
+
+
+def is_archive(folder: Path) -> bool:
+    """Return whether a folder has any file of an archive. Raises OSError."""
+    names = (path.name for path in folder.iterdir()) if folder.is_dir() else ()
+    return any(name == _MANIFEST or _BASE.fullmatch(name) or _SEGMENT.fullmatch(name) for name in names)
+
+
+class Archive:
+    """Reads an archive, also while a backup writes to it. All methods raise OSError.
+
+    cluster: its id and founding. members: their URLs. damage: a sentence for each flaw that reading has met so far.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        """Raises StoreCorrupt; ConfigurationError if there is no archive, or it has a newer format."""
+        self.folder = folder
+        self.damage: dict[str, None] = {}
+        if not is_archive(folder):
+            raise ConfigurationError(f"{folder} has no backup from `orbit-lite backup --follow`")
+        path = folder / _MANIFEST
+        try:
+            manifest = parse_json(path.read_bytes())
+            check_format(str(folder), manifest["format"], _VERSION)
+            self.cluster: str = manifest["cluster"]
+            self.members: list[str] = list(manifest["members"])
+            self._newest: str = manifest["newest"]
+            self._key = _checksum(self.cluster.encode())
+        except ConfigurationError:
+            raise
+        except (OrbitError, FileNotFoundError, ValueError, TypeError, LookupError, AttributeError) as error:
+            raise StoreCorrupt(f"{path} is missing or damaged; each base-… is a backup file without it") from error
+
+    def bases(self) -> list[Base]:
+        """Return the bases, oldest first."""
+        named = ((_BASE.fullmatch(path.name), path) for path in self.folder.iterdir())
+        return sorted(Base(int(name[2]), int(name[1]), path) for name, path in named if name)
+
+    def segments(self, after: int = 0) -> list[tuple[int, Path]]:
+        """Return the first index and path of each segment that may have entries after `after`, oldest first."""
+        named = ((_SEGMENT.fullmatch(path.name), path) for path in self.folder.iterdir())
+        found = sorted((int(name[1]), path) for name, path in named if name)
+        return found[sum(first <= after + 1 for first, _ in found[1:]) :]
+
+    def batches(self, after: int = 0, *, with_entries: bool = True) -> Iterator[tuple[Batch, bytes]]:
+        """Yield the intact batches of `segments`, each with its entries. Without those, check only the headers."""
+        segments = self.segments(after)
+        for _, path in segments:
+            for batch, data, _ in self._read(path, with_entries=with_entries, is_last=path == segments[-1][1]):
+                yield batch, data
+        if self._newest and not (self.folder / self._newest).exists():
+            self.damage[f"{self.folder / self._newest} is missing"] = None
+
+    def _read(self, path: Path, *, with_entries: bool, is_last: bool) -> Iterator[tuple[Batch, bytes, int]]:
+        """Yield each intact batch of a segment, its entries, and where it ends."""
+        with path.open("rb") as file:
+            size, at = os.fstat(file.fileno()).st_size, 0
+            while len(header := file.read(_HEADER_BYTES)) == _HEADER_BYTES:
+                if _checksum(header[: _HEADER.size], self._key) != header[_HEADER.size :]:
+                    self.damage[f"{path} is damaged"] = None
+                    at = _seek_magic(file, at + 1)
+                    continue
+                _, *fields, length, checksum = _HEADER.unpack_from(header)
+                if (end := at + _HEADER_BYTES + length) > size:
+                    break
+                data = file.read(length) if with_entries else b""
+                at = file.seek(end)
+                if not with_entries or _checksum(data) == checksum:
+                    yield Batch(*fields), data, end
+                else:
+                    self.damage[f"{path} is damaged"] = None
+            if at < size and not is_last:  # the last one may be in the middle of a write, or was when it was killed
+                self.damage[f"{path} is cut short"] = None
+
+    def ranges(self, bases: Sequence[Base], *, with_entries: bool, read: Callable[[int], object] = int) -> list[tuple[int, int]]:
+        """Return the first and last moment of each span that these bases can restore.
+
+        with_entries: check those, too. read: gets the number of their bytes so far.
+        """
+        size = 0
+        chains: list[list[int]] = []  # batches without a gap: the entry before them, their last, their complete_ms
+        for batch, data in self.batches(with_entries=with_entries):
+            read(size := size + len(data))
+            if not chains or batch.after != chains[-1][1]:
+                chains.append([batch.after, batch.last, 0])
+            chains[-1][1:] = batch.last, batch.complete_ms or chains[-1][2]
+        found = []
+        for after, last, until in chains:
+            since = min((base.taken_ms for base in bases if after <= base.through <= last), default=until + 1)
+            if since <= until:
+                found.append((since, until))
+        return found
+
+    def entries(self, base: Base, until_ms: int | None, reached: Callable[[int], object]) -> Iterator[LogEntry]:
+        """Yield the entries after a base up to a moment; None: all. Raises NotKept, maybe after some entries.
+
+        reached: gets each later moment up to which the entries are complete.
+        """
+        self.damage.clear()
+        last, complete_ms = base.through, 0
+        for batch, data in self.batches(base.through):
+            if batch.after > last:
+                raise NotKept(next(iter(self.damage), f"entries {last + 1} to {batch.after} are missing"))
+            if batch.last > last:
+                for entry in islice(_load_entries(BytesIO(data)), last - batch.after, batch.length):
+                    if (
+                        until_ms is not None
+                        and min(max(entry.timestamp_ms, complete_ms + 1), batch.fetched_ms) > until_ms
+                    ):
+                        return
+                    yield entry
+                last = batch.last
+            if batch.complete_ms and batch.last == last:
+                complete_ms = batch.complete_ms
+                reached(complete_ms)
+                if until_ms is not None and until_ms <= complete_ms:
+                    return
+        if until_ms is not None or self.damage:
+            raise NotKept(next(iter(self.damage), ""))
+
+    def leftovers(self, after: int) -> Iterator[LogEntry]:
+        """Yield every intact entry after an index, also those beyond a gap."""
+        for batch, data in self.batches(after):
+            if batch.last > after:
+                yield from islice(_load_entries(BytesIO(data)), max(0, after - batch.after), batch.length)
+
+
+class ArchiveWriter(Archive):
+    """Appends to an archive. The caller has locked the folder, and appends in one thread at a time.
+
+    tip: the last batch; None in a new archive.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        """Open an archive, and drop what follows its last intact batch. Raises as `Archive` does."""
+        super().__init__(folder)
+        self.tip: Batch | None = None
+        self._first = self._size = 0  # of the newest segment
+        self._newest = ""
+        for path in folder.iterdir():
+            if _DRAFT.fullmatch(path.name):
+                path.unlink()
+        for first, path in reversed(self.segments()):
+            for self.tip, _, self._size in self._read(path, with_entries=True, is_last=True):  # noqa: B020  # the last
+                self._first, self._newest = first, path.name
+            if self.tip is not None:
+                os.truncate(path, self._size)
+                break
+            path.unlink()
+        self.save()
+
+    @staticmethod
+    def create(folder: Path, cluster: str) -> None:
+        """Begin an archive in a folder. Raises OSError."""
+        _save(folder, cluster, [], "")
+
+    def save(self) -> None:
+        """Write `members` to the archive."""
+        _save(self.folder, self.cluster, self.members, self._newest)
+
+    def append(self, batch: Batch, data: bytes, *, begins_segment: bool = False) -> None:
+        """Add a batch and its entries, durably. After an error, open the archive again."""
+        is_due = begins_segment or self._size >= _SEGMENT_BYTES or self.tip is None or batch.after != self.tip.last
+        is_new = is_due and batch.after + 1 > self._first
+        if is_new:
+            self._first, self._size, self._newest = batch.after + 1, 0, f"changes-{batch.after + 1:020}"
+        header = _HEADER.pack(_MAGIC, *batch, len(data), _checksum(data))
+        # Not created anew if it is gone: then somebody has deleted or unmounted the archive.
+        flags = os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0) | (os.O_CREAT if is_new else 0)
+        with open(os.open(self.folder / self._newest, flags, 0o600), "ab") as file:
+            self._size += file.write(header + _checksum(header, self._key) + data)
+            file.flush()
+            sync(file.fileno())
+        if is_new:
+            self.save()  # which also makes the segment's name durable
+        self.tip = batch
+
+    @property
+    def draft(self) -> Path:
+        """Where to write the next base."""
+        return self.folder / "base.new"
+
+    def add_base(self, through: int, taken_ms: int) -> Base:
+        """Make the durable file at `draft` a base."""
+        path = self.draft.replace(self.folder / f"base-{taken_ms}-{through}")
+        sync_directory(self.folder)
+        return Base(through, taken_ms, path)
+
+    def prune(self, since_ms: int, is_intact: Callable[[Base], bool]) -> None:
+        """Delete what no moment from `since_ms` on needs."""
+        bases = self.bases()
+        oldest = next((base for base in reversed(bases[1:]) if base.taken_ms <= since_ms and is_intact(base)), None)
+        if oldest is None:
+            return
+        for (_, path), (following, _) in pairwise(self.segments()):
+            if following <= oldest.through + 1:
+                path.unlink()
+        for base in bases[: bases.index(oldest)]:
+            base.path.unlink()
+
+
+def _save(folder: Path, cluster: str, members: Sequence[str], newest: str) -> None:
+    with replacing(folder / _MANIFEST) as file:
+        file.write(json.dumps({"format": _VERSION, "cluster": cluster, "members": members, "newest": newest}).encode())
+
+
+def _checksum(data: bytes, key: bytes = b"") -> bytes:
+    return blake2b(data, digest_size=_CHECKSUM_BYTES, key=key).digest()
+
+
+def _seek_magic(file: BinaryIO, start: int) -> int:
+    """Go to the next place where a batch may begin, or to the end. Return that position."""
+    file.seek(start)
+    found = file.read().find(_MAGIC)
+    return file.tell() if found < 0 else file.seek(start + found)
