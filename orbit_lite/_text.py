@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import codecs
 import re
+from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 
-__all__ = ["decode", "path_of", "trim", "wide_encoding"]
+__all__ = ["as_utf8", "decode", "path_of", "trim", "wide_encoding"]
 
 #: PowerShell's `>` and Excel's "Unicode text" write UTF-16. UTF-32 comes first, since one of its marks begins alike.
 _MARKS = {
@@ -23,15 +25,32 @@ def wide_encoding(data: bytes) -> str | None:
     return next((name for name, marks in _MARKS.items() if data.startswith(marks)), None)
 
 
+def _encoding(start: bytes) -> str | None:
+    wide = wide_encoding(start)
+    if wide is None and b"\0" in start[:2] and b"\0" in start[2:4]:
+        raise ValueError("seems to be UTF-16 without a byte order mark: save it as UTF-8")
+    return wide
+
+
+def as_utf8(pieces: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield a file that is too large for `decode` in UTF-8, unchecked if it has no wide mark. Raises as that does."""
+    first = next(pieces, b"")
+    if (wide := _encoding(first)) is None:
+        yield from chain([first], pieces)
+        return
+    try:
+        yield from (text.encode() for text in codecs.iterdecode(chain([first], pieces), wide))
+    except UnicodeDecodeError:
+        raise ValueError(f"is not {wide} throughout, or is cut off") from None
+
+
 def decode(data: bytes, errors: str = "strict") -> str:
     """Return the text of a file, with LF at the end of its lines and without byte order marks.
 
     The encoding is UTF-8 unless a mark names another. errors: for UTF-8, as in `bytes.decode`. Raises ValueError, whose
     message can follow the file's name and quotes nothing of it.
     """
-    wide = wide_encoding(data)
-    if wide is None and b"\0" in data[:2] and b"\0" in data[2:4]:
-        raise ValueError("seems to be UTF-16 without a byte order mark: save it as UTF-8")
+    wide = _encoding(data)
     try:
         text = data.decode("UTF-8", errors) if wide is None else data.decode(wide)
     except UnicodeDecodeError as error:

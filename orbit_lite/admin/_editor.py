@@ -118,8 +118,9 @@ class Editor:
     def __init__(self, node: Node, journal: Journal, store: Store) -> None:
         self.fences = Fences(node, journal)
         self._node = node
-        self._journal = journal
-        self._store = store
+        self.registry = node.actors.registry
+        self.journal = journal
+        self.store = store
 
     @asynccontextmanager
     async def session(self, operator: str, action: str) -> AsyncIterator[Session]:
@@ -127,7 +128,7 @@ class Editor:
 
         operator: from `operator_of_call`. action: the command as a person would name it, without any state.
         """
-        session = Session(self, new_audit_record(operator, action, self._journal.now()))
+        session = Session(self, new_audit_record(operator, action, self.journal.now()))
         try:
             yield session
             if session.audit.count:
@@ -139,7 +140,7 @@ class Editor:
 
     async def note(self, operator: str, action: str, actor: AddressableReference) -> None:
         """Save the audit record of something that an operator is about to ask of an actor. Raises OrbitError."""
-        audit = new_audit_record(operator, action, self._journal.now())
+        audit = new_audit_record(operator, action, self.journal.now())
         await self._try([_audit_edit(replace(audit, count=1, actors=[str(actor)], is_complete=True))], [])
         # No template: the log drops repetitions of one.
         _log.warning(f"operator {quote(operator)} asks {quote(str(actor))}: {quote(action, 200)}")
@@ -149,11 +150,15 @@ class Editor:
 
         Raises BadState if the state does not load, and ClusterError if a newer class has written it.
         """
-        if (indexes := self._node.actors.registry._indexes.get(actor_type)) is None:
+        if (indexes := self.registry._indexes.get(actor_type)) is None:
             return []
         loaded = indexes.states.load(state)
         keys = [(one, shortened(one.key_in(loaded))) for one in indexes.fields]
         return [IndexKey(one.index, key, one.is_unique and key != NONE) for one, key in keys]
+
+    def wake_filler(self, actor_type: str) -> None:
+        """Have the indexes of a type filled now, if this node has its class."""
+        self._node.actors._queries._wake(actor_type)
 
     async def _commit(self, edits: Sequence[Edit], audit: lite.AuditRecord, revise: _Revise | None) -> list[int]:
         names = [actor_to_text(edit.actor) for edit in edits]
@@ -169,7 +174,7 @@ class Editor:
                 if not (error.retryable or isinstance(error, IndexNotReady)) or (pause := next(pauses, None)) is None:
                     raise
                 for actor_type in {edit.actor.addressable_type for edit in edits}:
-                    self._node.actors._queries._wake(actor_type)
+                    self.wake_filler(actor_type)
             await asyncio.sleep(pause)
 
     def _with_keys(self, edit: Edit) -> Edit:
@@ -182,21 +187,21 @@ class Editor:
     async def _try(self, edits: Sequence[Edit], epochs: list[int], revise: _Revise | None = None) -> list[int]:
         """Claim the actors and commit. epochs: gets those of the claims, as far as it is long."""
         names = [actor_to_text(edit.actor) for edit in edits]
-        await self._journal.read([])  # a node that has left consensus, or is shutting down, says so
-        claimed = await self._journal.claim_all(names)
+        await self.journal.read([])  # a node that has left consensus, or is shutting down, says so
+        claimed = await self.journal.claim_all(names)
         epochs[:] = claimed[: len(epochs)]
-        found = await self._store.read(lambda state: [_look(state, *pair) for pair in zip(names, edits, strict=True)])
+        found = await self.store.read(lambda state: [_look(state, *pair) for pair in zip(names, edits, strict=True)])
         try:
             if revise is not None:
                 edits = [*map(self._with_keys, await revise()), edits[-1]]
             changes = ChangeSet([_change(*one) for one in zip(edits, claimed, found, strict=True)])
             if problem := transaction_problem(changes):
                 raise ParseError(f"nothing has changed: {problem}")
-            await self._journal.commit(changes)
+            await self.journal.commit(changes)
         except OrbitError:
             # A record that holds only a claim would stay for ever.
             unused = [Change(e.actor, n, 0, 1) for e, n, f in zip(edits, claimed, found, strict=True) if not f.version]
-            commits = [self._journal.commit(ChangeSet([change])) for change in unused]
+            commits = [self.journal.commit(ChangeSet([change])) for change in unused]
             await asyncio.gather(*commits, return_exceptions=True)
             raise
         return [change.version for change in changes.changes]

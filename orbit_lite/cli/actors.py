@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite.cli import _transfer
 from orbit_lite.cli._listings import shown_of, tell_cut, tell_more
 from orbit_lite.cli.options import (
     WholeNumber,
@@ -442,3 +443,8 @@ async def _change(actor: AddressableReference, name: str, endpoint: str, timeout
 
     async with connected(endpoint, timeout) as channel:
         await AdminClient(channel).change_call(actor, name, cancel=cancel, timeout=timeout)
+
+
+actors.add_command(_transfer.export)
+actors.add_command(_transfer.import_)
+actors.add_command(_transfer.audit)

@@ -9,14 +9,17 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import BinaryIO, Final, NoReturn, TypeVar
 
 from orbit_lite.converters.records import change_from_proto
+from orbit_lite.durable._dump import Snapshot
 from orbit_lite.durable._opening import distrust, draft_in, open_draft, open_tables
 from orbit_lite.durable._reading import answer
 from orbit_lite.durable._rules import ENTRY_VERSION, Recent, RecordsState, Result, StoredCall
 from orbit_lite.durable._sqlite import Damaged, SqliteTables, dump_head, index_of
+from orbit_lite.durable._sqlite_snapshot import reading
 from orbit_lite.durable._store import Counts
 from orbit_lite.errors import InternalError, StateUnavailable
 from orbit_lite.model import Life, TransactionEnd
@@ -249,6 +252,19 @@ class RecordsMachine:
         finally:
             if tables is not self._tables:
                 tables.close()
+
+    def _snapshot(self) -> AbstractContextManager[Snapshot]:
+        """See Store. Records in memory have one connection, which only this thread uses, so they are copied."""
+
+        def reopen() -> SqliteTables:
+            self.flush()
+            return SqliteTables(self._tables.path)
+
+        if self._folder is not None:
+            return reading(reopen)
+        copy = reopen()
+        self._tables._writer.backup(copy._writer)
+        return reading(lambda: copy)
 
     def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
         """See LargeStateMachine."""

@@ -45,6 +45,10 @@ __all__ = ["BadState", "StateCodec", "StateType", "Upgrade", "sets_state", "show
 _LARGE = 4_096 if FAST else math.inf
 
 
+#: The record of an actor whose import takes several commits, until the last one. No state begins with this byte.
+UNFINISHED = b"\x01an import has not finished"
+
+
 class BadState(SerializationError):
     """A state cannot be written or read. The message names the field, and is meant for the actor's caller."""
 
@@ -146,6 +150,9 @@ class StateCodec:
         self._previous, self._has_unknown_notes, self._snapshot = None, False, None
         if record is None:
             return states.new()
+        if record == UNFINISHED:
+            problem = "an operator's import of the actor has not finished; `orbit-lite actors audit` shows it"
+            raise ClusterError(problem, retryable=True)
         if not isinstance(form, Conversion):
             return form.decode(states.cls, record)
         try:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
+from orbit_lite.durable._dump import Snapshot
 from orbit_lite.durable._rules import RecordsState, StoredCall
 from orbit_lite.model import TransactionEnd
 from orbit_lite.model._rows import Page, Question
@@ -56,6 +58,9 @@ class Store(Protocol):
 
     async def _pages(self, questions: Sequence[Question]) -> Sequence[Page]:
         """See `Records.read`."""
+
+    def _snapshot(self) -> AbstractContextManager[Snapshot]:
+        """Return what opens the store as of now or later. Call this in the event loop, and use the result elsewhere."""
 
     async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> Sequence[StoredCall]:
         """Return the recorded calls that this node should make next, the earliest first. Some may not be due yet.

@@ -138,6 +138,12 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
             self._opening.insert(0, _Statement("SET transaction_isolation = 'read committed'"))
         return bool(known["transaction_read_only"] == "off")
 
+    def begin_snapshot(self) -> None:
+        """Let all later statements be part of one read-only transaction with repeatable reads."""
+        begin = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
+        self._exchange(_message(b"Q", begin.encode(), b"\0"), core.Context(begin))
+        self._opening = self._opening[-1:]
+
     def transact(self, text: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
         """Run a statement as a transaction. Return the server and the rows. Lists and tuples are sent as arrays.
 

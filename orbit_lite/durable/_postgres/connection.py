@@ -103,6 +103,22 @@ class Connection:
         self._on_server(server)
         return rows
 
+    def begin_snapshot(self) -> Callable[..., list[Any]]:
+        """Begin a transaction that sees one moment, until `close`. Return a blocking `run`. Raises as that does."""
+        driver = self._connect()
+
+        def run(statement: str, /, **values: object) -> list[Any]:
+            try:
+                return driver.transact(statement.replace("$schema", self._schema), values)[1]
+            except Exception as error:
+                raise self._translate(error) from error
+
+        try:
+            driver.begin_snapshot()
+        except Exception as error:
+            raise self._translate(error) from error
+        return run
+
     def close(self) -> None:
         """Interrupt the running statement, without waiting for the server."""
         if self._is_closed:

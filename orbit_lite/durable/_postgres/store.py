@@ -21,10 +21,11 @@ import asyncio
 import itertools
 import random
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from typing import Final, TypeVar, cast
 
 from orbit_lite.backoff import Backoff
+from orbit_lite.durable._dump import Snapshot
 from orbit_lite.durable._postgres.connection import Conflict
 from orbit_lite.durable._postgres.database import Database
 from orbit_lite.durable._postgres.excerpt import SCANS, Excerpt
@@ -33,6 +34,7 @@ from orbit_lite.durable._postgres.reading import read_of
 from orbit_lite.durable._postgres.scans import Hit
 from orbit_lite.durable._postgres.schema import MAX_SKEW_MS, NOW_MS, Writes, entry_statement
 from orbit_lite.durable._postgres.seen import SeenRecords
+from orbit_lite.durable._postgres.snapshot import reading
 from orbit_lite.durable._rules import SPAN_MS, RecordsState, StoredCall
 from orbit_lite.durable._store import Counts
 from orbit_lite.errors import Executed, OrbitError, StateUnavailable
@@ -220,6 +222,10 @@ class PostgresStore:
     async def _pages(self, questions: Sequence[Question]) -> list[Page]:
         """See Store."""
         return await self._patiently(lambda: self._scan(questions))
+
+    def _snapshot(self) -> AbstractContextManager[Snapshot]:
+        """See Store."""
+        return reading(lambda: self.database.connect(60.0), self.database._schema)
 
     async def _patiently(self, read: Callable[[], Awaitable[_Answer]]) -> _Answer:
         loop = asyncio.get_running_loop()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
@@ -21,9 +22,11 @@ from orbit_lite import (
     read_only,
     workflow,
 )
-from orbit_lite.admin import _fences
-from orbit_lite.admin._editor import Edit
-from orbit_lite.errors import ClusterError, CommitRefused, SerializationError, UniqueViolation
+from orbit_lite.admin import _export, _fences, _import
+from orbit_lite.admin._editor import Edit, Session
+from orbit_lite.cli._transfer import import_file
+from orbit_lite.durable import _dump
+from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, SerializationError, UniqueViolation
 from orbit_lite.rpc.wire.errors import Unimplemented
 from orbit_proto.orbit import lite
 
@@ -207,3 +210,170 @@ async def test_a_call_that_does_not_end_is_cut_off_and_saves_nothing(start, monk
         with pytest.raises(CommitRefused, match="an operator changes"):
             await anext(hanging)
     assert (await saver.look())[0] == 3
+
+
+# ---------------------------------------------------------------- export and import
+
+
+def chunks(node, types=(), actors=()):
+    return lite.DataStub(node.pool.channel(node.url)).export(lite.ExportRequest(list(types), list(actors)))
+
+
+async def exported(node, **chosen):
+    """Return the lines of an export."""
+    return b"".join([chunk.data async for chunk in chunks(node, **chosen)]).splitlines(keepends=True)
+
+
+@pytest.fixture
+def imported(tmp_path):
+    async def run(node, *lines, **options):
+        file = tmp_path / "actors.jsonl"
+        file.write_bytes(b"".join(one if isinstance(one, bytes) else json.dumps(one).encode() + b"\n" for one in lines))
+        return await import_file(file, node.url, is_quiet=True, source="FILE", **options)
+
+    return run
+
+
+def line(key, **state):
+    return {"type": "Saver", "key": key, "state": state}
+
+
+@pytest.mark.parametrize("part_bytes", [1 << 20, 400])
+async def test_an_export_brings_back_states_rows_calls_and_runs(start, store, imported, monkeypatch, part_bytes):
+    monkeypatch.setattr(_dump, "_PART_BYTES", part_bytes)
+    nodes = await start(**store)
+    ann = nodes[0].actor(Saver, "ann")
+    await ann.fill("ann@x", 5)
+    await nodes[0].actor(Saver, "é" * 1000).fill("long@x", 1)
+    run = await nodes[0].launch(ann.approve, id="r1")
+    while await run.status() != "waiting":  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    lines = await exported(nodes[-1])
+    assert (len(lines) > 4) == (part_bytes == 400)
+
+    await ann.fill("changed@x", 2)
+    await ann.add(5)
+    with pytest.raises(ClusterError, match=r"2 of the 2 actors in FILE have saved data.*--replace"):
+        await imported(nodes[-1], *lines)
+    assert (await imported(nodes[-1], *lines, replace=True)).imported == 2
+    [empty] = await start("memory")
+    await imported(empty, *lines)
+    for node in (nodes[0], empty):
+        assert await node.actor(Saver, "ann").look() == [0, "ann@x", ["é 0", "é 1", "é 2"], 5]
+        assert await node.find(Saver, mail="ann@x").count() == 1
+        assert "interest" in [one.call.name for one in await node._wiring.records.recorded(ref("ann"))]
+        await node.actor(Saver, "ann").signal("yes")
+        assert await node.get_run(node.actor(Saver, "ann").approve, "r1").result() == "yes"
+
+
+async def test_an_export_is_of_one_moment_and_of_the_chosen_actors(start, store, imported):
+    [node, *_] = await start(**store)
+    call = {"name": "n", "target": {"type": "Saver", "key": "a"}, "method": "add", "arguments": [1], "due_ms": 1 << 45}
+    others = [{"type": "Save", "key": 1, "state": None, "calls": [call]}, {"type": "Savers", "key": None, "state": {}}]
+    await imported(node, *(line(f"k{number:04}", cents=1) for number in range(1200)), *others)
+    walk = _export.exported_parts(node._wiring.records, node._wiring.storage.store, ["Saver"])
+    async with aclosing(walk):
+        first = await anext(walk)
+        assert len(first) < 1200
+        await node.actor(Saver, "k1199").add(1)
+        assert b'"cents":2' in (await exported(node, actors=["Saver:s:k1199"]))[1]
+        parts = first + [part async for batch in walk for part in batch]
+    assert [part.state for part in parts] == [b'{"cents":1}'] * 1200
+    lines = await exported(node, types=["Save"], actors=["Saver:s:absent"])
+    assert [*map(json.loads, lines[1:-1])] == [others[0], {"type": "Saver", "key": "absent", "state": None}]
+
+
+START, END = {"orbit_lite_export": 1}, {"end_of_export": True}
+LIST = {"history": {"header": ["list", 0, 2], "rows": [{"position": 0, "value": "a"}]}}
+NOTES = {"notes": {"header": ["dict", "str", "20"], "rows": [{"key": "a", "value": "no number"}]}}
+
+
+async def test_a_bad_line_is_named_and_nothing_is_imported(start, imported, monkeypatch):
+    monkeypatch.setattr(_import, "_BATCH", 1)
+    [node] = await start("memory")
+    await node.actor(Saver, "ann").fill("ann@x", 0)
+    before = (await exported(node))[1:]
+    for lines, problem in [
+        ([b'{"type": "Saver",\n'], "3: is not one whole JSON value"),
+        ([b"[]\n"], "3: is no JSON object"),
+        ([b'{"type": "\xff"}\n'], "3: is not UTF-8"),
+        ([{"type": "Saver", "key": "c"}], '3: "state" is missing'),
+        ([{**line("c"), "call": []}], '3: an actor has no field "call".*calls'),
+        ([line(1.5)], '3: "key" must be'),
+        ([line("c", cents="many")], "3: Saver:c: .*cents"),
+        ([line("a")], "3: Saver:a is in line 1, too"),
+        ([line("c", mail="b@x")], "3: mail is unique, and the actor in line 2 has the same"),
+        ([line("c", mail="ann@x")], "3: mail is unique, and Saver:ann has the same"),
+        ([{**line("c"), "collections": LIST}], "3: list 'history' lacks position 1"),
+        ([{**line("c"), "collections": NOTES}], "3: Saver:c: self.notes.'a'."),
+        ([{**line("c"), "more": True}], "3: part 2 of Saver:c is missing"),
+        ([{**line("c"), "type": "$audit"}], "3: nodes keep actors of this type"),
+        ([START, line("c")], "4: the export is cut off"),
+        ([START, b'{"type": "Sav'], "4: the export is cut off"),
+        ([START, START, END], "4: begins an export, but the one from line 3 is cut off"),
+        ([END], "3: ends an export whose beginning is missing"),
+        ([{"orbit_lite_export": 2}], "3: begins an export of format 2"),
+    ]:
+        with pytest.raises(ParseError, match=f"FILE, line {problem}.*Nothing was imported"):
+            await imported(node, line("a"), line("b", mail="b@x"), *lines)
+    with pytest.raises(ParseError, match="is empty"):
+        await imported(node)
+    assert (await exported(node))[1:] == before
+    assert await audit(node) == []
+
+
+async def test_actors_of_a_file_can_swap_unique_values_across_commits(start, imported, monkeypatch):
+    monkeypatch.setattr(_import, "_BATCH", 1)
+    [node] = await start("memory")
+    await imported(node, line("a", mail="1"), line("b", mail="2"))
+    await imported(node, line("a", mail="2"), line("b", mail="1"), replace=True)
+    assert [(await node.actor(Saver, key).look())[1] for key in "ab"] == ["2", "1"]
+    with pytest.raises(UniqueViolation):
+        await node.actor(Saver, "c").fill("1", 0)
+
+
+@pytest.mark.parametrize("is_whole", [False, True])
+async def test_a_caller_that_leaves_imports_all_or_nothing(start, monkeypatch, is_whole):
+    monkeypatch.setattr(_import, "_BATCH", 1)
+    [node] = await start("memory")
+    has_left, has_begun, commit = asyncio.Event(), asyncio.Event(), _import.Import.commit
+
+    async def commit_later(self, operator):
+        has_begun.set()
+        await has_left.wait()
+        await commit(self, operator)
+
+    async def requests():
+        yield lite.ImportRequest()
+        yield lite.ImportRequest(b"".join(json.dumps(line(key)).encode() + b"\n" for key in "abc"), is_last=is_whole)
+        await has_left.wait()
+
+    monkeypatch.setattr(_import.Import, "commit", commit_later)
+    async with aclosing(lite.DataStub(node.pool.channel(node.url)).import_(requests())) as answers:
+        assert (await anext(answers)).actors == 3
+        if is_whole:
+            await has_begun.wait()
+    has_left.set()
+    await asyncio.gather(*node._data._imports.running)
+    assert await node.find(Saver).count() == 3 * is_whole
+
+
+async def test_a_large_actor_is_not_served_in_half(start, imported, monkeypatch):
+    [node] = await start("memory")
+    lines = [{**line("ann", cents=1), "more": True}, {"type": "Saver", "key": "ann", "part": 2}]
+    commit = Session.commit
+
+    async def only_first(self, edits, *, counts=True):
+        if not counts:
+            raise ClusterError("no majority")
+        return await commit(self, edits)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Session, "commit", only_first)
+        with pytest.raises(ClusterError, match="stopped after 0 of 1 actors; import the file again with --replace"):
+            await imported(node, *lines)
+    with pytest.raises(OrbitError, match="import of the actor has not finished"):
+        await node.actor(Saver, "ann").look()
+    assert not (await audit(node))[0].is_complete
+    await imported(node, *lines, replace=True)
+    assert (await node.actor(Saver, "ann").look())[0] == 1

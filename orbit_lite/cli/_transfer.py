@@ -1,0 +1,374 @@
+"""The verbs `actors export`, `import` and `audit`."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, aclosing, closing, contextmanager, suppress
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any
+
+import click
+
+from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli.options import (
+    DEFAULT_TIMEOUT,
+    WholeNumber,
+    actor_of,
+    connected,
+    endpoint_option,
+    json_option,
+    key_kind_option,
+    run,
+    timeout_option,
+)
+from orbit_lite.cli.output import is_terminal, moment, print_json, print_table, unescaped
+from orbit_lite.errors import ClusterError, ConfigurationError, IoError, OrbitError, ParseError, quote
+
+if TYPE_CHECKING:
+    from orbit_lite.durable._dump import Snapshot
+    from orbit_proto.orbit import lite
+
+__all__ = ["audit", "export", "import_", "import_file"]
+
+#: Seconds for a whole export or import.
+_LONGEST = 86_400.0
+_PIECE = 1 << 18
+_STANDARD = Path("-")
+_NOT_ASCII = re.compile(r"[^\0-~]+")
+_GOES_ON = "The node goes on with the import unless it has stopped, too: `orbit-lite actors audit` shows how far it is"
+
+
+class _Progress:
+    """Shows on stderr how far long work is: in one line of a terminal, and else in a new line every few seconds."""
+
+    def __init__(self, *, is_quiet: bool) -> None:
+        self._is_live = is_terminal(sys.stderr)
+        self._next = float("inf") if is_quiet else time.monotonic() + 1.0
+        self._has_line = False
+
+    def show(self, text: str) -> None:
+        if (now := time.monotonic()) >= self._next:
+            self._next, self._has_line = now + (0.2 if self._is_live else 5.0), self._is_live
+            unescaped(sys.stderr).write(f"\r\x1b[K{text}" if self._is_live else f"{text}\n")
+            sys.stderr.flush()
+
+    def close(self) -> None:
+        if self._has_line:
+            unescaped(sys.stderr).write("\r\x1b[K")
+
+
+def _count(actors: int) -> str:
+    return f"{actors:,} {'actor' if actors == 1 else 'actors'}"
+
+
+@contextmanager
+def _needs_release() -> Iterator[None]:
+    from orbit_lite.rpc.wire.errors import Unimplemented
+
+    try:
+        yield
+    except Unimplemented as error:
+        raise ClusterError("the node runs an older release, which lacks this command: upgrade it") from error
+
+
+# ---------------------------------------------------------------- export
+
+
+@click.command(short_help="Write saved actors as JSON Lines.")
+@click.argument("file", type=UserPath(), default="-")
+@click.option("--type", "types", multiple=True, metavar="TYPE", help="Only actors of this type. May be repeated.")
+@click.option("--actor", "actors", multiple=True, metavar="TYPE:KEY", help="Only this actor. May be repeated.")
+@key_kind_option
+@click.option("--data-dir", type=UserPath(), metavar="DIR", help="Read the data_dir of a stopped node instead.")
+@click.option("--state", metavar="URL", help="Read a PostgreSQL database instead, without any node.")
+@endpoint_option
+@timeout_option
+@json_option
+def export(
+    *,
+    file: Path,
+    types: tuple[str, ...],
+    actors: tuple[str, ...],
+    key_kind: str,
+    data_dir: Path | None,
+    state: str | None,
+    endpoint: str,
+    timeout: float,
+    as_json: bool,
+) -> None:
+    """Write the states, rows, scheduled calls and runs of all actors to FILE, or to stdout, as of one moment.
+
+    FILE appears only when it is whole.
+    """
+    from orbit_lite.model._actor_text import actor_to_text
+
+    if data_dir is not None and state is not None:
+        raise click.UsageError("give either --data-dir or --state", click.get_current_context())
+    if any(":" in name or not name for name in types) or any(":" not in actor for actor in actors):
+        raise click.UsageError("write --type TYPE, or --actor TYPE:KEY", click.get_current_context())
+    names = [actor_to_text(actor_of(name, key, key_kind)) for name, key in (one.split(":", 1) for one in actors)]
+    count = 0
+    with _output(file) as write, closing(_Progress(is_quiet=as_json)) as progress:
+
+        def take(chunk: lite.ExportChunk) -> None:
+            nonlocal count
+            write(chunk.data)
+            count = chunk.actors
+            progress.show(f"exported {_count(count)} so far")
+
+        if data_dir is None and state is None:
+            run(_download(types, names, endpoint, timeout, take))
+        else:
+            from orbit_lite.admin._export import chunks_of
+
+            opening = _database(state or "") if data_dir is None else _stopped(data_dir)
+            with closing(chunks_of(opening, types, names)) as chunks:
+                for chunk in chunks:
+                    take(chunk)
+    if file == _STANDARD:
+        if not as_json:
+            print(f"exported {_count(count)}", file=sys.stderr)
+    elif as_json:
+        print_json({"file": str(file), "actors": count})
+    else:
+        print(f"exported {_count(count)} to {file}")
+
+
+@contextmanager
+def _output(file: Path) -> Iterator[Callable[[bytes], object]]:
+    """Yield the function that writes whole lines. On stdout they are ASCII, which no shell's code page changes."""
+    from orbit_lite.storage.files import replacing
+
+    try:
+        if file == _STANDARD:
+            write = unescaped(sys.stdout).write
+            yield lambda data: write(_NOT_ASCII.sub(lambda found: json.dumps(found[0])[1:-1], data.decode()))
+        elif file.exists() and not file.is_file():
+            raise IoError(f"{file} is no regular file: name one, or leave it out for stdout")
+        else:
+            with replacing(file) as out:
+                yield out.write
+    except BrokenPipeError:
+        raise  # click ends quietly, as `| head` expects
+    except OSError as error:
+        if isinstance(error, OrbitError):
+            raise
+        raise IoError(f"cannot write {file}: {error.strerror or error}") from error
+
+
+async def _download(
+    types: Sequence[str], actors: list[str], endpoint: str, timeout: float, take: Callable[[lite.ExportChunk], None]
+) -> None:
+    from orbit_proto.orbit import lite
+
+    async with connected(endpoint, timeout) as channel:
+        chunks: Any = lite.DataStub(channel).export(lite.ExportRequest(list(types), actors), timeout=_LONGEST)
+        with _needs_release():
+            async with aclosing(chunks):
+                async for chunk in chunks:
+                    take(chunk)
+
+
+@contextmanager
+def _stopped(data_dir: Path) -> Iterator[Snapshot]:
+    """Yield the records of a node that is not running, after applying the committed entries as its start would."""
+    from orbit_lite.durable._machine import ACTORS, RecordsMachine
+    from orbit_lite.model import LiteCommand
+    from orbit_lite.node.settings.node_config import raft_directory
+    from orbit_lite.raft import StoreFailed
+    from orbit_lite.storage import SqliteLogStore, describe, restore_machines
+    from orbit_lite.storage.backup import _needed
+
+    folder = raft_directory(data_dir)
+    report = describe(folder)
+    is_alone = report.configuration is not None and len(report.configuration.voters) == 1
+    undecided = range(0) if is_alone else report.undecided
+    with (
+        SqliteLogStore.open(folder, create=False) as store,
+        closing(RecordsMachine(data_dir / ACTORS, owner=store.store_id)) as machine,
+    ):
+        restore_machines(folder, {ACTORS: machine})
+        stored, left_out = store.load(), 0
+        if machine.applied_index < _needed(store, stored.snapshot).get(ACTORS, 0):
+            raise StoreFailed(f"{data_dir} lacks some records of actors: export from another node")
+        for entry in stored.entries:
+            command = entry.command
+            if isinstance(command, LiteCommand) and command.kind == ACTORS and entry.index > machine.applied_index:
+                if entry.index in undecided:
+                    left_out += 1
+                else:
+                    machine.apply(entry.index, command.data)
+        if machine.state.head.moved_to:
+            raise ConfigurationError("this cluster has its actors in PostgreSQL: export them with --state URL")
+        if left_out:
+            print(f"warning: the last {left_out} entries are not known to be committed, and left out", file=sys.stderr)
+        with machine._snapshot() as snapshot:
+            yield snapshot
+
+
+def _database(url: str) -> AbstractContextManager[Snapshot]:
+    import os
+
+    try:
+        from orbit_lite.durable._postgres.address import Address
+        from orbit_lite.durable._postgres.connection import Connection
+        from orbit_lite.durable._postgres.schema import schema_of
+        from orbit_lite.durable._postgres.snapshot import reading
+
+        address = Address.parse(url, os.environ)
+    except ImportError as error:
+        raise ConfigurationError('--state needs the driver: pip install "orbit-lite[postgres]"') from error
+    except ValueError as error:
+        raise ConfigurationError(f"--state must be {error}") from error
+    schema = address.schema or schema_of("default")
+    return reading(lambda: Connection(address, schema, lambda _: None, 60.0), schema)
+
+
+# ---------------------------------------------------------------- import
+
+
+@click.command("import", short_help="Read actors from JSON Lines.")
+@click.argument("file", type=UserPath())
+@click.option("--replace", is_flag=True, help="Replace actors that exist: state, rows, scheduled calls and runs.")
+@click.option("--force", is_flag=True, help="Import what the classes cannot load, and duplicates in unique fields.")
+@click.option("--dry-run", is_flag=True, help="Only check the file, and say what would happen.")
+@endpoint_option
+@timeout_option
+@json_option
+def import_(
+    *, file: Path, replace: bool, force: bool, dry_run: bool, endpoint: str, timeout: float, as_json: bool
+) -> None:
+    """Import the actors in FILE, which `actors export` has written; "-" is stdin. Other actors stay as they are.
+
+    The node checks the whole file before it changes anything. From then on it finishes even if this command is killed.
+    """
+    done = run(import_file(file, endpoint, timeout, replace=replace, force=force, dry_run=dry_run, is_quiet=as_json))
+    if as_json:
+        counts = {"actors": done.actors, "existing": done.existing, "imported": done.imported}
+        print_json({**counts, "unchecked": list(done.unchecked)})
+        return
+    for name in done.unchecked:
+        print(f"warning: the node has no durable type {quote(name)}, so its states are not checked", file=sys.stderr)
+    if dry_run:
+        needs = " (that needs --replace)" if done.existing and not replace else ""
+        print(f"would import {_count(done.actors)}, and replace {done.existing:,} of them{needs}; nothing has changed")
+    else:
+        print(f"imported {_count(done.imported)}" + (f", {done.existing:,} of them replaced" if done.existing else ""))
+
+
+async def import_file(
+    file: Path,
+    endpoint: str,
+    timeout: float = DEFAULT_TIMEOUT,
+    *,
+    replace: bool = False,
+    force: bool = False,
+    dry_run: bool = False,
+    is_quiet: bool = False,
+    source: str = "",
+) -> lite.ImportProgress:
+    """Import a file, showing progress. source: its name in errors and the audit record. Raises OrbitError."""
+    import asyncio
+    import getpass
+
+    from orbit_proto.orbit import lite
+
+    source = quote(source or ("stdin" if file == _STANDARD else str(file)), 200)
+    options = lite.ImportRequest(source=source, replace=replace, force=force, dry_run=dry_run)
+    with suppress(OSError, KeyError):  # a container's user may have no name
+        options.user = getpass.getuser()
+    last, unreadable, is_sent = lite.ImportProgress(), list[OrbitError](), False
+
+    async def requests(pieces: Iterator[bytes]) -> AsyncIterator[lite.ImportRequest]:
+        nonlocal is_sent
+        yield options
+        try:
+            while (piece := await asyncio.to_thread(next, pieces, None)) is not None:
+                yield lite.ImportRequest(piece)
+        except (OSError, ValueError) as error:
+            unreadable.append(ParseError(f"{source} {error}. Nothing was imported"))
+        else:
+            is_sent = not dry_run
+            yield lite.ImportRequest(is_last=True)
+
+    with ExitStack() as stack:
+        pieces = _pieces(stack.enter_context(_opened(file)))
+        progress = stack.enter_context(closing(_Progress(is_quiet=is_quiet)))
+        async with connected(endpoint, timeout) as channel:
+            answers: Any = lite.DataStub(channel).import_(requests(pieces), timeout=_LONGEST)
+            try:
+                with _needs_release():
+                    async with aclosing(answers):
+                        async for last in answers:
+                            stage = f"imported {last.imported:,} of" if last.is_accepted else "checked"
+                            progress.show(f"{stage} {_count(last.actors)}")
+            except (OrbitError, asyncio.CancelledError) as error:
+                if unreadable:
+                    raise unreadable[0] from None
+                if is_sent and not is_quiet and not isinstance(error, ParseError | ClusterError):
+                    progress.close()
+                    print(_GOES_ON, file=sys.stderr)
+                raise
+    return last
+
+
+def _opened(file: Path) -> IO[bytes]:
+    if file == _STANDARD and is_terminal(sys.stdin):
+        raise ParseError("stdin is a terminal: name a file, or pipe one in")
+    try:
+        return sys.stdin.buffer if file == _STANDARD else file.open("rb")
+    except OSError as error:
+        raise IoError(f"cannot read {file}: {error.strerror}") from error
+
+
+def _pieces(source: IO[bytes]) -> Iterator[bytes]:
+    from orbit_lite._text import as_utf8
+
+    return as_utf8(iter(lambda: source.read(_PIECE), b""))
+
+
+# ---------------------------------------------------------------- audit
+
+
+@click.command(short_help="Show how operators have changed saved data.")
+@click.option("--limit", type=WholeNumber(1, 1 << 31), default=20, show_default=True, help="Show at most this many.")
+@endpoint_option
+@timeout_option
+@json_option
+def audit(*, limit: int, endpoint: str, timeout: float, as_json: bool) -> None:
+    """Show who has changed saved data by a command, when, and of which actors; the newest first."""
+    records, has_more = run(_audit_records(limit, endpoint, timeout))
+    if as_json:
+        names = ("at_ms", "operator", "action", "count", "actors", "is_complete")
+        print_json({"records": [{name: getattr(one, name) for name in names} for one in records], "more": has_more})
+        return
+    rows = [
+        (
+            moment(one.at_ms),
+            one.operator,
+            one.action + ("" if one.is_complete else " (not finished)"),
+            f"{one.count:,}",
+            ", ".join(one.actors[:3]) + ", …" * (one.count > 3),
+        )
+        for one in records
+    ]
+    print_table(["began", "operator", "command", ">changed", "actors"], rows, empty="no operator has changed anything")
+    if has_more:
+        print("… there are older ones; --limit shows more")
+
+
+async def _audit_records(limit: int, endpoint: str, timeout: float) -> tuple[list[lite.AuditRecord], bool]:
+    from orbit_proto.orbit import lite
+
+    records, has_more = list[lite.AuditRecord](), True
+    async with connected(endpoint, timeout) as channel:
+        while has_more and len(records) < limit:
+            request = lite.ListAuditRequest(limit - len(records), records[-1].id if records else "")
+            with _needs_release():
+                page = await lite.DataStub(channel).list_audit(request, timeout=timeout)
+            records, has_more = [*records, *page.records], page.has_more
+    return records, has_more
