@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
@@ -23,6 +24,9 @@ if TYPE_CHECKING:
     from orbit_lite.services import RaftAdminClient, RaftReport
 
 __all__ = ["raft"]
+
+#: Seconds for a member to rewrite its files.
+_ERASURE = 600.0
 
 
 @click.group(short_help="Inspect Raft, change its members, back up and restore.", invoke_without_command=True)
@@ -256,7 +260,10 @@ def snapshot(
     timeout: float,
     as_json: bool,
 ) -> int:
-    """Take a snapshot of a node's state, and compact its log.
+    """Take a snapshot on each member, compact its log, and erase deleted data from its files.
+
+    The members do it one after the other, each within ten minutes unless you give --timeout. A warning names each one
+    that still has deleted data.
 
     With --out, write a backup for `restore`: everything that the node has applied. The leader has applied everything
     that was acknowledged; other nodes may be slightly behind. For a node that is not running, add --data-dir.
@@ -276,10 +283,28 @@ def snapshot(
 async def _snapshot(endpoint: str, timeout: float, *, as_json: bool) -> int:
     from orbit_lite.services import RaftAdminClient
 
+    is_default = click.get_current_context().get_parameter_source("timeout") is click.core.ParameterSource.DEFAULT
+    patience = _ERASURE if is_default else timeout
     async with connected(endpoint, timeout) as channel:
-        index, size = await RaftAdminClient(channel).snapshot(timeout=timeout)
+        report = await RaftAdminClient(channel).status(timeout=timeout)
+        index, size, problem = await RaftAdminClient(channel)._erase(timeout=patience)
+    problems = {str(report.node_id): problem}
+    for member in report.members:
+        if member.node_id != report.node_id:
+            if sys.stderr.isatty():
+                print(f"{member.node_id} erases deleted data", file=sys.stderr)
+            try:
+                async with connected(member.address, timeout) as channel:
+                    await RaftAdminClient(channel).status(timeout=timeout)  # a member that hangs gets no patience
+                    _, _, problem = await RaftAdminClient(channel)._erase(timeout=patience)
+            except OrbitError as error:
+                problem = f"{error.message}. Run this command on its machine"
+            problems[str(member.node_id)] = problem
+    problems = {name: problem for name, problem in problems.items() if problem}
+    for name, problem in problems.items():
+        print(f"warning: deleted data may still be on the disk of {name}: {problem}", file=sys.stderr)
     if as_json:
-        print_json({"index": index, "bytes": size})
+        print_json({"index": index, "bytes": size, "not_erased": dict(problems)})
     else:
         print(f"snapshot up to {index}, {size} bytes")
     return 0

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import BinaryIO, Final, NoReturn, TypeVar
+from typing import Any, BinaryIO, Final, NoReturn, TypeVar
 
 from orbit_lite.converters.records import change_from_proto
 from orbit_lite.durable._dump import Snapshot
@@ -69,8 +69,10 @@ class RecordsMachine:
         self.state = RecordsState(self._tables, self._tables.head()[0])
         self._thread = None if folder is None else ThreadPoolExecutor(1, "records")
         self._lock = threading.Lock()  # protects `state`, from which other threads take pending changes
-        self._writing: Future[None] = Future()
+        self._writing: Future[Any] = Future()
         self._writing.set_result(None)
+        self._erasing: Future[str] | None = None  # it takes the place of a write
+        self._may_erase = True
         self._clock_ms = self._advanced_ms = 0
         self._is_whole = True  # no entry was applied in part
         self._is_restored = True  # no other member's records are about to replace these
@@ -128,7 +130,7 @@ class RecordsMachine:
 
     def _backlog(self) -> Awaitable[object] | None:
         """See Store. If the write fails, the next entry raises its error."""
-        if self.state.recent.weight < _BACKLOG_BYTES or self._writing.done():
+        if self.state.recent.weight < _BACKLOG_BYTES or self._writing.done() or self._writing is self._erasing:
             return None
         return asyncio.to_thread(wait, [self._writing], _BACKLOG_PATIENCE)
 
@@ -185,10 +187,11 @@ class RecordsMachine:
     def _write_soon(self) -> None:
         """Start writing the changes, unless the last write is still running. The caller must hold the lock."""
         if self._writing.done() or self.state.recent.weight >= _MOST_BYTES:
+            self._interrupt_erasure()
             self._writing.result()
             self._writing = self._begin_to_write()
 
-    def _begin_to_write(self) -> Future[None]:
+    def _begin_to_write(self) -> Future[Any]:
         state = self.state
         head = dump_head(state.head, self._owner)
         recent = state.take_recent()
@@ -209,6 +212,10 @@ class RecordsMachine:
 
     def flush(self) -> None:
         """Return when the tables have everything that was applied before the call. Not for the event loop."""
+        self._in_turn(self._begin_to_write)
+
+    def _in_turn(self, begin: Callable[[], Future[_Answer]]) -> _Answer:
+        """Begin work on the tables once no other is running, and return its result."""
         try:
             while True:
                 writing = self._writing
@@ -217,11 +224,37 @@ class RecordsMachine:
                     if not self._is_whole:
                         raise StoreFailed(f"{self._folder}: an entry was applied in part, so the file stays without it")
                     if self._writing is writing:
-                        self._writing = writing = self._begin_to_write()
+                        self._writing = work = begin()
                         break
-            writing.result()
+            return work.result()
         except (sqlite3.Error, OSError) as error:
             self._fail(error)
+
+    def _erase(self, *, with_answers: bool) -> str:
+        """See `SqliteTables.erase`. Entries are applied meanwhile. Not for the event loop. Raises as `apply` does."""
+
+        def begin() -> Future[str]:
+            if self._thread is None or not self._is_restored or not self._may_erase:
+                refusal = Future[str]()
+                refusal.set_result("the node stops, or gets its records from another member")
+                return refusal
+            span = self.state.oldest_span
+            self._erasing = self._thread.submit(self._tables.erase, forget_before=span, with_answers=with_answers)
+            return self._erasing
+
+        self.flush()
+        return self._in_turn(begin)
+
+    def _stop_erasing(self) -> None:
+        """Make `_erase` return soon, now and later."""
+        with self._lock:
+            self._may_erase = False
+            self._interrupt_erasure()
+
+    def _interrupt_erasure(self) -> None:
+        """The caller must hold the lock."""
+        if self._writing is self._erasing and not self._writing.done():
+            self._tables.interrupt()
 
     def sync(self) -> None:
         """See LargeStateMachine."""

@@ -26,7 +26,9 @@ from orbit_lite.durable._rules import Answer, Head, Recent, Record, Result, Stor
 from orbit_lite.durable._sql import COPY, ROWS, Damaged, batches, first, for_keys, put
 from orbit_lite.durable._sqlite_rows import SCHEMA, RowTables, add_tables, copy_rows, has_rows
 from orbit_lite.errors import ConfigurationError
+from orbit_lite.model._answers import Failure, failure_in
 from orbit_lite.model._formats import check_format
+from orbit_lite.storage._vacuum import vacuum
 from orbit_lite.storage.files import sync
 from orbit_proto.orbit import lite
 
@@ -63,6 +65,12 @@ _WRITER: Final = (
 _FORGET: Final = (
     "DELETE FROM results WHERE (span, call, actor) IN (SELECT span, call, actor FROM results WHERE span < ? LIMIT ?)"
 )
+#: Holds for the answers of an actor without a state.
+_IS_DELETED: Final = "actor != '' AND actor NOT IN (SELECT actor FROM records WHERE version > 0)"
+_ERASED_RESULT: Final = Failure("the call has taken effect, but its result was erased with deleted data").to_answer()
+_ERASED_FAILURE: Final = Failure("the call has failed, and its error was erased with deleted data").to_answer()
+#: Bytes of garbage that one transaction of `erase` deletes.
+_SWEPT: Final = 16 << 20
 #: The first SQLite with ON CONFLICT … DO UPDATE. No statement may need a later one: RHEL 8 has 3.26.
 _OLDEST_SQLITE: Final = (3, 24)
 
@@ -78,6 +86,7 @@ class SqliteTables(RowTables):
                 f"{'.'.join(map(str, _OLDEST_SQLITE))} or later: use a Python that has a newer one"
             )
         self.path = path
+        self._is_interrupted = False
         self._connections: list[sqlite3.Connection] = []
         self._writer = self._reader = self._connect()
         try:
@@ -236,6 +245,44 @@ class SqliteTables(RowTables):
             ],
         )
 
+    def erase(self, *, forget_before: int, with_answers: bool) -> str:
+        """Remove all that was deleted from the file, and shrink it. Return what prevented it, or "".
+
+        with_answers: also replace the kept answers of actors without a state; a retry of such a call still does not run
+        again. Call it in place of a `write`. Raises sqlite3.Error, OSError.
+        """
+        writer, self._is_interrupted = self._writer, False
+        try:
+            while has_rows(writer) and first(writer, "SELECT 1 FROM garbage LIMIT 1") and not self._is_interrupted:
+                writer.execute("BEGIN IMMEDIATE").fetchall()
+                self._sweep(_SWEPT)
+                for statement in ("COMMIT", "PRAGMA wal_checkpoint(PASSIVE)"):
+                    writer.execute(statement).fetchall()
+            writer.execute("DELETE FROM results WHERE span < ?", (forget_before,)).fetchall()
+            if with_answers:
+                self._erase_answers()
+            if not self._is_interrupted:
+                return "" if self.path is None else vacuum(writer, self.path)
+        except sqlite3.OperationalError:
+            if not self._is_interrupted:
+                raise
+        finally:
+            if writer.in_transaction:
+                writer.execute("ROLLBACK").fetchall()
+        return f"too many changes arrived while {self.path} was rewritten: `orbit-lite raft snapshot` at a quiet time"
+
+    def _erase_answers(self) -> None:
+        writer = self._writer
+        writer.create_function("erased", 1, _erased)
+        writer.create_function("all_erased", 1, _all_erased)
+        writer.execute(f"UPDATE results SET result = erased(result) WHERE {_IS_DELETED}").fetchall()  # noqa: S608
+        writer.execute(f"UPDATE repeated SET answers = all_erased(answers) WHERE {_IS_DELETED}").fetchall()  # noqa: S608
+
+    def interrupt(self) -> None:
+        """Make a running `erase` return soon. Any thread may call this, but only while no `write` can begin."""
+        self._is_interrupted = True
+        self._writer.interrupt()
+
     def sync(self) -> None:
         """Make everything written durable. Raises OSError."""
         if self.path is not None:
@@ -267,6 +314,17 @@ class SqliteTables(RowTables):
             execute("COMMIT").fetchall()
         execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         return head
+
+
+def _erased(answer: str | None) -> str | None:
+    """Return what a retry gets in place of an answer that may hold deleted data."""
+    if answer in (None, "", "null", "true", "false", _ERASED_RESULT):
+        return answer
+    return _ERASED_RESULT if failure_in(answer or "") is None else _ERASED_FAILURE
+
+
+def _all_erased(answers: str) -> str:
+    return json.dumps([(span, call, _erased(answer)) for span, call, answer in json.loads(answers)])
 
 
 def _begin_file(connection: sqlite3.Connection) -> None:

@@ -56,6 +56,7 @@ from typing import Final, NoReturn
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model._formats import check_format
 from orbit_lite.raft import StoreCorrupt, StoreFailed, StoreLocked
+from orbit_lite.storage._vacuum import vacuum
 from orbit_lite.storage.files import Lock, make_directory, sync_directory
 from orbit_lite.storage.mark import Mark, problem_with
 from orbit_lite.storage.rows import Damaged, State, StateText, checksum, dump_state, load_state
@@ -350,6 +351,15 @@ class Database:
             except BaseException:
                 self._roll_back()
                 raise
+
+    def _vacuum(self) -> str:
+        """See `vacuum`. Raises as `transaction` does."""
+        with self.lock:
+            self.settle()
+            try:
+                return vacuum(self.connection, self.folder / DATABASE)
+            except (sqlite3.Error, OSError) as error:
+                self._fail(error)
 
     def _checkpoint(self, mode: str) -> None:
         """Move the -wal file's content into the database durably; the next write restarts the file."""

@@ -231,6 +231,14 @@ class SqliteLogStore:
         self._draft = None
         self._database.settle()
 
+    @property
+    def _first_index(self) -> int:
+        return self._database.state.base + 1
+
+    def _vacuum(self) -> str:
+        """Remove all traces of dropped entries and snapshots. Return what prevented it, or "". Raises StoreFailed."""
+        return self._database._vacuum()
+
     def remember_peer(self, node_id: NodeId, store_id: str | None) -> None:
         peers = self.peers()
         if peers.get(node_id) == store_id:

@@ -149,6 +149,7 @@ def test_only_members_are_promoted_or_removed(orbit: Orbit, leader: Any) -> None
 
 def test_any_node_writes_a_snapshot_when_asked(orbit: Orbit, follower: Any) -> None:
     told = orbit("raft", "snapshot", "-e", follower.url, "--json").document
+    assert told["not_erased"] == {}
     assert told["index"] > 0
     assert told["bytes"] > 0
     assert orbit("raft", "status", "-e", follower.url, "--json").document["snapshot_index"] == told["index"]

@@ -16,6 +16,7 @@ from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, LiteKind, NodeId
 from orbit_lite.node._local import LocalNode
+from orbit_lite.node.cluster._erasure import Eraser
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.naming import KeptName, check_name, keep_name, kept_name
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
@@ -119,6 +120,7 @@ class NodeConsensus(ReplicatedState):
         self._joining = Joining(self.consensus, self.transport, contacts, settled=self._joined)
         self._joins = JoinHandler(self.consensus, self.transport)
         self._voters = Voters(self.consensus, may_vote=self._may_vote)
+        self._eraser = Eraser(self._folder, self.consensus, self.store, self.records, self.directory)
         self.consensus.on_failed(self._failed)
         feed = LogFeedService(
             self.consensus,
@@ -152,6 +154,7 @@ class NodeConsensus(ReplicatedState):
             add=self._joins.add,
             removed=self._lock_out,
             addresses=self.transport.addresses,
+            erase=self._eraser.erase_now,
         )
         return [*raft_services(self.consensus, voters_only={CERTIFICATES}), AdmissionService(self._joins), admin]
 
@@ -194,6 +197,7 @@ class NodeConsensus(ReplicatedState):
         await asyncio.to_thread(restore_machines, self.store.directory, self.machines)
         await self.consensus.start(self.transport)
         self._voters.start()
+        self._eraser.start()
         kept = kept_name(self._folder)
         self._joining.start(self._node.info.url, was_member=kept is not None and kept.is_member)
 
@@ -210,6 +214,7 @@ class NodeConsensus(ReplicatedState):
             steps.push_async_callback(self._hand_over)
             steps.push_async_callback(self._joining.close)
             steps.push_async_callback(self._voters.close)
+            steps.push_async_callback(self._eraser.close)
 
     def _close_records(self) -> None:
         try:

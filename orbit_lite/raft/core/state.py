@@ -106,6 +106,7 @@ class RaftState:
         "applied",
         "commit",
         "config",
+        "drop_through",
         "duties",
         "fault",
         "incoming",
@@ -164,6 +165,7 @@ class RaftState:
         self.is_transfer_target = False  # whether the leader asked for this candidacy
         self._is_thrifty = False  # whether a busy leader sends at once only to a majority; the driver may set it
         self._needed_by_backups: Callable[[], Iterable[int]] = tuple  # entries that no compaction may drop
+        self.drop_through = 0  # entries up to this one do not trail a snapshot; the driver's owner may set it
         self.is_reluctant = False  # see `RaftCore.hesitate`
         # A leader's lease relies on what this node may have promised just before it was restarted.
         self.sticky_until = now + config.election_timeout_min if config.lease_reads else now

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
 from orbit_lite.converters._samples import sample_from_proto, samples_to_proto
+from orbit_lite.errors import quote
 from orbit_lite.model import NodeId
 from orbit_lite.raft import NotLeader, RaftConsensus
 from orbit_lite.rpc import PermissionDenied, Unimplemented
@@ -72,7 +73,8 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
     allow_remote: let other machines change the cluster and copy its data. backup: yields the bytes of a backup file, in
     pieces of at most 1 MiB; None = this node makes no backups. add: replaces `RaftConsensus.add_node`, which does not
     check who answers at an address. removed: called with each node that was removed. addresses: returns where this node
-    reaches its peers; the log has no address for a founder at first.
+    reaches its peers; the log has no address for a founder at first. erase: takes a snapshot, removes deleted data
+    from the node's files, and returns what prevented that, or "".
     """
 
     def __init__(
@@ -84,6 +86,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         add: AddNode | None = None,
         removed: Callable[[NodeId], Awaitable[None]] | None = None,
         addresses: Callable[[], Mapping[NodeId, str]] = dict,
+        erase: Callable[[], Awaitable[str]] | None = None,
     ) -> None:
         self._consensus = consensus
         self._allow_remote = allow_remote
@@ -91,6 +94,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         self._add: AddNode = add or consensus.add_node
         self._removed = removed
         self._addresses = addresses
+        self._erase = erase
 
     async def get_raft_status(self, get_raft_status_request: lite.GetRaftStatusRequest) -> lite.GetRaftStatusResponse:
         consensus = self._consensus
@@ -150,8 +154,9 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         return lite.RemoveNodeResponse()
 
     async def take_snapshot(self, take_snapshot_request: lite.TakeSnapshotRequest) -> lite.TakeSnapshotResponse:
+        problem = None if self._erase is None else await self._as_leader(self._erase())
         meta = await self._as_leader(self._consensus.take_snapshot())
-        return lite.TakeSnapshotResponse(index=meta.index, size=meta.size) if meta else lite.TakeSnapshotResponse()
+        return lite.TakeSnapshotResponse(meta.index if meta else 0, meta.size if meta else 0, problem)
 
     async def backup(self, backup_request: lite.BackupRequest) -> AsyncGenerator[lite.BackupChunk, None]:
         self._check_caller("copy what it stores")
@@ -236,10 +241,15 @@ class RaftAdminClient:
         """Remove a member."""
         await self._stub.remove_node(lite.RemoveNodeRequest(node_id=str(node_id)), timeout=timeout)
 
+    async def _erase(self, *, timeout: float | None = None) -> tuple[int, int, str]:
+        """Like `snapshot`, and also return why deleted data may still be in the node's files, or ""."""
+        answer = await self._stub.take_snapshot(lite.TakeSnapshotRequest(), timeout=timeout)
+        problem = "its release erases nothing" if answer.not_erased is None else quote(answer.not_erased, 1000)
+        return answer.index, answer.size, problem
+
     async def snapshot(self, *, timeout: float | None = None) -> tuple[int, int]:
         """Have the node write a snapshot. Return its index, and its size in bytes."""
-        answer = await self._stub.take_snapshot(lite.TakeSnapshotRequest(), timeout=timeout)
-        return answer.index, answer.size
+        return (await self._erase(timeout=timeout))[:2]
 
     async def backup(self, *, timeout: float | None = None) -> AsyncGenerator[bytes, None]:
         """Yield a backup file in pieces; its checksum shows whether it is complete. timeout: seconds for all pieces."""
