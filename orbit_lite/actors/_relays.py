@@ -58,8 +58,9 @@ class Relays:
         try:
             async with aclosing(source):
                 async for update in source:
+                    updates = [update]
                     for inbox in list(stream.inboxes):
-                        inbox.put(update)
+                        inbox.put(updates)
                         if inbox.has_ended:
                             del stream.inboxes[inbox]
                     if not topic.method and update.cursor:

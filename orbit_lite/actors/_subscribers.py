@@ -175,7 +175,7 @@ class _Watch:
                 for inbox, (last, first) in self.inboxes.items():
                     if last != update.text and first <= self._runs:
                         self.inboxes[inbox] = update.text, first
-                        inbox.put(update)
+                        inbox.put([update])
                 await self._is_due.wait()
         except OrbitError as error:
             ending = error

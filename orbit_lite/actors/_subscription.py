@@ -18,6 +18,7 @@ from typing import Any, Generic, Self, TypeAlias, TypeVar, cast
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.proxy import _raise_original
 from orbit_lite.backoff import Backoff
+from orbit_lite.durable._feed import Batch, Outlet
 from orbit_lite.errors import (
     AddressableNotFound,
     CursorExpired,
@@ -54,13 +55,26 @@ def is_passing(error: OrbitError) -> bool:
     return error.retryable or is_restart or error.code is Status.CANCELLED
 
 
-async def follow(subscribe: Callable[[Topic], Attempt], topic: Topic, *, is_patient: bool) -> Attempt:
+async def follow(
+    subscribe: Callable[[Topic], Attempt], topic: Topic, *, is_patient: bool, outlet: Outlet | None = None
+) -> Attempt:
     """Yield the updates of one attempt after another, without a gap or a repeat. Raises OrbitError.
 
-    is_patient: go on even after an attempt that has not reached the actor in its time.
+    is_patient: go on even after an attempt that has not reached the actor in its time. outlet: may take updates
+    instead, while the caller waits for the next ones.
     """
     clock, cursor, value = asyncio.get_running_loop().time, topic.after, None
     has_begun, has_failed, failures = False, False, 0
+
+    def pass_on(updates: Sequence[Update]) -> int:
+        nonlocal cursor, value, failures
+        if outlet is None or (topic.method and (len(updates) > 1 or updates[0].text == value)):
+            return 0
+        if taken := outlet(updates):
+            last, failures = updates[taken - 1], 0
+            cursor, value = last.cursor or _cursor_after(updates[:taken], cursor), last.text if topic.method else None
+        return taken
+
     while True:
         reached: float | None = None
         try:
@@ -75,8 +89,10 @@ async def follow(subscribe: Callable[[Topic], Attempt], topic: Topic, *, is_pati
                         fresh, value = updates[-1:] if updates[-1].text != value else (), updates[-1].text
                     if fresh:
                         has_begun, failures = True, 0
-                        cursor = next((one.cursor for one in reversed(fresh) if one.kind is not Kind.DRAFT), cursor)
+                        cursor = _cursor_after(fresh, cursor)
                         yield fresh
+                    if isinstance(updates, Batch):
+                        updates.inbox.outlet = pass_on
         except OrbitError as error:
             if isinstance(error, CursorExpired) and error.code is Status.OUT_OF_RANGE and has_begun and not has_failed:
                 problem = f"this subscriber is too slow: {quote(str(topic.actor))} no longer keeps its next event"
@@ -90,14 +106,19 @@ async def follow(subscribe: Callable[[Topic], Attempt], topic: Topic, *, is_pati
             await asyncio.sleep(PAUSES.after(failures, random.random()))
 
 
+def _cursor_after(updates: Sequence[Update], before: str) -> str:
+    return next((one.cursor for one in reversed(updates) if one.kind is not Kind.DRAFT), before)
+
+
 class _Reader:
     """Reads one batch ahead in a task, so that a subscriber who gives up waiting loses nothing."""
 
-    def __init__(self, batches: Attempt) -> None:
+    def __init__(self, caller: ActorCaller, topic: Topic) -> None:
         self.updates: deque[Update] = deque()
         self._loop = asyncio.get_running_loop()
         self._waiter: asyncio.Future[None] | None = None  # the subscriber's
         self._room: asyncio.Future[None] | None = None
+        batches = follow(caller._subscribe, topic, is_patient=True, outlet=self._take)
         self.task = self._loop.create_task(self._read(batches), name="subscription")
         self.task.add_done_callback(self._ended)
 
@@ -111,6 +132,14 @@ class _Reader:
                     await self._room
                 self.updates += updates
                 _wake(self._waiter)
+
+    def _take(self, updates: Sequence[Update]) -> int:
+        """See Outlet."""
+        if (waiter := self._waiter) is None or waiter.done():
+            return 0
+        self.updates += updates
+        waiter.set_result(None)
+        return len(updates)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled():
@@ -157,7 +186,8 @@ class Subscription(Generic[_Item]):
         self._topic = topic
         self._form = form
         self._errors = errors
-        self._batches = follow(caller._subscribe, topic, is_patient=True)
+        self._caller = caller
+        self._is_closed = False
 
     def __aiter__(self) -> Self:
         return self
@@ -181,7 +211,9 @@ class Subscription(Generic[_Item]):
         return is_begin
 
     async def _wait(self) -> bool:
-        reader = self._reader = self._reader or _Reader(self._batches)
+        if self._is_closed:
+            return False
+        reader = self._reader = self._reader or _Reader(self._caller, self._topic)
         try:
             return await reader.wait()
         except InvocationFailed as failed:
@@ -191,7 +223,7 @@ class Subscription(Generic[_Item]):
     async def aclose(self) -> None:
         """End the subscription."""
         if self._reader is None:
-            await self._batches.aclose()
+            self._is_closed = True
         else:
             self._reader.task.cancel()
             await asyncio.wait([self._reader.task])

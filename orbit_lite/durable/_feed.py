@@ -12,45 +12,67 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextvars import Context
 from functools import partial
-from typing import Final, cast
+from typing import Final, TypeAlias, cast
 
 from orbit_lite.durable._activation import Activation
 from orbit_lite.durable._events import EVENTS, NOW, START, Event, Head, deleted, key_after, number_of, too_old
 from orbit_lite.errors import CommitRefused, OrbitError, quote
+from orbit_lite.fast import FAST
 from orbit_lite.model import Change, Records
 from orbit_lite.model._limits import LARGEST_INBOX
 from orbit_lite.model._rows import RowPage, ScanRows, SpaceChange
 from orbit_lite.model._updates import Kind, Topic, Update
 
-__all__ = ["Feed", "Inbox"]
+__all__ = ["Batch", "Feed", "Inbox", "Outlet"]
 
 #: Bytes that an update takes in an inbox besides its text.
 _PER_UPDATE: Final = 100
 
 
-class Inbox:
-    """The updates that wait for one subscriber. It ends by itself when it is full."""
+#: Gives a subscriber the first of some updates without waiting, and returns how many. It never raises.
+Outlet: TypeAlias = Callable[[Sequence[Update]], int]
 
-    __slots__ = ("_error", "_loop", "_size", "_updates", "_waiter", "has_ended")
+
+class Batch(list[Update]):
+    """Updates as they have left an inbox."""
+
+    __slots__ = ("inbox",)
+
+    inbox: Inbox
+
+
+class Inbox:
+    """The updates that wait for one subscriber. It ends by itself when it is full.
+
+    outlet: gets new updates first while `take` waits, when the subscriber has all earlier ones. That saves a wake-up.
+    """
+
+    __slots__ = ("_error", "_loop", "_size", "_updates", "_waiter", "has_ended", "outlet")
 
     def __init__(self) -> None:
         self.has_ended = False
+        self.outlet: Outlet | None = None
         self._loop = asyncio.get_running_loop()
-        self._updates: list[Update] = []
+        self._updates = Batch()
         self._size = 0
         self._error: BaseException | None = None
         self._waiter: asyncio.Future[None] | None = None
 
-    def put(self, update: Update) -> None:
-        """Add an update. A value replaces the one before it."""
+    def put(self, updates: Sequence[Update]) -> None:
+        """Add at least one update. A value replaces the one before it."""
         if self.has_ended:
             return
-        if update.kind is Kind.VALUE:
-            self._updates = [update]
-        else:
-            self._updates.append(update)
-            self._size += len(update.text) + _PER_UPDATE
-            self.has_ended = self._size > LARGEST_INBOX
+        if FAST and self.outlet is not None and self._waiter is not None:
+            if (taken := self.outlet(updates)) == len(updates):
+                return
+            updates = updates[taken:]
+        for update in updates:
+            if update.kind is Kind.VALUE:
+                self._updates[:] = [update]
+            elif not self.has_ended:
+                self._updates.append(update)
+                self._size += len(update.text) + _PER_UPDATE
+                self.has_ended = self._size > LARGEST_INBOX
         self._wake()
 
     def end(self, error: BaseException | None = None) -> None:
@@ -69,7 +91,8 @@ class Inbox:
         if not self._updates and not self.has_ended:
             self._waiter = self._loop.create_future()
             await self._waiter
-        updates, self._updates, self._size = self._updates, [], 0
+        updates, self._updates, self._size = self._updates, Batch(), 0
+        updates.inbox = self
         if not updates and self._error is not None:
             raise _copy_of(self._error)
         return updates
@@ -99,6 +122,7 @@ class Feed:
         self._inboxes: dict[Inbox, bool] = {}
         self._due: deque[tuple[asyncio.Future[None] | None, Callable[[], None]]] = deque()
         self._commit = commit
+        self._batch: list[Update] = []  # the events of the commits that have become durable together
 
     @property
     def is_used(self) -> bool:
@@ -132,20 +156,25 @@ class Feed:
         for row in () if events is None else events.rows.values():
             event = Event.of(row)
             if event.previous == cursor:
-                update, cursor = Update(Kind.EVENT, event.cursor, event.text), event.cursor
-                for inbox in self._inboxes:
-                    inbox.put(update)
+                cursor = event.cursor
+                self._batch.append(Update(Kind.EVENT, cursor, event.text))
             elif number_of(event.cursor) > number_of(cursor):  # the turn has published more than the actor keeps
                 self._end(None)
         if is_last and cursor != START:
             self._end(deleted(cursor))
 
+    def _send_batch(self) -> None:
+        if batch := self._batch:
+            self._batch = []
+            for inbox in self._inboxes:
+                inbox.put(batch)
+
     def draft(self, text: str) -> None:
         """Send a draft now."""
-        update = Update(Kind.DRAFT, text=text)
+        updates = [Update(Kind.DRAFT, text=text)]
         for inbox, with_drafts in self._inboxes.items():
             if with_drafts:
-                inbox.put(update)
+                inbox.put(updates)
 
     def _after(self, commit: asyncio.Future[None] | None, action: Callable[[], None]) -> None:
         """Do something when a commit is durable, and after all that was asked for earlier."""
@@ -161,8 +190,10 @@ class Feed:
                 self.close()
             else:
                 self._due.popleft()[1]()
+        self._send_batch()
 
     def _end(self, error: OrbitError | None) -> None:
+        self._send_batch()
         for inbox in self._inboxes:
             inbox.end(error)
 
@@ -170,6 +201,7 @@ class Feed:
         """Send the subscribers to the actor's next activation."""
         self.is_closed = True
         self._due.clear()
+        self._send_batch()
         for inbox in self._subscribers:
             inbox.end(self.refusal())
         for listener in self.on_change:
@@ -188,8 +220,9 @@ class Feed:
 
         def join() -> None:
             if inbox in self._subscribers:
+                self._send_batch()
                 self._inboxes[inbox] = topic.with_drafts
-                inbox.put(Update(Kind.BEGIN, cursor))
+                inbox.put([Update(Kind.BEGIN, cursor)])
 
         self._subscribers[inbox] = None
         try:

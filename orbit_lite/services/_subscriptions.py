@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from contextvars import Context
 from functools import partial
@@ -88,7 +88,8 @@ class SubscriptionsService(lite.SubscriptionsBase):
                 self._timer = asyncio.get_running_loop().call_later(_CHECK, self._check, context=Context())
             caller = None if call.caller is None else (call.caller.name, call.caller.roles)
             subscribe = partial(self._subscribers.subscribe, forwards=forwards, caller=caller)
-            batches = subscribe(topic) if forwards else follow(subscribe, topic, is_patient=False)
+            outlet = partial(_send_now, call)
+            batches = subscribe(topic) if forwards else follow(subscribe, topic, is_patient=False, outlet=outlet)
             async with aclosing(batches):
                 async for updates in batches:
                     for update in updates:
@@ -138,6 +139,20 @@ def _end(call: ServerCall[bytes, bytes], error: OrbitError) -> None:
         call.finish(status_of(error))
         if call.task is not None:
             call.task.cancel()
+
+
+def _send_now(call: ServerCall[bytes, bytes], updates: Sequence[Update]) -> int:
+    """See Outlet."""
+    sent = 0
+    try:
+        for update in updates:
+            wire = update.wire = update.wire or _write_update(update)
+            if not call._send_if_room(wire):
+                break
+            sent += 1
+    except OrbitError:  # `send_message` raises it again, in the call's own task
+        pass
+    return sent
 
 
 async def _send_slowly(call: ServerCall[bytes, bytes], wire: bytes) -> None:

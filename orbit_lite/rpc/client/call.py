@@ -516,6 +516,12 @@ class ClientCall(Generic[Q, R]):
         return self
 
     async def __anext__(self) -> R:
+        is_midway = FAST and self._received and self._failure is None and self._outcome is None
+        if is_midway and self.method.server_streaming and self._reader.is_empty:  # for speed: wait in fewer coroutines
+            try:
+                self._reader.feed(await self._stream_now.read())
+            except _FAILURES as error:
+                self._fail(error)
         if self._ready and self._stream_now.turns > 0:
             return self._take_ready()
         message = await self.recv_message()

@@ -387,6 +387,12 @@ class ServerCall(Generic[Q, R]):
         """Send a stream's reply at once, or return False: use `send_message` then. Raises as that does."""
         return self._may_send_now and self.stream.send_alone(self._frame(message))
 
+    def _send_if_room(self, message: R) -> bool:
+        """Like `_send_now`, but the reply leaves together with others."""
+        if is_sent := self._may_send_now and self.stream.turns > 0 and self.stream.send_now(self._frame(message)):
+            self._sent += 1
+        return is_sent
+
     def hold(self, message: R) -> bool:
         """Keep a unary reply until the handler ends, since the caller cannot use it before the status.
 

@@ -163,6 +163,11 @@ class MessageReader:
         return data[begin : begin + size]
 
     @property
+    def is_empty(self) -> bool:
+        """Whether it has neither a message nor a part of one."""
+        return not self.ready and not self._pieces
+
+    @property
     def held(self) -> int:
         """Bytes received of an incomplete message."""
         return self._held if self._pieces and self._held < self._wanted else 0
