@@ -689,6 +689,8 @@ class Cell:
     def _drop_instance(self) -> None:
         self._close_feed()
         self.end_activation()
+        if self.durable is not None:
+            self.durable.turns.runs = None  # without this cycle, all is freed at once
         self.instance = self.durable = None
 
     def _forget(self) -> None:

@@ -58,10 +58,12 @@ _WRITER: Final = (
     "fullfsync=1",  # macOS: through the drive's cache
     "checkpoint_fullfsync=1",
     "wal_autocheckpoint=0",
-    "cache_size=-8192",  # KiB
+    "cache_size=-2048",  # KiB
     "temp_store=MEMORY",
     "journal_size_limit=67108864",  # shrinks the -wal file again after a state from another member
 )
+#: Prepared statements that a connection keeps. Each of the writer's is for a number of rows, and takes up to 500 KB.
+_STATEMENTS, _WRITER_STATEMENTS = 128, 4
 _FORGET: Final = (
     "DELETE FROM results WHERE (span, call, actor) IN (SELECT span, call, actor FROM results WHERE span < ? LIMIT ?)"
 )
@@ -88,7 +90,7 @@ class SqliteTables(RowTables):
         self.path = path
         self._is_interrupted = False
         self._connections: list[sqlite3.Connection] = []
-        self._writer = self._reader = self._connect()
+        self._writer = self._reader = self._connect(_STATEMENTS if path is None else _WRITER_STATEMENTS)
         try:
             for pragma in _WRITER:
                 self._writer.execute(f"PRAGMA {pragma}").fetchall()
@@ -96,10 +98,10 @@ class SqliteTables(RowTables):
             self.close()  # Windows cannot set a damaged file aside while it is open
             raise
         if path is not None:
-            self._reader = self._connect()
+            self._reader = self._connect(_STATEMENTS)
 
-    def _connect(self) -> sqlite3.Connection:
-        connection = _connect(self.path)
+    def _connect(self, statements: int) -> sqlite3.Connection:
+        connection = _connect(self.path, statements)
         self._connections.append(connection)
         # For a node that never started. No `__del__`: PyPy crashes if it collects an open connection with its cursors.
         weakref.finalize(self, connection.close).atexit = False
@@ -374,11 +376,12 @@ def _copy_tables(connection: sqlite3.Connection, tables: Iterable[str], source: 
         copy_rows(connection, source, target)
 
 
-def _connect(path: Path | None) -> sqlite3.Connection:
+def _connect(path: Path | None, statements: int = _STATEMENTS) -> sqlite3.Connection:
     return sqlite3.connect(
         ":memory:" if path is None else path,
         isolation_level=None,  # the code begins and ends its transactions itself
         check_same_thread=False,  # any thread may use it, one at a time
+        cached_statements=statements,
     )
 
 

@@ -124,7 +124,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         options.pop("eager_start", None)
         task = asyncio.Task(coro, loop=self, **options)
         self._tasks[task] = None
-        task.add_done_callback(lambda _: self._tasks.pop(task, None))
+        task.add_done_callback(self._tasks.pop)
         return task
 
     def get_task_factory(self) -> None:

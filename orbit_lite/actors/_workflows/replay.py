@@ -271,10 +271,11 @@ class Replay:
     def close(self) -> None:
         """Drop the code. From now on each of its requests raises `Suspended`."""
         self._is_closed = True
-        self._context.copy().run(self._loop.unwind)
-        for request in self.pending:
+        for request in self.pending:  # without these cycles, all is freed at once
+            request.future.cancel()
             request.on_end = None
-        del self._loop.clock  # without this cycle, all is freed at once
+        self._context.copy().run(self._loop.unwind)
+        del self._loop.clock
 
 
 def _never_awaited(request: Request) -> Misuse:
