@@ -57,7 +57,7 @@ class Administration:
             active_actors=node.actors.count(),
             in_flight_calls=node.in_flight,
             problems=node.readiness().problems,
-            warnings=node.protection.warnings(),
+            warnings=node._warnings(),
             samples=tuple(node.samples()),
         )
 

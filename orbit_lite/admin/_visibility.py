@@ -67,7 +67,7 @@ class Visibility:
         self._stalls = stalls
         self._watch = ClusterWatch(node.directory, node.pool, self.activity, self._state)
         self.look, self.readiness, self.samples = self._watch.look, node.readiness, node.samples
-        self.warnings = node.protection.warnings
+        self.warnings = node._warnings
         self._port_number = 0
         self._server: AdminPort | None = None
         #: It starts early and closes late, so that probes see both.

@@ -234,7 +234,7 @@ def _write(made: ClusterFile, file: Path, *, as_json: bool) -> None:
     if as_json:
         print_json({"file": str(file), "identity": made.identity.uri, "expires": made.expires})
     else:
-        print(f"{file} is for {made.identity} of cluster {made.identity.cluster}, until {moment(made.expires * 1000)}")
+        print(f"{file} is for {made.identity} of cluster {made._cluster_id}, until {moment(made.expires * 1000)}")
 
 
 async def _from_any(
@@ -272,19 +272,22 @@ def revoke(*, name: str, endpoint: str, timeout: float, as_json: bool) -> int:
 
     NAME may also be the token of an invitation, or its id in `cert status`. The exit status is 1 if nothing matches.
     """
-    count = run(_revoke(name, endpoint, timeout))
+    answer = run(_revoke(name, endpoint, timeout))
+    count = answer.count
     if as_json:
         print_json({"revoked": count})
+    elif answer.is_barred:
+        print(f"{count} revoked, and any that a client of exactly this name got between the backup and the restore")
     else:
         print(f"{count} revoked" if count else "nothing was revoked: `orbit-lite cert status` lists the names")
-    return 0 if count else FAILED
+    return 0 if count or answer.is_barred else FAILED
 
 
-async def _revoke(name: str, endpoint: str, timeout: float) -> int:
-    from orbit_lite.security.enrolment import EnrolmentClient
+async def _revoke(name: str, endpoint: str, timeout: float) -> lite.RevokeResponse:
+    from orbit_proto.orbit import lite
 
     async with connected(endpoint, timeout) as channel:
-        return await EnrolmentClient(channel).revoke(name)
+        return await lite.EnrolmentStub(channel).revoke(lite.RevokeRequest(name), timeout=timeout)
 
 
 @cert.command("rotate-ca", short_help="Replace the authority that signs certificates.")

@@ -28,6 +28,7 @@ __all__ = ["cli", "main"]
 #: loads only what it needs itself.
 _VERBS = {
     "actors": ("actors", "Inspect actors and their recorded calls."),
+    "backup": ("_backup", "Write a backup of a cluster, or verify one."),
     "call": ("call", "Call a method of any gRPC server, by reflection."),
     "cert": ("certificates", "Manage the certificates of a cluster."),
     "completion": ("about", "Print the completion script for a shell."),
@@ -44,6 +45,8 @@ _VERBS = {
     "nodes": ("cluster", "List the members of the cluster."),
     "raft": ("raft", "Inspect Raft, change its members, back up and restore."),
     "rebalance": ("rebalance", "Spread actors over nodes that have joined."),
+    "restore": ("_backup", "Create a cluster's first node from a backup."),
+    "resume": ("_backup", "Let scheduled calls and runs go on after a restore."),
     "serve": ("serve", "Run a node until it is stopped."),
     "sim": ("sim", "Run simulated clusters with injected faults."),
     "status": ("cluster", "Show the status of a node."),

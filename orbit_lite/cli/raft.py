@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,10 +14,10 @@ from orbit_lite import _compat
 from orbit_lite.cli import stores
 from orbit_lite.cli._majority import keep_majority
 from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._taking import KeyPlace
 from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json, print_pairs, print_table
 from orbit_lite.cli.problems import show_verbs
-from orbit_lite.errors import IoError, OrbitError
 from orbit_lite.model import Json, NodeId
 
 if TYPE_CHECKING:
@@ -265,19 +265,23 @@ def snapshot(
     The members do it one after the other, each within ten minutes unless you give --timeout. A warning names each one
     that still has deleted data.
 
-    With --out, write a backup for `restore`: everything that the node has applied. The leader has applied everything
-    that was acknowledged; other nodes may be slightly behind. For a node that is not running, add --data-dir.
+    With --out, write a backup without keys, as `orbit-lite backup` does. For a stopped node, add --data-dir.
     """
     if (out is None and (replace or data_dir is not None)) or (data_dir is None and everything):
         missing = "--out FILE" if out is None else "--data-dir DIR"
         raise click.UsageError(f"this needs {missing}, too", click.get_current_context())
-    if out is not None and out.exists() and not replace:
-        raise IoError(f"{out} exists: name another file, or let --replace replace it")
     if out is None:
         return run(_snapshot(endpoint, timeout, as_json=as_json))
-    if data_dir is None:
-        return run(_backup(out, endpoint, timeout, as_json=as_json))
-    return stores.backup(data_dir, out, everything=everything, as_json=as_json)
+    return stores._take(
+        out,
+        KeyPlace(),
+        replace=replace,
+        data_dir=data_dir,
+        everything=everything,
+        endpoint=endpoint,
+        timeout=timeout,
+        as_json=as_json,
+    )
 
 
 async def _snapshot(endpoint: str, timeout: float, *, as_json: bool) -> int:
@@ -307,27 +311,6 @@ async def _snapshot(endpoint: str, timeout: float, *, as_json: bool) -> int:
         print_json({"index": index, "bytes": size, "not_erased": dict(problems)})
     else:
         print(f"snapshot up to {index}, {size} bytes")
-    return 0
-
-
-async def _backup(out: Path, endpoint: str, timeout: float, *, as_json: bool) -> int:
-    from orbit_lite.services import RaftAdminClient
-    from orbit_lite.storage import read_backup
-    from orbit_lite.storage.files import replacing
-
-    try:
-        async with connected(endpoint, timeout) as channel:
-            with replacing(out) as file:
-                async with aclosing(RaftAdminClient(channel).backup(timeout=timeout)) as pieces:
-                    async for piece in pieces:
-                        file.write(piece)
-                file.flush()
-                report = read_backup(file.name)
-    except OSError as error:
-        if isinstance(error, OrbitError):
-            raise
-        raise IoError(f"{out}: {error.strerror or error}") from error
-    stores.print_backup(report, out, as_json=as_json)
     return 0
 
 

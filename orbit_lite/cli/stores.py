@@ -2,31 +2,50 @@
 
 from __future__ import annotations
 
-import secrets
+import os
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from orbit_lite.cli._meter import Meter
 from orbit_lite.cli._paths import UserPath
-from orbit_lite.cli.options import json_option
+from orbit_lite.cli._restore import (
+    IN_DATABASE,
+    NoPassphrase,
+    Wishes,
+    find_keys,
+    members_document,
+    names,
+    print_next,
+    restore_file,
+    time_of,
+    warn,
+    warnings_about,
+)
+from orbit_lite.cli._taking import KeyPlace, Taken, copy_store, download
+from orbit_lite.cli.options import connected, json_option, run
 from orbit_lite.cli.output import is_terminal, print_json, print_pairs, print_table
 from orbit_lite.cli.problems import FAILED, Problem
-from orbit_lite.errors import ConfigurationError
+from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.model import Json, NodeId
 
 if TYPE_CHECKING:
-    from orbit_lite.raft import Configuration, LogStore, Member, StateMachines
+    from orbit_lite.raft import Member
     from orbit_lite.storage import BackupReport, RecoveryReport, StoreReport
 
-__all__ = ["backup", "inspect", "lower_term", "print_backup", "recover", "restore"]
+__all__ = ["inspect", "lower_term", "print_backup", "recover", "restore"]
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 _NO_SUCH_STORE = "--data-dir must be the node's server.data_dir; the store is in its folder raft"
+_NO_KEYS = (
+    "the backup has no keys: if all voters are lost, every client needs a new cluster file. `orbit-lite backup` "
+    "includes them with --passphrase-file or --keys"
+)
 
 
 def _data_dir(function: _Function) -> _Function:
@@ -37,6 +56,21 @@ def _data_dir(function: _Function) -> _Function:
         metavar="DIR",
         help="The node's server.data_dir. The node must not be running.",
     )(function)
+
+
+_paused = click.option("--paused", is_flag=True, help="Let scheduled calls and runs wait for `orbit-lite resume`.")
+
+
+def _key_options(function: _Function) -> _Function:
+    """Add the options that say which keys to restore."""
+    keys = "A file of keys; or a later backup or a stopped voter's data_dir, whose revocations count, too."
+    for option in (
+        click.option("--without-keys", is_flag=True, help="Use no keys. The node makes a new CA."),
+        click.option("--keys", type=UserPath(), metavar="PATH", help=keys),
+        click.option("--passphrase-file", type=UserPath(), metavar="FILE", help="Holds the passphrase of the keys."),
+    ):
+        function = option(function)
+    return function
 
 
 def _store(data_dir: Path) -> Path:
@@ -68,10 +102,10 @@ def inspect(*, data_dir: Path | None, file: Path | None, as_json: bool) -> int:
 
 
 def _inspect(data_dir: Path | None, file: Path | None, *, as_json: bool) -> int:
-    from orbit_lite.storage import describe, read_backup
+    from orbit_lite.storage import describe
 
     if file is not None:
-        print_backup(read_backup(file), file, as_json=as_json)
+        _verify(file, Wishes(), as_json=as_json)
     elif data_dir is not None:
         report = describe(_store(data_dir))
         if as_json:
@@ -101,7 +135,7 @@ def _document(report: StoreReport, folder: Path) -> Json:
         "incoming": None
         if report.incoming is None
         else {"index": report.incoming[0].index, "received": report.incoming[1], "bytes": report.incoming[0].size},
-        "members": _members_document(report.configuration),
+        "members": members_document(report.configuration),
         "peers": {str(node_id): store_id for node_id, store_id in report.peers.items()},
         "files": dict(report.file_bytes),
     }
@@ -137,54 +171,82 @@ def _span(indices: range) -> Json:
     return [indices[0], indices[-1]] if indices else None
 
 
-def _members_document(configuration: Configuration | None) -> Json:
-    members = () if configuration is None else configuration.members
-    return [
-        {"node": str(member.node_id), "address": member.address or None, "voter": member.voter} for member in members
-    ]
-
-
 # ---------------------------------------------------------------- backup and restore
 
 
-def backup(data_dir: Path, file: Path, *, everything: bool, as_json: bool) -> int:
-    """Write a backup of a store that no node has open. everything: include entries that may be uncommitted."""
-    from orbit_lite.storage import SqliteLogStore, describe, export_snapshot
+def _take(
+    file: Path,
+    place: KeyPlace,
+    *,
+    replace: bool,
+    data_dir: Path | None,
+    everything: bool = False,
+    endpoint: str,
+    timeout: float,
+    as_json: bool,
+) -> int:
+    """Write a backup of the node at `endpoint`, or of the stopped one in `data_dir`, and print what it holds."""
+    for path in filter(None, (file, place.file)):
+        if os.path.exists(path) and not replace:
+            raise IoError(f"{path} exists: name another file, or let --replace replace it")
+
+    async def fetch(meter: Meter) -> Taken:
+        async with connected(endpoint, timeout) as channel:
+            return await download(channel, file, place, timeout=timeout, meter=meter)
 
     def write() -> int:
-        before = describe(_store(data_dir))
-        with SqliteLogStore.open(_store(data_dir), create=False) as store, _records(data_dir, store) as machines:
-            through = before.last_index if everything else None
-            report = export_snapshot(store, file, through=through, machines=machines)
-        print_backup(report, file, left_out=range(0) if everything else before.undecided, as_json=as_json)
+        with Meter(as_json=as_json) as meter:
+            if data_dir is None:
+                taken = run(fetch(meter))
+            else:
+                taken = copy_store(data_dir, file, place, everything=everything, meter=meter)
+        has_keys = taken.has_authority and place.is_wanted
+        keys = f"in {place.file or 'the backup'}" if has_keys else ""
+        print_backup(taken.report, file, left_out=taken.left_out, keys=keys, as_json=as_json)
+        if taken.has_authority and not has_keys:
+            warn([_NO_KEYS])
+        elif place.is_wanted and not has_keys:
+            warn(["no keys were written, since the cluster has no CA of its own"])
         return 0
 
     return _attempt(write, as_json=as_json)
 
 
-@contextmanager
-def _records(data_dir: Path, store: LogStore) -> Iterator[StateMachines]:
-    """Open the records of the node's actors, if it has any."""
-    from orbit_lite.durable._machine import ACTORS, RecordsMachine
+def _verify(file: Path, wishes: Wishes, *, as_json: bool) -> None:
+    """Check a backup, and print what it holds. Keys under a passphrase are checked only if that is given."""
+    from orbit_lite.node._restoring import Past, check_keys
+    from orbit_lite.storage.backup import _Backup
 
-    if not (folder := data_dir / ACTORS).is_dir():
-        yield {}
-        return
-    records = RecordsMachine(folder, owner=store.store_id)
-    try:
-        yield {ACTORS: records}
-    finally:
-        records.close()
+    with Meter(as_json=as_json) as meter, _Backup(file, meter) as backup:
+        past, keys = Past.of_backup(backup), ""
+        try:
+            found, _ = find_keys(file, backup, wishes, may_ask=False)
+        except NoPassphrase:
+            keys = "not checked without --passphrase-file"
+        else:
+            if found is not None:
+                check_keys(past, found)
+                keys = f"of authority {found.authority.digest[:8]}, checked"
+    print_backup(backup.report, file, keys=keys, as_json=as_json)
+    if past.certificates.newest and not keys:
+        warn([_NO_KEYS])
 
 
-def print_backup(report: BackupReport, file: Path, *, left_out: range = range(0), as_json: bool) -> None:
-    """Print the contents of a backup. left_out: indices of entries that are in the store, but not in the backup."""
+def print_backup(
+    report: BackupReport, file: Path, *, left_out: range = range(0), keys: str = "", as_json: bool
+) -> None:
+    """Print the contents of a backup. left_out: entries that only the store has. keys: where they are, if anywhere."""
     snapshot, configuration = report.snapshot, report.configuration
+    if report.is_in_database:
+        warn([IN_DATABASE])
     if as_json:
         print_json(
             {
                 "file": str(file),
                 "bytes": file.stat().st_size,
+                "taken_ms": report.taken_ms or None,
+                "is_in_database": report.is_in_database,
+                "has_keys": bool(keys),
                 "through": report.through,
                 "last_term": report.last_term,
                 "snapshot_index": 0 if snapshot is None else snapshot.index,
@@ -192,19 +254,24 @@ def print_backup(report: BackupReport, file: Path, *, left_out: range = range(0)
                 "machines": dict(report.machines),
                 "left_out": _span(left_out),
                 "cluster_id": None if configuration is None else configuration.cluster_id,
-                "members": _members_document(configuration),
+                "members": members_document(configuration),
             }
         )
         return
     entries = f"{report.entries} {'entry' if report.entries == 1 else 'entries'}"
     pairs: list[tuple[str, object]] = [
         ("backup", f"{file}, {file.stat().st_size} bytes"),
+        ("time", time_of(report)),
         ("through", f"entry {report.through} of term {report.last_term}"),
         ("holds", f"a snapshot up to {snapshot.index}, and {entries}" if snapshot else entries),
         ("cluster", "unknown" if configuration is None else configuration.cluster_id),
-        ("members", _names(configuration.members if configuration else ())),
+        ("members", names(configuration.members if configuration else ())),
     ]
-    if report.machines:
+    if keys:
+        pairs.append(("keys", keys))
+    if report.is_in_database:
+        pairs.append(("state", "in PostgreSQL, NOT in this backup"))
+    elif report.machines:
         pairs.append(("machines", ", ".join(f"{name} up to {index}" for name, index in report.machines.items())))
     if left_out:
         which = f"entries {left_out[0]}..{left_out[-1]}" if len(left_out) > 1 else f"entry {left_out[0]}"
@@ -212,77 +279,22 @@ def print_backup(report: BackupReport, file: Path, *, left_out: range = range(0)
     print_pairs(pairs)
 
 
-def _names(members: Iterable[Member]) -> str:
-    return ", ".join(str(member.node_id) for member in members) or "none"
-
-
 @click.command(short_help="Create a node's store from a backup.")
 @click.argument("file", type=UserPath())
 @_data_dir
 @click.option("-n", "--node-id", required=True, metavar="[NS:]KEY", help="The node that will use the store.")
 @click.option("-s", "--seed-nodes", metavar="ID@URL,...", help="The other founders of the new cluster. Default: none.")
-@click.option("--cluster-id", required=True, metavar="ID", help="Name of the new cluster; not that of the backup.")
+@click.option("--cluster-id", required=True, metavar="ID", help="Name of the new cluster.")
+@_key_options
+@_paused
 @json_option
-def restore(*, file: Path, data_dir: Path, node_id: str, seed_nodes: str | None, cluster_id: str, as_json: bool) -> int:
-    """Create a store from the backup FILE, with which a node founds a new cluster.
+def restore(*, file: Path, as_json: bool, **options: Any) -> None:
+    """Create a store from the backup FILE, as `orbit-lite restore` does, also for several founders.
 
     Use the same options as for `serve` afterwards. Do this for each founder, with the same file. Or do it for one, and
     add the other nodes to the running cluster. An existing store is never changed.
     """
-    said = {"data_dir": data_dir, "node_id": node_id, "seed_nodes": seed_nodes, "cluster_id": cluster_id}
-    return _attempt(lambda: _restore(file, said, as_json=as_json), as_json=as_json)
-
-
-def _restore(file: Path, said: dict[str, object], *, as_json: bool) -> int:
-    from orbit_lite.node import load_config
-    from orbit_lite.node.settings.values import derived_seed_id
-    from orbit_lite.raft import Configuration, Member, founding_id
-    from orbit_lite.storage import import_snapshot, read_backup
-
-    config = load_config(environ={}, overrides=said, search=()).config
-    if config.data_dir is None or config.node_id is None:
-        raise ConfigurationError("a store needs a node id and a directory")
-    for seed, url in config.seed_nodes.items():
-        if seed == derived_seed_id(url):
-            raise ConfigurationError(
-                f"option: cluster.seed_nodes = {url!r}: expected ID@URL, since the founders are known by their ids"
-            )
-    former = read_backup(file).configuration
-    if former is not None and former.cluster_id == config.cluster_id:
-        raise ConfigurationError(
-            f"cluster id {config.cluster_id!r}: choose a new one, to keep out what is left of the old cluster"
-        )
-    founders = {config.node_id, *config.seed_nodes}
-    founding = founding_id(config.cluster_id, founders, secrets.token_hex(16))
-    configuration = Configuration(config.cluster_id, tuple(map(Member, founders)), founding)
-    folder = _store(config.data_dir)
-    report = import_snapshot(file, folder, configuration=configuration)
-    if as_json:
-        print_json(
-            {
-                "store": str(folder),
-                "node": str(config.node_id),
-                "through": report.through,
-                "last_term": report.last_term,
-                "cluster_id": configuration.cluster_id,
-                "members": _members_document(configuration),
-                "former_cluster_id": None if former is None else former.cluster_id,
-                "former_members": _members_document(former),
-            }
-        )
-        return 0
-    print_pairs(
-        [
-            ("store", folder),
-            ("restored", f"entries up to {report.through} (term {report.last_term})"),
-            ("was", "unknown" if former is None else f"{_names(former.members)} in cluster {former.cluster_id}"),
-            ("now", f"{_names(configuration.members)} in cluster {configuration.cluster_id}"),
-        ]
-    )
-    others = [member for member in configuration.members if member.node_id != config.node_id]
-    begin = f"restore the same file for {_names(others)}, then start them all" if others else f"start {config.node_id}"
-    print(f"\nNext: {begin} with cluster id {configuration.cluster_id}.")
-    return 0
+    restore_file(file, Wishes(**options), as_json=as_json)
 
 
 # ---------------------------------------------------------------- recover
@@ -291,11 +303,14 @@ def _restore(file: Path, said: dict[str, object], *, as_json: bool) -> int:
 @click.command(short_help="Let one node continue after a majority is lost for good.")
 @_data_dir
 @click.option("-n", "--node-id", required=True, metavar="[NS:]KEY", help="The node that owns the store.")
-@click.option("--cluster-id", metavar="ID", help="Name of the new cluster. Default: derived from the old one.")
+@click.option("--cluster-id", metavar="ID", help="Name of the cluster. Default: the old one, if it has its own CA.")
+@_paused
 @click.option("--unsafe", is_flag=True, help="Required, since acknowledged data may be lost.")
 @click.option("--yes", is_flag=True, help="Do it. Without this, only show what may be lost.")
 @json_option
-def recover(*, data_dir: Path, node_id: str, cluster_id: str | None, unsafe: bool, yes: bool, as_json: bool) -> int:
+def recover(
+    *, data_dir: Path, node_id: str, cluster_id: str | None, paused: bool, unsafe: bool, yes: bool, as_json: bool
+) -> int:
     """Make one node the leader of a new cluster, with the contents of its own store.
 
     Use this only if a majority of the nodes will never come back. It is better to `restore` a backup, or to bring a
@@ -307,38 +322,35 @@ def recover(*, data_dir: Path, node_id: str, cluster_id: str | None, unsafe: boo
         raise click.UsageError(
             "this may lose acknowledged data and needs --unsafe; --help says when", click.get_current_context()
         )
-    return _attempt(
-        lambda: _recover(_store(data_dir), NodeId.parse(node_id), cluster_id, is_confirmed=yes, as_json=as_json),
-        as_json=as_json,
-    )
+    node = NodeId.parse(node_id)
+    work = partial(_recover, data_dir, node, cluster_id, is_paused=paused, is_confirmed=yes, as_json=as_json)
+    return _attempt(work, as_json=as_json)
 
 
-def _recover(folder: Path, node_id: NodeId, cluster_id: str | None, *, is_confirmed: bool, as_json: bool) -> int:
-    from orbit_lite.node import load_config
-    from orbit_lite.raft import Configuration, Member
-    from orbit_lite.storage import describe, recover_unsafe
+def _recover(
+    data_dir: Path, node_id: NodeId, cluster_id: str | None, *, is_paused: bool, is_confirmed: bool, as_json: bool
+) -> int:
+    from orbit_lite.node import _restoring, load_config
 
-    found = describe(folder)
-    former = found.configuration
-    if former is not None and former.member(node_id) is None:
-        raise ConfigurationError(f"{node_id} is no member of the store's cluster: {_names(former.members)}")
-    # With part of the store's id: two nodes recovered from one cluster must not treat each other as peers.
-    name = cluster_id or f"{former.cluster_id if former else 'default'}-{found.store_id[:6]}"
-    load_config(environ={}, overrides={"cluster_id": name}, search=())  # check that a node can start with this name
-    alone = Configuration(name, (Member(node_id),), secrets.token_hex(16))
-    plan = recover_unsafe(folder, alone)
-    if not as_json:
-        _print_plan(plan, folder)
-    if not is_confirmed and not as_json and is_terminal(sys.stdin):
-        is_confirmed = click.confirm(f"\nLet {node_id} go on alone?", err=True)
-    done = recover_unsafe(folder, alone, dry_run=False) if is_confirmed else plan
+    def confirm(plan: RecoveryReport) -> bool:
+        if as_json:
+            return is_confirmed
+        _print_plan(plan, _store(data_dir))
+        return is_confirmed or (is_terminal(sys.stdin) and click.confirm(f"\nLet {node_id} go on alone?", err=True))
+
+    if cluster_id is not None:
+        cluster_id = load_config(environ={}, overrides={"cluster_id": cluster_id}, search=()).config.cluster_id
+    done, beginning = _restoring.recover(data_dir, node_id, cluster_id=cluster_id, is_paused=is_paused, confirm=confirm)
+    warnings = list(warnings_about(beginning, "the last entry of this store"))
     if as_json:
-        print_json(_recovery_document(done, folder))
+        print_json(_recovery_document(done, _store(data_dir)) | {"warnings": list[Json](warnings)})
     if not done.is_done:
         Problem("nothing was changed", hint="--yes does it; copy the directory first").show(as_json=as_json)
         return FAILED
     if not as_json:
-        print(f"\n{node_id} leads cluster {name} once it is started with that id; others join it.")
+        print(f"\n{node_id} leads cluster {done.configuration.cluster_id} once it is started.")
+        print_next(beginning, data_dir, node_id)
+        warn(warnings)
     return 0
 
 
@@ -349,8 +361,8 @@ def _print_plan(plan: RecoveryReport, folder: Path) -> None:
             ("store", folder),
             ("term", f"{before.term}, afterwards {plan.term}"),
             ("log", f"up to {plan.last_index} (term {plan.last_term}), known to be committed up to {before.commit}"),
-            ("was", "unknown" if former is None else f"{_names(former.members)} in cluster {former.cluster_id}"),
-            ("would be", f"{_names(plan.configuration.members)} in cluster {plan.configuration.cluster_id}"),
+            ("was", "unknown" if former is None else f"{names(former.members)} in cluster {former.cluster_id}"),
+            ("would be", f"{names(plan.configuration.members)} in cluster {plan.configuration.cluster_id}"),
         ]
     )
     print("\nThis is at stake:")
@@ -358,16 +370,16 @@ def _print_plan(plan: RecoveryReport, folder: Path) -> None:
         print(f"- {risk}")
 
 
-def _recovery_document(report: RecoveryReport, folder: Path) -> Json:
+def _recovery_document(report: RecoveryReport, folder: Path) -> dict[str, Json]:
     return {
         "store": str(folder),
         "done": report.is_done,
         "cluster_id": report.configuration.cluster_id,
-        "members": _members_document(report.configuration),
+        "members": members_document(report.configuration),
         "term": report.term,
         "index": report.index,
         "former_cluster_id": None if report.former is None else report.former.cluster_id,
-        "former_members": _members_document(report.former),
+        "former_members": members_document(report.former),
         "former_term": report.before.term,
         "former_commit": report.before.commit,
         "last_index": report.last_index,

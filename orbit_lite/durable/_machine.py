@@ -89,6 +89,11 @@ class RecordsMachine:
         """See LargeStateMachine."""
         return self.state.head.index
 
+    @property
+    def _is_in_database(self) -> bool:
+        """Whether the records have moved, so that a backup of the log lacks them."""
+        return bool(self.state.head.moved_to)
+
     def advance_clock(self) -> int:
         """Return the time for the next entry, by which results expire.
 

@@ -86,11 +86,11 @@ class Wiring(Generic[_Hosting]):
         self.work = [*self.hosting.parts, self._deliver(node), membership.presence]
 
     def _deliver(self, node: LocalNode) -> Part:
-        storage = self.storage
+        storage, raft = self.storage, self.raft
         deliveries = Deliveries(
             self.records,
             storage.store,
-            leads=storage.leads,
+            leads=lambda: storage.leads() and (raft is None or not raft.holds_calls),
             longest_pause=storage.poll_interval,
             check_clock=node._check_clock,
         )

@@ -21,6 +21,8 @@ from orbit_lite.node.settings.naming import kept_name
 from orbit_lite.node.settings.node_config import CLUSTER_FILE, NodeConfig, raft_directory
 from orbit_lite.rpc import Endpoint
 from orbit_lite.security import ClusterFile, SecurityRecord
+from orbit_lite.security._keys import AUTHORITY_FILE, Keys
+from orbit_lite.security._origin import Origin
 from orbit_lite.security.authority import Authority, draw_serial
 from orbit_lite.security.credentials import CredentialFiles
 from orbit_lite.security.enrolment import join
@@ -103,7 +105,21 @@ def with_cluster_file(config: NodeConfig) -> NodeConfig:
     file = ClusterFile.read(config.cluster_file)
     if (node_id := file.identity.node_id) is None:
         raise ConfigurationError(f"cluster_file={str(config.cluster_file)!r}: is for {file.identity}, not for a node")
-    return replace(config, node_id=node_id, cluster_id=file.identity.cluster, join=config.join or file.endpoints)
+    return replace(config, node_id=node_id, cluster_id=file._cluster_id, join=config.join or file.endpoints)
+
+
+def _origin_of(config: NodeConfig) -> Origin | None:
+    """Return what a restore has left for the node, if its store is from one."""
+    folder = config.data_dir
+    return Origin.read(folder) if config.raft and folder is not None and raft_directory(folder).exists() else None
+
+
+def _as_restored(config: NodeConfig) -> NodeConfig:
+    """Return the configuration with the id that a restore gave to the cluster, if it has an earlier one or none."""
+    origin = _origin_of(config)
+    if origin is None or config.cluster_id not in ("default", *origin.former_ids):
+        return config
+    return replace(config, cluster_id=origin.cluster_id)
 
 
 class Certificates:
@@ -120,11 +136,42 @@ class Certificates:
         self._identity = Identity.of_node(config.cluster_id, node_id, *INVITED["voter"])
         folder = config.data_dir or Path()
         #: The node's cluster file, and the cluster's CA, which only voters have.
-        self.file, self.authority_file = folder / CLUSTER_FILE, folder / "authority.pem"
-        self.standing = standing_of(
-            config,
-            has_log=config.raft and _had_cluster(folder),
-            has_file=config.raft and config.has_cluster_file and not self._is_replaced_by_token(),
+        self.file, self.authority_file = folder / CLUSTER_FILE, folder / AUTHORITY_FILE
+        origin = _origin_of(config)
+        if origin is not None and config.has_cluster_file and ClusterFile.read(self.file).founding == origin.founding:
+            origin = None
+        #: Set if the store was restored, and the node has no certificate of the new cluster yet.
+        self._origin = origin
+        if origin is not None and config.security.certificate is None:
+            self.standing = self._standing_after(origin)
+        else:
+            self.standing = standing_of(
+                config,
+                has_log=config.raft and _had_cluster(folder),
+                has_file=config.raft and config.has_cluster_file and not self._is_replaced_by_token(),
+            )
+
+    def _standing_after(self, origin: Origin) -> Standing:
+        """Return the standing of a restored node. Its token or file to join by, if any, is of the old cluster."""
+        config = self._config
+        if origin.cluster_id != config.cluster_id:
+            raise ConfigurationError(
+                f"the store is of cluster {origin.cluster_id!r}: say --cluster-id {origin.cluster_id}"
+            )
+        if self.authority_file.exists():
+            standing_of(config, has_log=True, has_file=True)  # refuses --insecure
+            return Standing.FOUNDER
+        if config.secure and origin.is_alone:
+            return Standing.FOUNDER
+        is_expected = config.has_cluster_file or config.token is not None or config.cluster_file is not None
+        if config.secure is False or (config.secure is None and is_loopback(config.bind) and not is_expected):
+            return Standing.NONE
+        anew = (
+            "Start it with --secure to make a new CA" if origin.is_alone else "Restore one node alone to make a new CA"
+        )
+        raise ConfigurationError(
+            f"{config.data_dir} was restored without keys. {anew}, for which all clients need new files. Or copy "
+            f"{CLUSTER_FILE} and {AUTHORITY_FILE} of an old voter there. On a network that you trust, use --insecure"
         )
 
     def _is_replaced_by_token(self) -> bool:
@@ -169,11 +216,14 @@ class Certificates:
 
         Raises AuthenticationError if the cluster refuses the token, ConnectError, ConfigurationError, IoError.
         """
-        if self.standing is Standing.FOUNDER or await asyncio.to_thread(self._founds_anew):
+        if self.standing is Standing.FOUNDER and self._origin is not None:
+            await asyncio.to_thread(self._refound, self._origin)
+        elif self.standing is Standing.FOUNDER or await asyncio.to_thread(self._founds_anew):
             await asyncio.to_thread(self._found)
         elif self.standing is Standing.INVITED:
             try:
                 file = await self._enrol()
+                await asyncio.to_thread(self._check_founding, file)
             except OrbitError as error:
                 if not await asyncio.to_thread(self._has_valid_file):
                     raise
@@ -181,13 +231,19 @@ class Certificates:
                 _log.warning("the token was not accepted, so the node keeps its certificate: %s", error.message)
                 self.standing = Standing.MEMBER
                 return
-            if file.identity.cluster != self._config.cluster_id:
+            if file._cluster_id != self._config.cluster_id:
                 raise ConfigurationError(
-                    f"this is the token of cluster {file.identity.cluster!r}: say --cluster-id {file.identity.cluster}"
+                    f"this is the token of cluster {file._cluster_id!r}: say --cluster-id {file._cluster_id}"
                 )
             await asyncio.to_thread(file.write, self.file)
         elif self.standing is Standing.MEMBER:
             await asyncio.to_thread(self._renew_expired)
+
+    def _check_founding(self, file: ClusterFile) -> None:
+        """Raise ConfigurationError if new credentials would take a member to the other side of a restore."""
+        is_member = self.file.exists() and _had_cluster(self.file.parent)
+        if is_member and ClusterFile.read(self.file).founding != file.founding:
+            raise ConfigurationError("a restore lies between this node and that cluster: join with an empty --data-dir")
 
     def _has_valid_file(self) -> bool:
         return self.file.exists() and ClusterFile.read(self.file).expires > time.time()
@@ -196,14 +252,54 @@ class Certificates:
         """Return whether the node founds a new cluster with its old CA, after losing the other nodes."""
         if self.standing is not Standing.MEMBER or not self.authority_file.exists():
             return False
-        return ClusterFile.read(self.file).identity.cluster != self._config.cluster_id
+        return ClusterFile.read(self.file)._cluster_id != self._config.cluster_id
 
     def _found(self) -> None:
         now = int(time.time())
         authority = Authority.read(self.authority_file) or Authority.found(now)
         authority.write(self.authority_file)
-        life = self._config.certificate_life
-        authority.issue(self._identity, serial=draw_serial(), now=now, life=life, hosts=self.hosts).write(self.file)
+        if self.standing is Standing.FOUNDER:
+            self._sign_own(authority, self._config.cluster_id, (), "")
+        else:
+            file = ClusterFile.read(self.file)
+            self._sign_own(authority, file.identity.cluster, file.roots, file.founding)
+
+    def _refound(self, origin: Origin) -> None:
+        """Give the node its first certificate of a restored cluster. `Registrar.found` then brings the log in line."""
+        now, realm = int(time.time()), self._config.cluster_id
+        if (keys := Keys.of_node(self.file)) is None:
+            authority, roots = Authority.found(now), tuple[str, ...]()
+            origin = replace(origin, realm=realm, roots=(), expires=0)
+            self.file.unlink(missing_ok=True)
+            _log.warning(
+                "the restored cluster has a new certificate authority. Each client and operator needs a new file from "
+                "`orbit-lite cert export` (--ca with bearer tokens), and each node a token from `orbit-lite invite`"
+            )
+        else:
+            origin = origin.with_keys(keys)
+            authority, roots = keys.authority, origin.roots
+            if fingerprint(roots[-1]) != authority.digest:  # the key of its successor is lost
+                if not origin.is_alone:
+                    raise ConfigurationError("the keys are from before a rotation: restore one node alone with them")
+                authority = Authority.found(now, authority)
+                roots = (*roots[-3:], authority.pair.certificate)
+                origin = replace(origin, roots=roots)
+        replace(origin, is_settled=False).write(self.file.parent)
+        authority.write(self.authority_file)
+        self._sign_own(authority, origin.realm or realm, roots, origin.founding)
+
+    def _sign_own(self, authority: Authority, realm: str, roots: tuple[str, ...], founding: str) -> None:
+        """Write the node's cluster file. realm: the cluster's name in its certificates."""
+        authority.issue(
+            replace(self._identity, cluster=realm),
+            serial=draw_serial(),
+            now=int(time.time()),
+            life=self._config.certificate_life,
+            hosts=self.hosts,
+            roots=roots,
+            cluster_id=self._config.cluster_id,
+            founding=founding,
+        ).write(self.file)
 
     def _renew_expired(self) -> None:
         """Renew a certificate that expired while the node was down. If all nodes were down, no other could renew it."""
@@ -217,8 +313,10 @@ class Certificates:
                 "start this one by the command that it prints"
             )
         life = min(self._config.certificate_life, _MAKESHIFT)
-        made = authority.issue(file.identity, serial=draw_serial(), now=now, life=life, hosts=self.hosts)
-        replace(made, endpoints=file.endpoints, roots=file.roots).write(self.file)
+        made = authority.issue(
+            file.identity, serial=draw_serial(), now=now, life=life, hosts=self.hosts, founding=file.founding
+        )
+        replace(made, endpoints=file.endpoints, roots=file.roots, renamed=file.renamed).write(self.file)
 
     async def _enrol(self) -> ClusterFile:
         if self._config.cluster_file is not None:

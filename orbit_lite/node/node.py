@@ -44,7 +44,7 @@ from orbit_lite.node._local import LocalNode
 from orbit_lite.node._once import OneStart
 from orbit_lite.node._setup import Setup, names_function
 from orbit_lite.node._wiring import Wiring
-from orbit_lite.node.certificates import Certificates, with_cluster_file
+from orbit_lite.node.certificates import Certificates, _as_restored, with_cluster_file
 from orbit_lite.node.cluster.certification import Certification
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
@@ -189,6 +189,10 @@ class OrbitNode(LocalNode, ActorAccess):
 
     async def _check_clock(self) -> None:
         await self._timekeeper.catch_up()
+
+    def _warnings(self) -> tuple[str, ...]:
+        raft = self._wiring.raft
+        return *self.protection.warnings(), *(() if raft is None else raft.warnings())
 
     def _take_certificates(self) -> None:
         self.protection.refresh()
@@ -539,6 +543,7 @@ class OrbitNode(LocalNode, ActorAccess):
         """Apply the settings that can change while the node runs. Return all changes, and which need a restart."""
         old = self.config  # partly filled in by the node
         said = with_raft(with_cluster_file(dataclasses.replace(new, data_dir=new.data_dir or old.data_dir)))
+        said = _as_restored(said)
         # `join` has no effect on a node that has a cluster, and `orbit-lite serve` may have added a token to it.
         changes = reloadable(old, dataclasses.replace(said, node_id=said.node_id or old.node_id, join=old.join))
         change_level(new.log_level)
@@ -566,7 +571,7 @@ def _complete(config: NodeConfig, overrides: dict[str, Any], *, has_machines: bo
     if has_machines and not config.raft:
         raise ConfigurationError("machines need consensus: say new_cluster=True, join=[...] or raft=True")
     check_folder(config)
-    return identified(config) if config.raft else config
+    return _as_restored(identified(config)) if config.raft else config
 
 
 def _service_names(services: Iterable[Any]) -> list[str]:

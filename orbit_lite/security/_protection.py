@@ -85,9 +85,11 @@ class Protection:
                     "--new-cluster (in Python also secure=True), or set security.certificate"
                 )
             return
+        realm = None if security.certificate is None else cluster  # the cluster's CA keeps its name through a restore
         self.credentials = ClusterCredentials(
-            certificates.files, cluster, identities=security.identities, is_revoked=certificates.record.is_revoked
+            certificates.files, realm, identities=security.identities, is_revoked=certificates.record.is_revoked
         )
+        self.credentials._is_barred = certificates.record._is_barred
         self.credentials.local_name = certificates.hosts[0]
         if security.tokens is not None and authenticate is None:
             authenticate = self._tokens = TokenFile(security.tokens, cluster)
@@ -187,10 +189,13 @@ class Protection:
         return Server(services, config=_FOR_PROBES, guard=_refuse_all_but_probes, count=False)
 
     def _end_revoked(self) -> None:
-        is_revoked = self._certificates.record.is_revoked
+        record = self._certificates.record
 
         def is_refused(peer: Peer) -> bool:
-            return peer.certificate is not None and is_revoked(str(peer.certificate["serialNumber"]))
+            if peer.certificate is None:
+                return False
+            serial, identity = str(peer.certificate["serialNumber"]), peer.identity
+            return record.is_revoked(serial) or (isinstance(identity, Identity) and record._is_barred(serial, identity))
 
         if self._server is not None and self._pool is not None:
             self._server.drop(is_refused)

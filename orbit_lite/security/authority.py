@@ -1,6 +1,6 @@
 """The cluster's certificate authority (CA). It issues keys and certificates to nodes, operators and clients.
 
-Every voter keeps a copy in a file, so the founder may fail. The key is in no log, snapshot or backup. The old CA
+Every voter keeps a copy in a file, so the founder may fail. The key is in no log or snapshot. The old CA
 cross-signs a new one, so peers that know only the old CA accept the new certificates.
 """
 
@@ -28,6 +28,8 @@ AUTHORITY_LIFE: Final = 3650 * 86_400
 #: Names, IPv4 and IPv6 addresses. `signing` tells them apart.
 _HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?|[0-9a-fA-F:.]{2,45}", re.ASCII)
 _MOST_HOSTS: Final = 8
+#: Begins the common name in the certificates of a restored cluster's nodes. Its founding follows.
+_RESTORED: Final = "orbit-lite restored "
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,18 +66,22 @@ class Authority:
         hosts: tuple[str, ...] = (),
         endpoints: tuple[str, ...] = (),
         roots: tuple[str, ...] = (),
+        cluster_id: str = "",
+        founding: str = "",
     ) -> ClusterFile:
         """Generate a key and a certificate. Blocks; raises the errors of `sign`, and ParseError for an invalid host.
 
         hosts: names and addresses of a node, for clients that verify these instead of its identity. endpoints: URLs of
-        the cluster's nodes. roots: all trusted CAs, if there are several.
+        the cluster's nodes. roots: all trusted CAs, if there are several. cluster_id, founding: those of a restored
+        cluster, whose nodes accept only nodes of the same founding.
         """
+        founding = founding if Role.NODE in identity.roles else ""
         check_hosts(hosts)
         expires = min(now + int(life), self.expires)
         if expires <= now:
             raise ConfigurationError("the cluster's certificate authority has expired: `orbit-lite cert rotate-ca`")
         subject = Subject(
-            name="orbit-lite",
+            name=_RESTORED + founding if founding else "orbit-lite",
             serial=serial,
             expires=expires,
             uri=identity.uri,
@@ -92,6 +98,8 @@ class Authority:
             key=pair.key,
             chain=(pair.certificate, *self.cross[: len(roots[1:])]),
             roots=roots or (self.pair.certificate,),
+            renamed="" if cluster_id == identity.cluster else cluster_id,
+            founding=founding,
         )
 
     # ------------------------------------------------------------ its file

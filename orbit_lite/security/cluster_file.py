@@ -51,7 +51,8 @@ class ClusterFile:
     """The content of a cluster file.
 
     serial, issued, expires: the certificate's number and times, in seconds since 1970. endpoints: URLs of nodes. key:
-    PEM. chain: the certificate and its chain to an older CA. roots: the trusted CAs.
+    PEM. chain: the certificate and its chain to an older CA. roots: the trusted CAs. renamed: the cluster's id, if a
+    restore has changed it; identities keep the first one. founding: the restore that a node's certificate names.
     """
 
     identity: Identity
@@ -62,6 +63,12 @@ class ClusterFile:
     key: str = field(repr=False)
     chain: tuple[str, ...] = field(repr=False)
     roots: tuple[str, ...] = field(repr=False)
+    renamed: str = ""
+    founding: str = ""
+
+    @property
+    def _cluster_id(self) -> str:
+        return self.renamed or self.identity.cluster
 
     @property
     def text(self) -> str:
@@ -72,6 +79,7 @@ class ClusterFile:
             f"issued: {self.issued}",
             f"expires: {self.expires}",
             f"endpoints: {', '.join(self.endpoints)}",
+            *(f"{name}: {text}" for name, text in (("renamed", self.renamed), ("founding", self.founding)) if text),
             self.key,
             *self.chain,
             *self.roots,
@@ -97,6 +105,8 @@ class ClusterFile:
                 issued=int(head["issued"]),
                 expires=int(head["expires"]),
                 endpoints=tuple(filter(None, map(trim, head["endpoints"].split(",")))),
+                renamed=head.get("renamed", ""),
+                founding=head.get("founding", ""),
                 key=keys[0],
                 chain=tuple(chain),
                 roots=tuple(roots),

@@ -24,6 +24,7 @@ from typing import Any, Final
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc.tls import Sessions, restrict_to_http2
+from orbit_lite.security.authority import _RESTORED
 from orbit_lite.security.cluster_file import check_pem
 from orbit_lite.security.signing import BACKDATED
 
@@ -68,6 +69,7 @@ class _Loaded:
     began: float
     expires: float
     signature: tuple[object, ...]
+    founding: str = ""
 
 
 class ClusterCredentials:
@@ -97,6 +99,8 @@ class ClusterCredentials:
         self._is_revoked = is_revoked
         self._loaded: _Loaded | None = None
         self._complaint = ""
+        #: Returns whether a certificate that the cluster has no record of is revoked, by serial number and identity.
+        self._is_barred: Callable[[str, Identity], bool] = lambda _, __: False
 
     # ------------------------------------------------------------ what connections ask
 
@@ -182,6 +186,15 @@ class ClusterCredentials:
             raise AuthenticationError(
                 f"{quote(identity.name)} belongs to cluster {quote(identity.cluster)!r}, this is {self._cluster!r}"
             )
+        if identity is not None and self._is_barred(certificate["serialNumber"], identity):
+            raise AuthenticationError("the certificate is revoked")
+        own = self._now()
+        is_between_nodes = all(one is not None and Role.NODE in one.roles for one in (identity, own.identity))
+        if is_between_nodes and _founding_in(certificate) != own.founding:
+            raise AuthenticationError(
+                "one of the two nodes is left from before a restore: stop it, and let it join with an empty data "
+                "directory"
+            )
         return identity
 
     def _listed(self, certificate: Mapping[str, Any]) -> Identity | None:
@@ -255,6 +268,12 @@ def expiry(certificate: Mapping[str, Any]) -> float:
     return _seconds(certificate["notAfter"])
 
 
+def _founding_in(certificate: Mapping[str, Any]) -> str:
+    """Return the restore that a node's certificate names, or ""."""
+    names = (value for part in certificate.get("subject", ()) for key, value in part if key == "commonName")
+    return next((name.removeprefix(_RESTORED) for name in names if name.startswith(_RESTORED)), "")
+
+
 def _reason(error: Exception) -> str:
     """Return what is wrong with a file, without any of its text."""
     if isinstance(error, ssl.SSLCertVerificationError):
@@ -286,7 +305,7 @@ def _load(files: CredentialFiles) -> _Loaded:
     identity = Identity.of_certificate(shown)
     client.check_hostname = identity is None
     began, expires = (ssl.cert_time_to_seconds(shown[name]) for name in ("notBefore", "notAfter"))
-    return _Loaded(server, client, identity, began, expires, signature)
+    return _Loaded(server, client, identity, began, expires, signature, _founding_in(shown))
 
 
 def _hosts_in(path: Path) -> list[str]:

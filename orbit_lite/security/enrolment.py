@@ -6,11 +6,12 @@ matches the token's digest, it reconnects, verifies the node against that CA, an
 
 from __future__ import annotations
 
+import logging
 import ssl
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from orbit_lite.errors import AuthenticationError, ConnectError
+from orbit_lite.errors import AuthenticationError, ConnectError, quote
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc import Channel, TransportConfig, current_call
 from orbit_lite.rpc.tls import restrict_to_http2
@@ -22,6 +23,8 @@ from orbit_lite.security.tokens import JoinToken, fingerprint
 from orbit_proto.orbit import lite
 
 __all__ = ["EnrolmentClient", "EnrolmentService", "join"]
+
+_log = logging.getLogger("orbit_lite.security")
 
 #: Seconds to connect, and for a request: it waits for an entry in the log, and for two programs.
 _PATIENCE: Final = 5.0
@@ -61,6 +64,8 @@ class EnrolmentService(lite.EnrolmentBase):
         authority = self._registrar.authority
         if authority is None or authority.digest != fetch_authority_request.digest:
             return lite.FetchAuthorityResponse()
+        call = current_call()
+        _log.info("%s has fetched the key of the certificate authority", quote(str(call and call.identity)))
         return lite.FetchAuthorityResponse(file=authority.text)
 
     async def invite(self, invite_request: lite.InviteRequest) -> lite.InviteResponse:
@@ -69,7 +74,8 @@ class EnrolmentService(lite.EnrolmentBase):
         return lite.InviteResponse(token=token.text)
 
     async def revoke(self, revoke_request: lite.RevokeRequest) -> lite.RevokeResponse:
-        return lite.RevokeResponse(count=await self._registrar.revoke(revoke_request.name))
+        count = await self._registrar.revoke(revoke_request.name)
+        return lite.RevokeResponse(count=count, is_barred=revoke_request.name in (self._record._barred or ()))
 
     async def rotate(self, rotate_request: lite.RotateRequest) -> lite.RotateResponse:
         return lite.RotateResponse(digest=await self._registrar.rotate(finish=rotate_request.finish))

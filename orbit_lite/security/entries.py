@@ -9,7 +9,7 @@ from __future__ import annotations
 import dataclasses
 import json
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, get_args
 
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model.json import parse_strictly
@@ -77,9 +77,31 @@ class Revoke:
     now: int
 
 
-Entry: TypeAlias = Trust | Withdraw | Invite | Enrol | Issue | Revoke
+@dataclass(frozen=True, slots=True)
+class _Refound:
+    """The cluster was restored: end the invitations and the nodes' certificates. Others may be missing from the log."""
 
-_CLASSES: Final = {cls.__name__: cls for cls in (Trust, Withdraw, Invite, Enrol, Issue, Revoke)}
+
+@dataclass(frozen=True, slots=True)
+class _Bar:
+    """Revoke a certificate that the old cluster revoked after the backup. authority: the digest of its CA."""
+
+    serial: str
+    uri: str
+    expires: int
+    authority: str
+
+
+@dataclass(frozen=True, slots=True)
+class _BarName:
+    """Revoke the certificates of a name that are missing from the log."""
+
+    name: str
+
+
+Entry: TypeAlias = Trust | Withdraw | Invite | Enrol | Issue | Revoke | _Refound | _Bar | _BarName
+
+_CLASSES: Final[dict[str, type[Entry]]] = {cls.__name__: cls for cls in get_args(Entry)}
 _TYPES: Final = {"str": str, "int": int, "bool": bool}
 
 

@@ -38,7 +38,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         # Certificates. A new machine presents the secret of an invitation.
         ("orbit.lite.Enrolment", ANYONE, "Introduce Enrol"),
         ("orbit.lite.Enrolment", frozenset(Role), "Renew"),
-        ("orbit.lite.Enrolment", _VOTERS, "FetchAuthority"),
+        ("orbit.lite.Enrolment", _VOTERS | _OPERATORS, "FetchAuthority"),
         ("orbit.lite.Enrolment", _OPERATORS, "Invite Issue Revoke Rotate Report"),
         # The directory on etcd.
         ("orbit.lite.DirectoryPeer", _MEMBERS, "Locate Vacate ListPlaced"),
@@ -74,7 +74,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         (
             "orbit.lite.RaftAdmin",
             _OPERATORS,
-            "GetRaftStatus TransferLeadership AddNode PromoteNode RemoveNode TakeSnapshot Backup",
+            "GetRaftStatus TransferLeadership AddNode PromoteNode RemoveNode TakeSnapshot Backup Resume",
         ),
         ("grpc.reflection.v1.ServerReflection", _CALLERS | _OPERATORS, "ServerReflectionInfo"),
         ("grpc.reflection.v1alpha.ServerReflection", _CALLERS | _OPERATORS, "ServerReflectionInfo"),

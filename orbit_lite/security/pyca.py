@@ -52,6 +52,17 @@ def by_package(subject: Subject, begins: int, issuer: Pair | None, key: str) -> 
     return Pair(written.decode().strip(), certificate.decode().strip())
 
 
+def _with_password(key: str, before: str, after: str) -> str:
+    """Return a key with another password; empty: none."""
+    private = serialization.load_pem_private_key(key.encode(), before.encode() or None)
+    encryption = serialization.BestAvailableEncryption(after.encode()) if after else serialization.NoEncryption()
+    return (
+        private.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
+        .decode()
+        .strip()
+    )
+
+
 def _load(key: str) -> ec.EllipticCurvePrivateKey:
     return cast(ec.EllipticCurvePrivateKey, serialization.load_pem_private_key(key.encode(), None))
 

@@ -16,7 +16,19 @@ from orbit_lite.errors import OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
 from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_json
-from orbit_lite.security.entries import Enrol, Entry, Invite, Issue, Revoke, Trust, Withdraw, decode
+from orbit_lite.security.entries import (
+    Enrol,
+    Entry,
+    Invite,
+    Issue,
+    Revoke,
+    Trust,
+    Withdraw,
+    _Bar,
+    _BarName,
+    _Refound,
+    decode,
+)
 from orbit_lite.security.tokens import fingerprint
 
 __all__ = ["Issued", "SecurityRecord", "parse_roles"]
@@ -53,6 +65,8 @@ class SecurityRecord:
         self._authorities: dict[str, Trust] = {}  # by digest; the last one signs
         self._invitations: dict[str, Invite] = {}  # by proof
         self._issued: dict[str, Issued] = {}  # by serial
+        # A restored log lacks the certificates since the backup, so it keeps revoked names. None: it lacks none.
+        self._barred: set[str] | None = None
 
     # ------------------------------------------------------------ queries
 
@@ -85,6 +99,17 @@ class SecurityRecord:
         """Return whether a certificate is revoked. serial: as `getpeercert` returns it."""
         known = self._issued.get(serial.lower().lstrip("0"))
         return known is not None and known.is_revoked
+
+    def _is_barred(self, serial: str, identity: Identity) -> bool:
+        """Return whether a client's certificate is missing from a restored log, and its name was revoked."""
+        is_named = self._barred is not None and identity.name in self._barred and Role.NODE not in identity.roles
+        return is_named and serial.lower().lstrip("0") not in self._issued
+
+    @property
+    def _realm(self) -> str:
+        """The cluster's name in the latest certificate of a node; "" if there is none."""
+        identities = (Identity.parse(issued.uri) for issued in reversed(self._issued.values()))
+        return next((identity.cluster for identity in identities if Role.NODE in identity.roles), "")
 
     def has_valid(self, uri: str) -> bool:
         """Return whether an identity has a certificate that is not revoked."""
@@ -131,7 +156,27 @@ class SecurityRecord:
                 self._issue(entry)
             case Revoke():
                 return str(self._revoke(entry))
+            case _Refound():
+                self._refound()
+            case _Bar():
+                self._issued[entry.serial] = Issued(entry.uri, entry.expires, entry.authority, is_revoked=True)
+                self._tell()
+            case _BarName():
+                self._bar(entry.name)
         return ""
+
+    def _refound(self) -> None:
+        self._invitations.clear()  # they may have been used or revoked since
+        self._barred = self._barred or set()
+        for serial, issued in self._issued.items():
+            if Role.NODE in Identity.parse(issued.uri).roles:
+                self._issued[serial] = replace(issued, is_revoked=True)
+        self._tell()
+
+    def _bar(self, name: str) -> None:
+        if self._barred is not None:
+            self._barred.add(name)
+            self._tell()
 
     def _trust(self, entry: Trust) -> None:
         digest = fingerprint(entry.root)
@@ -188,6 +233,7 @@ class SecurityRecord:
         self._sweep(entry.now)
         if self._invitations.pop(entry.name, None) is not None:
             return 1
+        self._bar(entry.name)
         found = 0
         for serial, issued in self._issued.items():
             if not issued.is_revoked and Identity.parse(issued.uri).name == entry.name:
@@ -222,6 +268,8 @@ class SecurityRecord:
                 for serial, issued in self._issued.items()
             ],
         }
+        if self._barred is not None:
+            document["barred"] = sorted(self._barred)
         return json.dumps(document).encode()
 
     def restore(self, data: bytes) -> None:
@@ -233,6 +281,7 @@ class SecurityRecord:
             self._authorities[fingerprint(root)] = Trust(root, expires)
         self._invitations = {values[0]: Invite(*values) for values in document["invitations"]}
         self._issued = {serial: Issued(*values) for serial, *values in document["issued"]}
+        self._barred = set(document["barred"]) if "barred" in document else None
         self._tell()
 
 

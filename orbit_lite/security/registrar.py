@@ -11,18 +11,20 @@ import logging
 import secrets
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, Protocol
 
 from orbit_lite.errors import AuthenticationError, ConfigurationError, Executed, OverloadedError, ParseError, quote
 from orbit_lite.model import Identity, NodeId, Role
 from orbit_lite.rpc import FailedPrecondition, Unavailable
+from orbit_lite.security._origin import Origin
 from orbit_lite.security.authority import Authority, check_hosts, draw_serial
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.entries import Enrol, Entry, Invite, Issue, Revoke, Trust, Withdraw, encode
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.signing import can_sign
-from orbit_lite.security.tokens import ID_LENGTH, SECRET_BYTES, JoinToken
+from orbit_lite.security.tokens import ID_LENGTH, SECRET_BYTES, JoinToken, fingerprint
 
 __all__ = ["INVITED", "MACHINE", "Log", "Registrar"]
 
@@ -75,7 +77,9 @@ class Registrar:
         """
         self._log = log
         self._record = record
-        self._cluster = cluster
+        self._cluster = self._cluster_id = cluster  # its name in certificates, which a restore keeps, and its id
+        self._restore = ""  # the founding that the certificates of nodes name
+        self._unsettled: Origin | None = None
         self._file = authority_file
         self._cluster_file = cluster_file
         self._life = life
@@ -89,6 +93,11 @@ class Registrar:
     def open(self) -> None:
         """Read the CA file, if the node has it. Raises IoError, ConfigurationError."""
         self.authority = Authority.read(self._file)
+        if self._cluster_file.exists():
+            file, origin = ClusterFile.read(self._cluster_file), Origin.read(self._cluster_file.parent)
+            self._cluster, self._restore = file.identity.cluster, file.founding
+            if origin is not None and origin.founding == file.founding and not origin.is_settled:
+                self._unsettled = origin
 
     @property
     def can_sign(self) -> bool:
@@ -110,13 +119,35 @@ class Registrar:
     # ------------------------------------------------------------ certificates
 
     async def found(self) -> None:
-        """Commit the CA of a new cluster and the founder's certificate, unless the log has them."""
+        """Commit the CA of a new or restored cluster and the founder's certificate, unless the log has them."""
         async with self._founding:
+            if self.authority is not None and self._unsettled is not None:
+                await self._settle(self.authority, self._unsettled)
             if self.authority is None or self._record.authorities:
                 return
             file = await asyncio.to_thread(ClusterFile.read, self._cluster_file)
             await self._propose(Trust(self.authority.pair.certificate, self.authority.expires))
             await self._propose(Issue(file.identity.uri, f"{file.serial:x}", file.expires, "", _now()))
+
+    async def _settle(self, authority: Authority, origin: Origin) -> None:
+        """Make a restored log trust exactly the CAs in this node's file. Any attempt completes an interrupted one."""
+        await self._log.read(_STEP)
+        file, record = await asyncio.to_thread(ClusterFile.read, self._cluster_file), self._record
+        wanted = set(map(fingerprint, file.roots))
+
+        async def withdraw_others() -> None:
+            for digest in [digest for digest in record.authorities if digest not in {*wanted, record.newest}]:
+                await self._propose(Withdraw(digest))
+
+        await withdraw_others()
+        for root in file.roots:
+            if fingerprint(root) not in record.authorities:
+                await self._propose(Trust(root, authority.expires))
+                await withdraw_others()
+        if f"{file.serial:x}" not in record.issued:
+            await self._propose(Issue(file.identity.uri, f"{file.serial:x}", file.expires, "", _now()))
+        await asyncio.to_thread(replace(origin, is_settled=True).write, self._cluster_file.parent)
+        self._unsettled = None
 
     async def enrol(self, secret: str, name: str, hosts: Sequence[str]) -> ClusterFile | None:
         """Issue credentials to a machine that has the secret of an invitation. None: this node cannot sign.
@@ -171,6 +202,7 @@ class Registrar:
 
         by: serial number of the requester's certificate. Raises AuthenticationError if that is revoked.
         """
+        await self.found()
         if not self.can_sign:
             return None
         check_hosts(hosts)
@@ -192,6 +224,8 @@ class Registrar:
             hosts=tuple(hosts),
             endpoints=self.others,
             roots=self._record.roots,
+            cluster_id=self._cluster_id,
+            founding=self._restore,
         )
 
     # ------------------------------------------------------------ for operators
@@ -224,6 +258,7 @@ class Registrar:
         Both are trusted until this is called with `finish`. Raises FailedPrecondition if that would lock out a member,
         or if this node does not have the current CA.
         """
+        await self.found()
         if finish:
             if late := [name for name in self._record.late_nodes(_now()) if self._is_member(NodeId.parse(name))]:
                 raise FailedPrecondition(

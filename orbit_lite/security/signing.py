@@ -54,6 +54,33 @@ def sign(subject: Subject, now: int, issuer: Pair | None = None, *, key: str = "
     )
 
 
+def _encrypt(key: str, password: str) -> str:
+    """Return a key encrypted as PKCS #8. password: must be strong by itself. Raises as `sign` does."""
+    return _convert(key, "", password)
+
+
+def _decrypt(key: str, password: str) -> str:
+    """Return the key that `_encrypt` was given. Raises as `sign` does."""
+    return _convert(key, password, "")
+
+
+def _convert(key: str, before: str, after: str) -> str:
+    """Return a key with another password. One of the two is empty, which means none."""
+    if not can_sign():
+        raise ConfigurationError("a passphrase needs the `openssl` program or the `cryptography` package")
+    if (program := _openssl()) is None:
+        from orbit_lite.security.pyca import _with_password  # noqa: PLC0415  # optional
+
+        return _with_password(key, before, after)
+    with tempfile.TemporaryDirectory(prefix="orbit-") as name:
+        folder = Path(name)
+        _write(folder / "key", key + "\n")
+        _write(folder / "password", before + after + "\n")
+        how = ("-v2", "aes-256-cbc", "-passout") if after else ("-nocrypt", "-passin")
+        _run(program, folder, "pkcs8", "-topk8", *how, "file:password", "-in", "key", "-out", "converted")
+        return blocks((folder / "converted").read_text(), "ENCRYPTED PRIVATE KEY" if after else "PRIVATE KEY")[0]
+
+
 # ---------------------------------------------------------------- the program
 
 #: Without the second option, LibreSSL 3.3 (macOS) spells out the curve's parameters, and TLS refuses such a key.

@@ -5,15 +5,20 @@ from __future__ import annotations
 import asyncio
 import tempfile
 from collections.abc import AsyncGenerator
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from orbit_lite.errors import OrbitError
 from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed
-from orbit_lite.storage import begin_backup, states_for_backup
+from orbit_lite.raft.driver import unix_ms
+from orbit_lite.storage.backup import _begin, states_for_backup
 
 __all__ = ["backup"]
 
 _PIECE: Final = 256 * 1024
+#: Seconds for a follower to catch up. Without a leader, what the node has is better than no backup.
+_CATCH_UP: Final = 3.0
 
 
 async def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGenerator[bytes, None]:
@@ -24,13 +29,16 @@ async def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGene
 
     Raises StoreCorrupt, StoreFailed, and ConfigurationError when the store is empty.
     """
+    with suppress(OrbitError):
+        await consensus.read(_CATCH_UP)
     with tempfile.TemporaryFile() as file:
         try:
             async with consensus.hold_log() as snapshot:
                 states = await asyncio.to_thread(states_for_backup, consensus.store, snapshot, machines)
                 # Everything applied is durable and committed, but the store may not know that yet.
                 through = consensus.applied_index or None
-                finish = await consensus.with_store(partial(begin_backup, out=file, through=through, states=states))
+                begin = partial(_begin, out=file, through=through, states=states, machines=machines, now_ms=unix_ms())
+                finish = await consensus.with_store(begin)
             await asyncio.to_thread(finish)
             file.seek(0)
         except OSError as error:

@@ -1,9 +1,9 @@
 """Backups of a store's content, and inspection of a store that nobody has open.
 
 A backup is one file: a line with its type, a header (JSON), the snapshot's bytes, the entries after it, the states of
-the large machines, and a blake2b hash over all that. It holds the replicated state, not a node: no vote, no store id,
-no peers. So stores that are made from it belong to a new cluster, whose nodes all begin with the same file and the same
-configuration.
+the large machines, perhaps keys, and a blake2b hash over all that. It holds the replicated state, not a node: no vote,
+no store id, no peers. So stores that are made from it belong to a new cluster, whose nodes all begin with the same file
+and the same configuration.
 
 The state of a large machine may be later than the snapshot: the entries in between have no effect on it. It is left out
 if the log still has all entries.
@@ -14,18 +14,18 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import struct
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
 from hashlib import blake2b
 from itertools import islice
 from pathlib import Path
 from types import MappingProxyType
-from typing import IO, BinaryIO, Final, TypeAlias
+from typing import IO, BinaryIO, Final, TypeAlias, TypeVar
 
 from orbit_lite.errors import ConfigurationError, OrbitError
-from orbit_lite.model import LogEntry, NodeId
+from orbit_lite.model import LiteCommand, LogEntry, NodeId
 from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_json
 from orbit_lite.raft import (
@@ -42,9 +42,9 @@ from orbit_lite.raft import (
 from orbit_lite.raft.machines import large_machines_in
 from orbit_lite.raft.pieces import END, close, head_of, pieces_in
 from orbit_lite.raft.replica import parts_of
-from orbit_lite.storage import contents
+from orbit_lite.storage import contents, snapshots
 from orbit_lite.storage.database import STATES, exists, lock_folder, read_only
-from orbit_lite.storage.files import replacing, sync_directory
+from orbit_lite.storage.files import Lock, replacing, sync_directory
 from orbit_lite.storage.raft_log import create_store
 from orbit_lite.storage.refounding import begun_anew, last_term, latest_configuration
 from orbit_lite.storage.rows import dump_command, dump_snapshot, load_command, load_snapshot
@@ -68,6 +68,12 @@ _LENGTH: Final = struct.Struct(">Q")
 _ENTRY: Final = struct.Struct(">QQqI")  # index, term, timestamp_ms, bytes of the command
 _DIGEST_BYTES: Final = 32
 _PIECE: Final = 1 << 20
+#: Follows the keys and their length. Earlier releases do not read that far.
+_KEYS: Final = b"\norbit-lite keys\n"
+
+_Read = TypeVar("_Read")
+#: Called with what is being done, the bytes so far, and the bytes in all.
+_Progress: TypeAlias = Callable[[str, int, int], None]
 
 #: By name, what `LargeStateMachine.snapshot` returns.
 States: TypeAlias = Mapping[str, tuple[int, Iterator[bytes]]]
@@ -78,7 +84,8 @@ class BackupReport:
     """The content of a backup: the state up to index `through`, whose entry has `last_term`.
 
     term: the highest that the store knew. configuration: the one in force at `through`, or None if unknown. machines:
-    the last entry in the state of each large machine.
+    the last entry in the state of each large machine. taken_ms: the moment of its state, in Unix milliseconds; 0:
+    unknown. is_in_database: the records of actors were in PostgreSQL, and are not in the backup; None: unknown.
     """
 
     term: int
@@ -88,6 +95,8 @@ class BackupReport:
     entries: int
     configuration: Configuration | None
     machines: Mapping[str, int] = field(default_factory=dict)
+    taken_ms: int = 0
+    is_in_database: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,17 +132,10 @@ def describe(directory: str | os.PathLike[str]) -> StoreReport:
     Raises StoreLocked while a node has it open, StoreCorrupt, StoreFailed; ConfigurationError when there is none.
     """
     folder = Path(directory)
-    lock = lock_folder(folder, make=False)
-    try:
-        if not exists(folder):
-            raise ConfigurationError(f"{folder}: there is no store")
+    with _locked(folder):
         with read_only(folder) as (connection, state):
             stored = contents.load(folder, connection, state)
         sizes = {path.name: path.stat().st_size for path in sorted(folder.iterdir()) if path.is_file()}
-    except OSError as error:
-        raise StoreFailed(f"{folder}: {error}") from error
-    finally:
-        lock.release()
     return StoreReport(
         store_id=state.store_id.hex(),
         writes=state.number,
@@ -147,6 +149,32 @@ def describe(directory: str | os.PathLike[str]) -> StoreReport:
         peers=state.peers,
         file_bytes=sizes,
     )
+
+
+@contextmanager
+def _locked(folder: Path) -> Iterator[Lock]:
+    """Hold the lock of an existing store."""
+    lock = lock_folder(folder, make=False)
+    try:
+        if not exists(folder):
+            raise ConfigurationError(f"{folder}: there is no store")
+        yield lock
+    except OrbitError:
+        raise
+    except OSError as error:
+        raise StoreFailed(f"{folder}: {error}") from error
+    finally:
+        lock.release()
+
+
+def _read_store(folder: Path, read: Callable[[SnapshotMeta | None, Iterator[bytes], list[LogEntry]], _Read]) -> _Read:
+    """Give a store's snapshot, its bytes and the entries after it to `read`. Raises as `describe` does."""
+    with _locked(folder), read_only(folder) as (connection, state):
+        stored, held = contents.load(folder, connection, state), state.snapshot
+        if held is None:
+            return read(None, iter(()), list(stored.entries))
+        parts = (snapshots.read(connection, held, at, _PIECE) for at in range(0, held.meta.size, _PIECE))
+        return read(held.meta, parts, [entry for entry in stored.entries if entry.index > held.meta.index])
 
 
 def export_snapshot(
@@ -168,7 +196,7 @@ def export_snapshot(
     try:
         with replacing(path) as out:
             states = states_for_backup(store, store.load().snapshot, machines)
-            return begin_backup(store, out, through=through, states=states)()
+            return _begin(store, out, through=through, states=states, machines=machines)()
     except OSError as error:
         raise StoreFailed(f"{path}: {error}") from error
 
@@ -180,6 +208,16 @@ def begin_backup(
 
     states: from `states_for_backup`; the store has taken no snapshot since. The bytes are those of `export_snapshot`,
     but nothing is made durable. Both functions also raise OSError.
+    """
+    return _begin(store, out, through=through, states=states, machines={})
+
+
+def _begin(
+    store: LogStore, out: IO[bytes], *, through: int | None, states: States, machines: StateMachines, now_ms: int = 0
+) -> Callable[[], BackupReport]:
+    """See `begin_backup`. machines: the node's, which know whether their state is elsewhere.
+
+    now_ms: the backup's time, if the node runs. Else that is the time of the last entry.
     """
     stored = store.load()
     for name, needed in _needed(store, stored.snapshot).items():
@@ -196,6 +234,9 @@ def begin_backup(
     report = _report(
         stored.hard_state.term, stored.snapshot, entries, {name: index for name, (index, _) in states.items()}
     )
+    is_in_database = any(getattr(machine, "_is_in_database", False) for machine in machines.values())
+    taken_ms = now_ms or max((entry.timestamp_ms for entry in stored.entries if entry.index <= end), default=0)
+    report = replace(report, taken_ms=taken_ms, is_in_database=is_in_database)
     digest = blake2b(digest_size=_DIGEST_BYTES)
 
     def write(parts: Iterable[bytes]) -> None:
@@ -246,10 +287,8 @@ def read_backup(file: str | os.PathLike[str]) -> BackupReport:
 
     Raises StoreCorrupt, StoreFailed; ConfigurationError for a newer format.
     """
-    path = Path(file)
-    with _opened(path) as source:
-        report, _, _ = _read(path, source)
-    return report
+    with _Backup(Path(file)) as backup:
+        return backup.report
 
 
 def import_snapshot(
@@ -266,22 +305,9 @@ def import_snapshot(
     Raises StoreCorrupt for a damaged backup; ConfigurationError for a newer format, when there is a store already or
     `configuration` has no voter; StoreLocked, StoreFailed. Nothing is created then.
     """
-    path = Path(file)
-    with _opened(path) as source:
-        report, entries, begin = _read(path, source)
-        stored = begun_anew(Stored(HardState(report.term), report.snapshot, tuple(entries)), configuration)
-
-        def copy() -> None:
-            with replacing(Path(directory) / STATES) as out:
-                source.seek(0)
-                shutil.copyfileobj(source, out, _PIECE)
-
-        def snapshot() -> Iterator[bytes]:
-            source.seek(begin)
-            yield from _pieces(source, 0 if report.snapshot is None else report.snapshot.size)
-
-        create_store(Path(directory), stored, snapshot(), prepare=copy if report.machines else None)
-    return report
+    with _Backup(Path(file)) as backup:
+        backup.create_store(Path(directory), configuration)
+        return backup.report
 
 
 def restore_machines(directory: str | os.PathLike[str], machines: StateMachines) -> None:
@@ -292,13 +318,12 @@ def restore_machines(directory: str | os.PathLike[str], machines: StateMachines)
     path = Path(directory) / STATES
     if not path.exists():
         return
-    with _opened(path) as source:
-        report, _, _ = _read(path, source)
-        for name, index in report.machines.items():
+    with _Backup(path) as backup:
+        for name, index in backup.report.machines.items():
             machine = machines.get(name)
             if not isinstance(machine, LargeStateMachine):
                 raise ConfigurationError(f"{path} has the state of {name!r}, which this node does not have")
-            machine.restore_pieces(index, pieces_in(source))
+            machine.restore_pieces(index, pieces_in(backup.source))
             machine.sync()
     try:
         path.unlink()
@@ -318,6 +343,8 @@ def _parts(report: BackupReport, store: LogStore, entries: Iterable[LogEntry]) -
             "snapshot": None if meta is None else dump_snapshot(meta),
             "entries": report.entries,
             "machines": dict(report.machines),
+            "taken_ms": report.taken_ms,
+            "is_in_database": report.is_in_database,
         },
         separators=(",", ":"),
     ).encode()
@@ -329,6 +356,91 @@ def _parts(report: BackupReport, store: LogStore, entries: Iterable[LogEntry]) -
         yield _ENTRY.pack(entry.index, entry.term, entry.timestamp_ms, len(command)) + command
 
 
+class _Backup:
+    """An open backup, of which every byte was checked. Raises as `read_backup` does.
+
+    source: the file, at first at the state of the first large machine. entries: those after the snapshot. digest: the
+    file's hash. keys: what `_add_keys` was given, or "".
+    """
+
+    def __init__(self, path: Path, progress: _Progress = lambda *_: None) -> None:
+        self._progress = progress
+        self.source = _opened(path)
+        try:
+            self.report, self.entries, self._begin = _read(path, self.source, progress)
+            states = self.source.tell()
+            self.size = self.source.seek(-_DIGEST_BYTES, os.SEEK_END) + _DIGEST_BYTES
+            self.digest = self.source.read().hex()
+            self.keys = _keys_in(self.source, states, self.size - _DIGEST_BYTES)
+            self.source.seek(states)
+        except BaseException:
+            self.source.close()
+            raise
+
+    def __enter__(self) -> _Backup:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.source.close()
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Yield the bytes of the snapshot."""
+        self.source.seek(self._begin)
+        yield from _pieces(self.source, 0 if self.report.snapshot is None else self.report.snapshot.size)
+
+    def create_store(self, folder: Path, configuration: Configuration, commands: Sequence[LiteCommand] = ()) -> None:
+        """See `import_snapshot`. commands: the first entries of the new cluster."""
+        report = self.report
+        stored = begun_anew(
+            Stored(HardState(report.term), report.snapshot, tuple(self.entries)), configuration, commands
+        )
+
+        def copy() -> None:
+            with replacing(folder / STATES) as out:
+                self.source.seek(0)
+                for piece in _pieces(self.source, self.size):
+                    out.write(piece)
+                    self._progress("copying", self.source.tell(), self.size)
+
+        create_store(folder, stored, self.snapshot(), prepare=copy if report.machines else None)
+
+
+def _is_backup(path: Path) -> bool:
+    """Return whether a file begins like a backup. Raises StoreFailed."""
+    with _opened(path) as source:
+        return _ANY_MAGIC.fullmatch(source.readline(2 * len(_MAGIC))) is not None
+
+
+def _add_keys(path: Path, keys: str) -> None:
+    """Put keys into a backup that was just checked and has none, and that nobody else uses yet. Raises OSError."""
+    with path.open("r+b") as file:
+        size, data = file.seek(-_DIGEST_BYTES, os.SEEK_END), keys.encode()
+        file.write(added := data + _LENGTH.pack(len(data)) + _KEYS)
+        file.write(_digest_of(file, size + len(added), lambda *_: None))
+
+
+def _keys_in(source: BinaryIO, begin: int, end: int) -> str:
+    """Return the keys at the end of this part of a file, or ""."""
+    if (at := end - len(_KEYS) - _LENGTH.size) < begin:
+        return ""
+    source.seek(at)
+    (size,) = _LENGTH.unpack(source.read(_LENGTH.size))
+    if source.read(len(_KEYS)) != _KEYS or size > at - begin:
+        return ""
+    source.seek(at - size)
+    return source.read(size).decode(errors="replace")
+
+
+def _digest_of(source: BinaryIO, size: int, progress: _Progress) -> bytes:
+    """Return the hash of a file's first bytes. Afterwards the file is behind them."""
+    source.seek(0)
+    digest = blake2b(digest_size=_DIGEST_BYTES)
+    for piece in _pieces(source, size):
+        digest.update(piece)
+        progress("checking", source.tell(), size)
+    return digest.digest()
+
+
 def _opened(path: Path) -> BinaryIO:
     try:
         return path.open("rb")
@@ -336,7 +448,7 @@ def _opened(path: Path) -> BinaryIO:
         raise StoreFailed(f"{path}: {error}") from error
 
 
-def _read(path: Path, source: BinaryIO) -> tuple[BackupReport, list[LogEntry], int]:
+def _read(path: Path, source: BinaryIO, progress: _Progress) -> tuple[BackupReport, list[LogEntry], int]:
     """Check a backup. Return its description, its entries, and the position of the snapshot's bytes.
 
     Afterwards the file is at the first state of a large machine.
@@ -346,11 +458,7 @@ def _read(path: Path, source: BinaryIO) -> tuple[BackupReport, list[LogEntry], i
         source.seek(0)
         if (magic := _ANY_MAGIC.fullmatch(source.readline(2 * len(_MAGIC)))) is None:
             raise StoreCorrupt(f"{path}: it is no backup")
-        source.seek(0)
-        digest = blake2b(digest_size=_DIGEST_BYTES)
-        for piece in _pieces(source, content_bytes):
-            digest.update(piece)
-        if content_bytes < 0 or source.read() != digest.digest():
+        if content_bytes < 0 or _digest_of(source, content_bytes, progress) != source.read():
             raise StoreCorrupt(f"{path}: it is not what was written; take another backup")
         check_format(str(path), int(magic[1]), _VERSION)  # all formats begin with such a line, and end with the hash
         source.seek(len(_MAGIC))
@@ -361,7 +469,9 @@ def _read(path: Path, source: BinaryIO) -> tuple[BackupReport, list[LogEntry], i
         source.seek(0 if meta is None else meta.size, os.SEEK_CUR)
         entries = list(islice(_entries(source), header["entries"]))
         machines = header.get("machines", {})  # missing in backups of earlier versions
-        return _report(header["term"], meta, entries, machines), entries, begin
+        report = _report(header["term"], meta, entries, machines)
+        added = {name: header[name] for name in ("taken_ms", "is_in_database") if name in header}
+        return replace(report, **added), entries, begin
     except OSError as error:
         raise StoreFailed(f"{path}: {error}") from error
     except (StoreCorrupt, ConfigurationError):

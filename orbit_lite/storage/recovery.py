@@ -4,24 +4,23 @@ Raft cannot promise anything here. Entries that this node never received are los
 clients. Entries that it received but did not know to be committed become committed, even if other nodes replaced them.
 So the report first says what is at stake, and nothing changes until the caller asks for it.
 
-The result is a new cluster with its own id. Its history contradicts that of the old cluster's other nodes, and the id
-keeps them out if they come back.
+The result is a new cluster. Its history contradicts that of the old cluster's other nodes, so a new id or new
+certificates must keep them out if they come back.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.model import LogEntry, NodeId
+from orbit_lite.model import LiteCommand, LogEntry, NodeId
 from orbit_lite.raft import Configuration, HardState, Member, Stored
 from orbit_lite.storage import changes, contents, snapshots
-from orbit_lite.storage.database import Database, Transaction, exists, lock_folder, read_only
-from orbit_lite.storage.files import Lock
+from orbit_lite.storage.backup import _locked
+from orbit_lite.storage.database import Database, Transaction, read_only
 from orbit_lite.storage.refounding import begun_anew, last_term, latest_configuration
 
 __all__ = ["RecoveryReport", "recover_unsafe"]
@@ -66,7 +65,8 @@ class RecoveryReport:
             )
         for member in self.left_out:
             yield f"{member.node_id} is no member any more: start it again only with an empty directory"
-        yield f"start every node with cluster id {self.configuration.cluster_id!r}"
+        if self.former is None or self.former.cluster_id != self.configuration.cluster_id:
+            yield f"start every node with cluster id {self.configuration.cluster_id!r}"
 
 
 def recover_unsafe(
@@ -82,18 +82,24 @@ def recover_unsafe(
     store, when it is empty, or when the configuration is not as above. After an error or a crash the store is
     unchanged.
     """
-    folder = Path(directory)
+    return _recover(Path(directory), configuration, None, dry_run=dry_run)
+
+
+def _recover(
+    folder: Path, configuration: Configuration, commands: Sequence[LiteCommand] | None, *, dry_run: bool
+) -> RecoveryReport:
+    """See `recover_unsafe`. commands: the new cluster's first entries, from a caller that has checked the id."""
     if len(configuration.voters) != 1:
         raise ConfigurationError(f"configuration of {configuration.cluster_id!r}: it must have one voter, this node")
     with _locked(folder) as lock:
         if dry_run:
             with read_only(folder) as (connection, state):
-                report, _ = _plan(contents.load(folder, connection, state), configuration)
+                report, _ = _plan(contents.load(folder, connection, state), configuration, commands)
             return report
         database = Database.open(folder, lock)
         try:
             stored = contents.load(folder, database.connection, database.state)
-            report, begin = _plan(stored, configuration)
+            report, begin = _plan(stored, configuration, commands)
             with database.transaction() as transaction:
                 _begin(transaction, stored, begin)
         finally:
@@ -101,20 +107,11 @@ def recover_unsafe(
     return replace(report, is_done=True)
 
 
-@contextmanager
-def _locked(folder: Path) -> Iterator[Lock]:
-    lock = lock_folder(folder, make=False)
-    try:
-        if not exists(folder):
-            raise ConfigurationError(f"{folder}: there is no store")
-        yield lock
-    finally:
-        lock.release()
-
-
-def _plan(stored: Stored, configuration: Configuration) -> tuple[RecoveryReport, Stored]:
+def _plan(
+    stored: Stored, configuration: Configuration, commands: Sequence[LiteCommand] | None
+) -> tuple[RecoveryReport, Stored]:
     former = latest_configuration(stored.snapshot, stored.entries)
-    if former is not None and former.cluster_id == configuration.cluster_id:
+    if commands is None and former is not None and former.cluster_id == configuration.cluster_id:
         raise ConfigurationError(
             f"cluster id {configuration.cluster_id!r}: it must be a new one, to keep out the nodes of the old cluster"
         )
@@ -122,7 +119,7 @@ def _plan(stored: Stored, configuration: Configuration) -> tuple[RecoveryReport,
     last = stored.entries[-1].index if stored.entries else covered
     if not last:
         raise ConfigurationError("there is nothing in the store to recover")
-    begin = begun_anew(stored, configuration)
+    begin = begun_anew(stored, configuration, commands or ())
     kept: set[NodeId] = {member.node_id for member in configuration.members}
     report = RecoveryReport(
         before=stored.hard_state,
@@ -140,7 +137,7 @@ def _plan(stored: Stored, configuration: Configuration) -> tuple[RecoveryReport,
 
 
 def _begin(transaction: Transaction, stored: Stored, begin: Stored) -> None:
-    """Change the store's content to `begin`, which differs in memberships and in the last entry."""
+    """Change the store's content to `begin`, which differs in memberships and in the last entries."""
     state = transaction.state
     if state.incoming is not None:
         snapshots.drop(transaction.connection, state.incoming.number)

@@ -30,12 +30,12 @@ def latest_configuration(snapshot: SnapshotMeta | None, entries: Iterable[LogEnt
     return latest
 
 
-def begun_anew(stored: Stored, configuration: Configuration) -> Stored:
+def begun_anew(stored: Stored, configuration: Configuration, commands: Iterable[LiteCommand] = ()) -> Stored:
     """Return the same state as the beginning of a cluster with this membership.
 
     Old memberships become entries without effect. A new last entry puts the new membership in force, one term above all
     known ones. Everything counts as committed. Votes, incoming snapshots and term jumps are left out.
-    Raises ConfigurationError when the configuration has no voter.
+    commands: the entries before that last one. Raises ConfigurationError when the configuration has no voter.
     """
     if not configuration.voters:
         raise ConfigurationError(f"configuration of {configuration.cluster_id!r}: it has no voter")
@@ -44,11 +44,12 @@ def begun_anew(stored: Stored, configuration: Configuration) -> Stored:
     last = stored.entries[-1].index if stored.entries else 0 if snapshot is None else snapshot.index
     led, known = last_term(snapshot, stored.entries), stored.hard_state.term
     term = (led if known - led > MOST_TERMS_AHEAD else max(led, known)) + 1
-    enforced = LogEntry(term, last + 1, configuration_command(configuration))
+    first = enumerate((*commands, configuration_command(configuration)), last + 1)
+    added = [LogEntry(term, index, command) for index, command in first]
     return Stored(
-        HardState(term, None, enforced.index),
+        HardState(term, None, added[-1].index),
         None if snapshot is None else replace(snapshot, configuration=configuration),
-        (*map(_without_membership, stored.entries), enforced),
+        (*map(_without_membership, stored.entries), *added),
     )
 
 

@@ -10,7 +10,8 @@ It is a state machine over the log. Everything in it came from commands, so ever
   ACTIVE to DRAINING to STOPPED and never back, so reordered commands do no harm.
 - **Actors** live where the first `Place` put them, until their node releases them, stops, restarts, or loses its lease.
   An actor's lease is that of its node: one renewal covers them all. Each placement has an epoch, the index of its log
-  entry.
+  entry. A restored log lacks the latest epochs, so they then count on from the first node's incarnation: a time in
+  about microseconds, which grows faster than any log.
 
 At a registration the clock may be behind by one tick. So a lease ends later than it says, by the most that one tick may
 add (`_slack`): the node can rely on `lease_ms` from the moment when it asked for the renewal.
@@ -129,6 +130,8 @@ class DirectoryMachine:
         self.index = 0
         self.now_ms = 0
         self._tick_term = 0
+        self._epoch_offset = 0
+        self._is_restored = False  # and no node has registered since
         self._nodes: dict[NodeId, NodeRecord] = {}
         self._actors: dict[AddressableReference, ActorPlacement] = {}
         self._on_node: dict[NodeId, set[AddressableReference]] = {}
@@ -185,6 +188,12 @@ class DirectoryMachine:
                 reply = self._release(command)
         return encode_reply(reply)
 
+    def _begin_anew(self, index: int) -> None:
+        """Forget the nodes and homes of the cluster whose log was restored. index: of the entry that says so."""
+        self.index, self._is_restored = index, True
+        for node_id in list(self._nodes):
+            self._forget(node_id)
+
     def _tick(self, tick: Tick) -> Reply:
         if tick.term < self._tick_term:
             return Refused(Refusal.STALE, f"term {self._tick_term} measures the time")
@@ -206,6 +215,8 @@ class DirectoryMachine:
             return refused
         elif register.incarnation > known.incarnation or info.status is NodeStatus.STOPPED:
             self._evict(info.id)
+        if self._is_restored:
+            self._epoch_offset, self._is_restored = max(self._epoch_offset, register.incarnation - self.index), False
         expires_ms = self.now_ms + register.lease_ms + _slack(register.lease_ms)
         record = self._nodes[info.id] = NodeRecord(register, expires_ms)
         if known is None or replace(known.register, lease_ms=register.lease_ms) != register:
@@ -256,7 +267,7 @@ class DirectoryMachine:
             return Refused(Refusal.INELIGIBLE, f"{place.node_id} hosts its limit of {limit} actors")
         if len(self._actors) >= self._max_actors:
             return Refused(Refusal.FULL, f"{self._max_actors} actors have a home")
-        placement = self._actors[place.reference] = ActorPlacement(place.node_id, self.index)
+        placement = self._actors[place.reference] = ActorPlacement(place.node_id, self.index + self._epoch_offset)
         self._on_node.setdefault(place.node_id, set()).add(place.reference)
         self._tell(PlacementChange(self.index, place.reference, placement))
         return placement
@@ -293,6 +304,8 @@ class DirectoryMachine:
                 for _, record in sorted(self._nodes.items())
             ],
         }
+        if self._epoch_offset or self._is_restored:
+            rest |= {"epoch_offset": self._epoch_offset, "is_restored": self._is_restored}
         return _written(self._actors.copy(), rest)
 
     def restore(self, data: bytes) -> None:
@@ -310,6 +323,7 @@ class DirectoryMachine:
         check_format("the snapshot of the directory", document["format"], _FORMAT, ParseError)
         self.index, self.now_ms = int(document["index"]), int(document["now_ms"])
         self._tick_term = int(document["tick_term"])
+        self._epoch_offset, self._is_restored = int(document.get("epoch_offset", 0)), document.get("is_restored", False)
         for item in document["nodes"]:
             register = register_from_json(item)
             self._nodes[register.info.id] = NodeRecord(register, int(item["expires_ms"]))

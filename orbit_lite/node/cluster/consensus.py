@@ -17,6 +17,7 @@ from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, LiteKind, NodeId
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster._erasure import Eraser
+from orbit_lite.node.cluster._restores import PAUSED, RESTORES, RESUME, RestoresMachine
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.naming import KeptName, check_name, keep_name, kept_name
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
@@ -57,7 +58,23 @@ class ReplicatedState:
 
     def __init__(self, records: RecordsMachine) -> None:
         self.directory, self.records, self.decisions = DirectoryMachine(), records, DecisionMachine()
-        self.machines: StateMachines = {LiteKind.DIRECTORY: self.directory, ACTORS: records, DECISIONS: self.decisions}
+        self.restores = RestoresMachine(self.directory._begin_anew)
+        self.machines: StateMachines = {
+            LiteKind.DIRECTORY: self.directory,
+            ACTORS: records,
+            DECISIONS: self.decisions,
+            RESTORES: self.restores,
+        }
+        self._opened_at = 0  # the commit index in the store at this start
+
+    @property
+    def holds_calls(self) -> bool:
+        """Whether scheduled calls must wait: a restore has paused them, or may have in an entry not yet applied."""
+        return self.restores.is_paused or self.consensus.applied_index < self._opened_at
+
+    def warnings(self) -> tuple[str, ...]:
+        """Return a warning while scheduled calls are paused."""
+        return (PAUSED,) if self.restores.is_paused else ()
 
     def is_member(self, node_id: NodeId) -> bool:
         """Return whether a node belongs to this cluster, or once did."""
@@ -144,6 +161,8 @@ class NodeConsensus(ReplicatedState):
 
     def _joined(self) -> None:
         keep_name(self._folder, KeptName(self.consensus.node_id, is_member=True))
+        for warning in self.warnings():
+            _log.warning("%s", warning)
 
     def _services(self) -> list[Any]:
         """Return the services for peers and operators."""
@@ -155,14 +174,23 @@ class NodeConsensus(ReplicatedState):
             removed=self._lock_out,
             addresses=self.transport.addresses,
             erase=self._eraser.erase_now,
+            resume=self._resume,
         )
         return [*raft_services(self.consensus, voters_only={CERTIFICATES}), AdmissionService(self._joins), admin]
+
+    async def _resume(self) -> bool:
+        await self.consensus.read()
+        if was_paused := self.restores.is_paused:
+            await self.consensus.propose(RESTORES, RESUME)
+            _log.info("scheduled calls and runs go on")
+        return was_paused
 
     def _may_vote(self, node_id: NodeId) -> bool:
         """Return whether a node was invited as a voter, if the cluster has certificates."""
         record = self._certificates
-        voter = Identity.of_node(self._config.cluster_id, node_id, *INVITED["voter"])
-        return not record.newest or record.has_valid(voter.uri)
+        voter = Identity.of_node(record._realm or self._config.cluster_id, node_id, *INVITED["voter"])
+        # A log that was restored without its keys has a CA that nobody uses.
+        return not record.newest or record.has_valid(voter.uri) or not self._config.has_cluster_file
 
     async def _lock_out(self, node_id: NodeId) -> None:
         """Revoke the certificates of a node that was removed, if the cluster has any."""
@@ -196,6 +224,7 @@ class NodeConsensus(ReplicatedState):
         """
         await asyncio.to_thread(restore_machines, self.store.directory, self.machines)
         await self.consensus.start(self.transport)
+        self._opened_at = self.consensus.core.commit
         self._voters.start()
         self._eraser.start()
         kept = kept_name(self._folder)

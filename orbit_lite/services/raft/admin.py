@@ -74,7 +74,8 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
     pieces of at most 1 MiB; None = this node makes no backups. add: replaces `RaftConsensus.add_node`, which does not
     check who answers at an address. removed: called with each node that was removed. addresses: returns where this node
     reaches its peers; the log has no address for a founder at first. erase: takes a snapshot, removes deleted data
-    from the node's files, and returns what prevented that, or "".
+    from the node's files, and returns what prevented that, or "". resume: ends the pause after a restore, and returns
+    whether there was one.
     """
 
     def __init__(
@@ -87,6 +88,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         removed: Callable[[NodeId], Awaitable[None]] | None = None,
         addresses: Callable[[], Mapping[NodeId, str]] = dict,
         erase: Callable[[], Awaitable[str]] | None = None,
+        resume: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
         self._consensus = consensus
         self._allow_remote = allow_remote
@@ -95,6 +97,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         self._removed = removed
         self._addresses = addresses
         self._erase = erase
+        self._resume = resume
 
     async def get_raft_status(self, get_raft_status_request: lite.GetRaftStatusRequest) -> lite.GetRaftStatusResponse:
         consensus = self._consensus
@@ -165,6 +168,10 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         async with aclosing(self._backup()) as pieces:
             async for piece in pieces:
                 yield lite.BackupChunk(data=piece)
+
+    async def resume(self, resume_request: lite.ResumeRequest) -> lite.ResumeResponse:
+        self._check_caller("resume its scheduled calls")
+        return lite.ResumeResponse(self._resume is not None and await self._resume())
 
     def _check_caller(self, what: str) -> None:
         refuse_remote(what, allow=self._allow_remote)

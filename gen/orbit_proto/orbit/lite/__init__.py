@@ -1069,6 +1069,10 @@ class RevokeResponse(orbit_lite.codec.Message):
     """count: of the certificates and invitations that counted until now."""
 
     count: int = betterproto.uint32_field(1)
+    is_barred: bool = betterproto.bool_field(2)
+    """
+    The cluster was restored, and also refuses the clients of this name whose certificates are newer than the backup.
+    """
 
 
 @dataclass(eq=False, repr=False)
@@ -1734,6 +1738,16 @@ class TakeSnapshotResponse(orbit_lite.codec.Message):
     """
     Why deleted data may still be in the node's files; empty: it is gone. Absent from releases that erase nothing.
     """
+
+
+@dataclass(eq=False, repr=False)
+class ResumeRequest(orbit_lite.codec.Message):
+    pass
+
+
+@dataclass(eq=False, repr=False)
+class ResumeResponse(orbit_lite.codec.Message):
+    was_paused: bool = betterproto.bool_field(1)
 
 
 @dataclass(eq=False, repr=False)
@@ -3328,6 +3342,23 @@ class RaftAdminStub(orbit_lite.codec.ServiceStub):
             async for response in responses:
                 yield response
 
+    async def resume(
+        self,
+        resume_request: "ResumeRequest",
+        *,
+        timeout: Optional[float] = None,
+        deadline: Optional["Deadline"] = None,
+        metadata: Optional["MetadataLike"] = None
+    ) -> "ResumeResponse":
+        return await self._unary_unary(
+            "/orbit.lite.RaftAdmin/Resume",
+            resume_request,
+            ResumeResponse,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+
 
 class RebalancingStub(orbit_lite.codec.ServiceStub):
     async def rebalance(
@@ -4823,6 +4854,9 @@ class RaftAdminBase(ServiceBase):
         raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
         yield BackupChunk()
 
+    async def resume(self, resume_request: "ResumeRequest") -> "ResumeResponse":
+        raise grpclib.GRPCError(grpclib.const.Status.UNIMPLEMENTED)
+
     async def __rpc_get_raft_status(
         self,
         stream: "grpclib.server.Stream[GetRaftStatusRequest, GetRaftStatusResponse]",
@@ -4877,6 +4911,13 @@ class RaftAdminBase(ServiceBase):
             request,
         )
 
+    async def __rpc_resume(
+        self, stream: "grpclib.server.Stream[ResumeRequest, ResumeResponse]"
+    ) -> None:
+        request = await stream.recv_message()
+        response = await self.resume(request)
+        await stream.send_message(response)
+
     def __mapping__(self) -> Dict[str, grpclib.const.Handler]:
         return {
             "/orbit.lite.RaftAdmin/GetRaftStatus": grpclib.const.Handler(
@@ -4920,6 +4961,12 @@ class RaftAdminBase(ServiceBase):
                 grpclib.const.Cardinality.UNARY_STREAM,
                 BackupRequest,
                 BackupChunk,
+            ),
+            "/orbit.lite.RaftAdmin/Resume": grpclib.const.Handler(
+                self.__rpc_resume,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                ResumeRequest,
+                ResumeResponse,
             ),
         }
 

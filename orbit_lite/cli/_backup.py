@@ -1,0 +1,94 @@
+"""The verbs `backup`, `restore` and `resume`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from orbit_lite.cli import stores
+from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._restore import Wishes, read_passphrase, restore_file
+from orbit_lite.cli._taking import KeyPlace
+from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
+from orbit_lite.cli.output import print_json
+
+__all__ = ["backup", "restore", "resume"]
+
+
+@click.command(short_help="Write a backup of a cluster, or verify one.")
+@click.argument("file", type=UserPath())
+@click.option("--passphrase-file", type=UserPath(), metavar="FILE", help="Include the keys, under this passphrase.")
+@click.option("--keys", type=UserPath(), metavar="FILE", help="Write the keys to this file, not into the backup.")
+@click.option("--replace", is_flag=True, help="Replace existing files once the new backup is complete.")
+@click.option("--data-dir", type=UserPath(), metavar="DIR", help="Back up a node that is not running.")
+@click.option("--verify", is_flag=True, help="Write nothing: check every byte of FILE, and its keys.")
+@endpoint_option
+@timeout_option
+@json_option
+def backup(
+    *,
+    file: Path,
+    passphrase_file: Path | None,
+    keys: Path | None,
+    replace: bool,
+    data_dir: Path | None,
+    verify: bool,
+    endpoint: str,
+    timeout: float,
+    as_json: bool,
+) -> int:
+    """Write everything that the cluster has acknowledged to FILE: states, rows, scheduled calls and runs.
+
+    With the keys of the cluster's CA, its clients keep working after a restore. --passphrase-file or --keys includes
+    them. State in PostgreSQL is in no backup of this kind.
+    """
+    if verify:
+        if replace or data_dir is not None:
+            raise click.UsageError("--verify takes neither --replace nor --data-dir", click.get_current_context())
+        stores._verify(file, Wishes(keys=keys, passphrase_file=passphrase_file), as_json=as_json)
+        return 0
+    if keys is not None and keys.resolve() == file.resolve():
+        raise click.UsageError("--keys must name another file than the backup", click.get_current_context())
+    place = KeyPlace(keys, None if passphrase_file is None else read_passphrase(passphrase_file))
+    return stores._take(
+        file, place, replace=replace, data_dir=data_dir, endpoint=endpoint, timeout=timeout, as_json=as_json
+    )
+
+
+@click.command(short_help="Create a cluster's first node from a backup.")
+@click.argument("file", type=UserPath())
+@click.option("--data-dir", type=UserPath(), metavar="DIR", help="Folder to create. Default: NODE-ID.orbit.")
+@click.option("-n", "--node-id", metavar="[NS:]KEY", help="The node that will use it. Default: the first old voter.")
+@click.option("--cluster-id", metavar="ID", help="Name of the cluster. Default: the old one, if it has its own CA.")
+@stores._key_options
+@stores._paused
+@json_option
+def restore(*, file: Path, as_json: bool, **options: Any) -> None:
+    """Create a data directory from the backup FILE, and print the command that starts the cluster on it.
+
+    The keys are those in the backup, or in FILE.keys. Other nodes then join with empty data directories; those of the
+    old cluster are refused. An existing store is never changed.
+    """
+    restore_file(file, Wishes(**options), as_json=as_json)
+
+
+@click.command(short_help="Let scheduled calls and runs go on after a restore.")
+@endpoint_option
+@timeout_option
+@json_option
+def resume(*, endpoint: str, timeout: float, as_json: bool) -> None:
+    """End the pause that `restore --paused` has begun. Calls whose time has passed are made at once."""
+    was_paused = run(_resume(endpoint, timeout))
+    if as_json:
+        print_json({"was_paused": was_paused})
+    else:
+        print("scheduled calls and runs go on" if was_paused else "no restore has paused the cluster")
+
+
+async def _resume(endpoint: str, timeout: float) -> bool:
+    from orbit_proto.orbit import lite
+
+    async with connected(endpoint, timeout) as channel:
+        return (await lite.RaftAdminStub(channel).resume(lite.ResumeRequest(), timeout=timeout)).was_paused

@@ -1,0 +1,60 @@
+"""The state machine `restores`: where a restored cluster comes from, and whether its scheduled calls are paused.
+
+A restore writes its first entry. So no release that lacks the machine can join, and give lower epochs.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any, Final
+
+from orbit_lite.errors import ParseError
+from orbit_lite.model._formats import check_format
+from orbit_lite.model.json import parse_json
+
+__all__ = ["PAUSED", "RESTORES", "RESUME", "RestoresMachine", "restored"]
+
+#: The machine's name in the log.
+RESTORES: Final = "orbit-lite.restores"
+#: The entry that ends the pause.
+RESUME: Final = b'{"op":"resume"}'
+PAUSED: Final = "scheduled calls and runs are paused since the restore: `orbit-lite resume` lets them go on"
+
+_FORMAT: Final = 1
+
+
+def restored(former_id: str, *, is_paused: bool) -> bytes:
+    """Return the entry that ends the old cluster's part of the log."""
+    return json.dumps({"op": "restore", "former_id": former_id, "is_paused": is_paused}).encode()
+
+
+class RestoresMachine:
+    """A StateMachine. on_restore: called with the index of each restore's entry."""
+
+    def __init__(self, on_restore: Callable[[int], None] = lambda _: None) -> None:
+        self._on_restore = on_restore
+        #: The ids of the clusters that this one continues, oldest first.
+        self.former_ids: list[str] = []
+        self.is_paused = False
+
+    def apply(self, index: int, data: bytes) -> bytes:
+        """Apply an entry."""
+        if data == RESUME:
+            self.is_paused = False
+        else:
+            entry: Any = parse_json(data)
+            self.former_ids.append(entry["former_id"])
+            self.is_paused = entry["is_paused"]
+            self._on_restore(index)
+        return b""
+
+    def snapshot(self) -> bytes:
+        """Return the whole state."""
+        return json.dumps({"format": _FORMAT, "former_ids": self.former_ids, "is_paused": self.is_paused}).encode()
+
+    def restore(self, data: bytes) -> None:
+        """Replace the whole state. Raises ParseError for a snapshot of a newer format."""
+        document: Any = parse_json(data)
+        check_format("the snapshot of the restores", document["format"], _FORMAT, ParseError)
+        self.former_ids, self.is_paused = document["former_ids"], document["is_paused"]

@@ -1,0 +1,86 @@
+"""What a restore or a recovery leaves in the data directory for the node's first start.
+
+The node chooses its cluster id and its certificates before it opens the log, and the keys may be copied in later.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from dataclasses import asdict, dataclass, field, replace
+from pathlib import Path
+from typing import Final
+
+from orbit_lite.errors import ConfigurationError, IoError
+from orbit_lite.model._formats import check_format
+from orbit_lite.security._keys import Keys
+from orbit_lite.security.cluster_file import write_private
+from orbit_lite.security.tokens import fingerprint
+
+__all__ = ["ORIGIN_FILE", "Origin"]
+
+ORIGIN_FILE: Final = "restored.json"
+_FORMAT: Final = 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Origin:
+    """The cluster that a restored store founds, and the latest that is known of the old one's CAs.
+
+    former_ids: the ids of the clusters that it continues. is_alone: it has one founder. realm: the cluster's name in
+    its certificates. roots: the trusted CAs, oldest first. expires: when the last of them does. withdrawn: digests of
+    CAs that are no longer trusted. is_settled: the log has the CAs and the certificate with which the node began.
+    """
+
+    cluster_id: str
+    founding: str
+    former_ids: tuple[str, ...] = ()
+    is_alone: bool = True
+    realm: str = ""
+    roots: tuple[str, ...] = field(default=(), repr=False)
+    expires: int = 0
+    withdrawn: tuple[str, ...] = ()
+    is_settled: bool = False
+
+    def with_keys(self, keys: Keys) -> Origin:
+        """Return the origin with the CAs that both sides trust, or with those of keys from a later rotation.
+
+        Raises ConfigurationError if the cluster has stopped trusting the keys: they may have been stolen.
+        """
+        authority, digests = keys.authority, [fingerprint(root) for root in self.roots]
+        if authority.digest in digests:
+            at = digests.index(authority.digest)
+            trusted = set(map(fingerprint, keys.roots or self.roots))
+            roots = (*(root for root in self.roots[:at] if fingerprint(root) in trusted), *self.roots[at:])
+        elif authority.digest in self.withdrawn or authority.expires < self.expires:
+            raise ConfigurationError(
+                f"the keys are of authority {authority.digest[:8]}, which the cluster has replaced or never had: take "
+                "newer ones, or none"
+            )
+        else:
+            roots = (
+                *(root for root in keys.roots if fingerprint(root) != authority.digest),
+                authority.pair.certificate,
+            )
+        return replace(self, roots=roots, expires=max(self.expires, authority.expires), realm=keys.realm or self.realm)
+
+    @classmethod
+    def read(cls, folder: Path) -> Origin | None:
+        """Return the origin of a data directory, if it was restored. Raises IoError, ConfigurationError."""
+        path = folder / ORIGIN_FILE
+        if not os.path.exists(path):
+            return None
+        try:
+            document = json.loads(path.read_bytes())
+            check_format(str(path), document.pop("format"), _FORMAT)
+            return cls(**document | {name: tuple(document[name]) for name in ("former_ids", "roots", "withdrawn")})
+        except ConfigurationError:
+            raise
+        except OSError as error:
+            raise IoError(f"{path}: {error.strerror or error}") from error
+        except (ValueError, LookupError, TypeError, AttributeError) as error:
+            raise ConfigurationError(f"{path} is damaged: restore the backup again") from error
+
+    def write(self, folder: Path) -> None:
+        """Write the file atomically. Raises IoError."""
+        write_private(folder / ORIGIN_FILE, json.dumps({"format": _FORMAT, **asdict(self)}, indent=2) + "\n")
