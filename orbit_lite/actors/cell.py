@@ -689,9 +689,9 @@ class Cell:
     def _drop_instance(self) -> None:
         self._close_feed()
         self.end_activation()
-        if self.durable is not None:
-            self.durable.turns.runs = None  # without this cycle, all is freed at once
-        self.instance = self.durable = None
+        if self.durable is not None:  # without these two cycles, all is freed at once
+            self.durable.turns.runs = None
+        self.instance = self.durable = self._activation = None
 
     def _forget(self) -> None:
         self.around.on_gone(self)

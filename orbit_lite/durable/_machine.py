@@ -39,7 +39,7 @@ MOVED: Final = "the cluster has moved its records to a database: restart this no
 
 #: Bytes of buffered changes that trigger a write, that make this node's journal wait for the write before, and that
 #: make the event loop wait for it.
-_WRITE_BYTES: Final = 4 << 20
+_WRITE_BYTES: Final = 2 << 20
 _BACKLOG_BYTES: Final = 8 << 20
 _MOST_BYTES: Final = 2 * LARGEST_TRANSACTION
 #: Seconds for which the journal waits.

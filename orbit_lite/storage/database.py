@@ -99,7 +99,7 @@ _PRAGMAS: Final = (
     "checkpoint_fullfsync=1",
     "wal_autocheckpoint=0",
     "journal_size_limit=16777216",  # shrinks the -wal file again after a large transaction
-    "cache_size=-4096",  # KiB
+    "cache_size=-1024",  # KiB; the entries are in memory anyway
     "temp_store=MEMORY",
 )
 _CHECKPOINT_BYTES: Final = 4 << 20  # size of the -wal file, roughly; SQLite's own default

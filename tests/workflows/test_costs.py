@@ -1,11 +1,15 @@
 """What a run costs, in counts that do not depend on the machine."""
 
 import asyncio
+import gc
+import sys
+import weakref
 from collections import Counter
 
 import pytest
 
 from orbit_lite import TimeoutError as OrbitTimeout
+from orbit_lite.actors._workflows.requests import running_replay
 from orbit_lite.actors.cell import Cell
 from orbit_lite.durable._journal import Journal
 from orbit_lite.durable._sqlite import SqliteTables
@@ -65,3 +69,21 @@ async def test_a_call_of_a_workflow_keeps_its_time_limit_while_its_start_waits(n
     with pytest.raises(OrbitTimeout, match="did not end in 3 s, and goes on"):
         await node.actor(node.Job, "1", timeout=3).flow(node.script(flow))
     assert clock() - began == pytest.approx(3, abs=0.1)
+
+
+@pytest.mark.skipif(sys.implementation.name != "cpython", reason="it counts no references")
+@virtual_time
+async def test_a_waiting_run_is_freed_without_the_garbage_collector(node):
+    held = []
+
+    async def flow(me):
+        held.extend(map(weakref.ref, (me, running_replay("wait"), me.context.recorder.runs)))
+        await me.context.wait("never", timeout="3d")
+
+    gc.disable()
+    try:
+        await node.start(flow)
+        await asyncio.sleep(60)
+        assert [reference() for reference in held] == [None] * 3
+    finally:
+        gc.enable()
