@@ -24,9 +24,10 @@ _log = logging.getLogger("orbit_lite.node")
 
 #: Members that a node asks. With its own clock, they outvote two wrong ones.
 _PEERS: Final = 4
-#: Seconds between two readings of a clock, and for an answer; also between two attempts, and two looks at our own.
+#: Seconds between two readings of a clock.
 _INTERVAL: Final = 15.0
-_PATIENCE: Final = 1.0
+#: Seconds between two looks at our own clock and at the members, and for a member to connect and answer.
+_LOOK, _PATIENCE = 1.0, 3.0
 #: Seconds for which the reading of a silent member counts.
 _KEPT: Final = 600.0
 
@@ -63,14 +64,17 @@ class Timekeeper:
             await self._read(peers)
             if self._peers() == peers:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(_PATIENCE):
+                    async with asyncio.timeout(_LOOK):
                         await self._directory.next_change()
 
     async def catch_up(self) -> None:
-        """Read the members' clocks now, unless half of them are known. Takes a second at most."""
+        """Read the members' clocks until half of them are known, or the others have had their time to answer."""
         peers = self._peers()
-        if 2 * len(peers.keys() & self._answered) < len(peers):
-            await self._read(peers)
+        unknown = peers.keys() - self._answered
+        if 2 * len(unknown) > len(peers):
+            asking = {self._tasks.spawn(self._ask(name, peers[name]), "read a clock") for name in unknown}
+            while asking and 2 * len(peers.keys() - self._answered) > len(peers):
+                _, asking = await asyncio.wait(asking, return_when=asyncio.FIRST_COMPLETED)
 
     def _peers(self) -> dict[NodeId, str]:
         """Return the members that follow this one in the order of names, so that no node is asked by all."""
@@ -92,17 +96,19 @@ class Timekeeper:
         self._report()
 
     async def _ask(self, name: NodeId, url: str) -> None:
-        asked = monotonic_ms()
+        """Read a clock over a connection of its own, which no trace, breaker or waiting call concerns."""
         try:
-            client = DiagnosisClient(self._pool.channel(url, retry=False))
-            found = await client.examine(thoroughly=False, timeout=_PATIENCE)
+            async with asyncio.timeout(_PATIENCE), self._pool.reserve(url) as channel:
+                await channel.connect()
+                asked = monotonic_ms()
+                found = await DiagnosisClient(channel).examine(thoroughly=False)
+                error = (monotonic_ms() - asked + 1) // 2
         except Unimplemented:
             pass  # the first release, or Orbit-RS
-        except OrbitError:
+        except (OrbitError, TimeoutError):
             return
         else:
             if found.node_id == str(name) and math.isfinite(found.now):
-                error = (monotonic_ms() - asked + 1) // 2
                 reading = Reading(int(found.now * 1000) - asked - error, error)
                 self._clock.readings = {**self._clock.readings, name: reading}
         self._answered[name] = asyncio.get_running_loop().time()

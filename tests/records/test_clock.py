@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import OrbitNode, actor
+from orbit_lite.admin._timekeeper import Timekeeper
 from orbit_lite.durable._clock import TOLERANCE_MS, Clock, Reading
 
 NOW, DAY = 1_800_000_000_000, 86_400_000
@@ -73,3 +74,12 @@ async def test_a_leader_whose_clock_jumps_ahead_makes_no_call_early(tmp_path, mo
             await asyncio.sleep(0.02)
         assert await alarm.rung() == ["now"]
         assert leader._wiring.records.now() < time.time() * 1000 + DAY / 2
+
+
+async def test_a_node_that_begins_to_lead_reads_the_clocks_that_the_directory_does_not_list(monkeypatch):
+    async with OrbitNode(port=0) as leader, OrbitNode(port=0) as follower:
+        monkeypatch.setattr("orbit_lite.admin._timekeeper._PATIENCE", 30.0)
+        monkeypatch.setattr("orbit_lite.durable._clock.unix_ms", lambda: time.time_ns() // 1_000_000 + DAY)
+        clock, followers = Clock(), {follower.node_id: follower.url}
+        await Timekeeper(leader.node_id, clock, leader.directory, leader.pool, lambda: followers).catch_up()
+        assert clock.now() < time.time() * 1000 + DAY / 2
