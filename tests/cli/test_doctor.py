@@ -13,8 +13,9 @@ import pytest
 from orbit_lite import IoError, OrbitNode
 from orbit_lite.cli.doctor.checks import Finding, Patient, Verdict, examine
 from orbit_lite.cli.doctor.command import see
-from orbit_lite.model import NodeId
+from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, NodeId, StringKey
 from orbit_lite.services import Contact, Examination, RaftMemberReport, RaftReport
+from orbit_proto.orbit import lite
 
 A, B, C = "(default:a)", "(default:b)", "(default:c)"
 
@@ -211,6 +212,16 @@ async def test_nodes_that_lack_a_type_or_have_loaded_other_code_are_named(tmp_pa
     assert found["actor types"].evidence == "(default:d) lacks actor types that others host: Cart"
     assert found["actor code"].evidence == f"the code of Cart differs: one version on {A}, {B}; another on {C}"
     assert not wrong(*patients[:2]).keys() & {"actor types", "actor code"}
+
+
+async def test_a_node_tells_how_many_calls_are_parked() -> None:
+    async with OrbitNode(port=0) as node:
+        records, owner = node._wiring.records, AddressableReference("Alarm", StringKey("a"))
+        life, due = await records.claim(owner), records.now() + 86_400_000
+        call = LaterCall("ring", owner, "ring", "[]", due)
+        await records.commit(ChangeSet([Change(owner, life.epoch, 0, 0, None, later=[call])]))
+        await records.update(lite.RecordedCallUpdate(number=1, due_ms=due, at_ms=0, attempts=20))
+        assert "1 scheduled call is parked" in wrong(*await see(node.url, 30.0))["calls"].evidence
 
 
 async def test_a_node_that_cannot_examine_itself_hides_no_other_finding(monkeypatch: pytest.MonkeyPatch) -> None:

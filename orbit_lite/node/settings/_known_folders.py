@@ -65,9 +65,11 @@ def check_folder(config: NodeConfig) -> None:
         else:
             mistake = f"found a new, empty cluster in {folder.absolute()}"
             override = f"name that folder in full: --data-dir {folder.absolute()}"
+        cluster = "" if note.cluster_id == config.cluster_id else f" --cluster-id {note.cluster_id}"
         raise ConfigurationError(
             f"node {note.node_id} at port {config.port} keeps its state in {note.folder}, and would now {mistake}. "
-            f"To resume, start it with --data-dir {note.folder}. If this is meant to be a new node, {override}"
+            f"To resume, start it with --data-dir {note.folder}{cluster}. "
+            f"If this is meant to be a new node, {override}"
         )
 
 

@@ -53,7 +53,8 @@ async def test_a_wrong_working_folder_or_a_forgotten_flag_is_refused(run_once, p
     folder = await run_once(**usual)
     with pytest.raises(ConfigurationError, match="meant to be a new node") as refusal:
         OrbitNode(port=port, **mistaken)
-    assert f"--data-dir {folder}." in refusal.value.message
+    cluster = " --cluster-id shop" if "cluster_id" in usual else ""
+    assert f"--data-dir {folder}{cluster}." in refusal.value.message
     assert not list((tmp_path / "wrong").iterdir())
 
 
