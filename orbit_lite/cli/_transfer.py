@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import sys
-import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, aclosing, closing, contextmanager, suppress
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
+from orbit_lite.cli._meter import Meter
 from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli.options import (
     DEFAULT_TIMEOUT,
@@ -40,25 +40,6 @@ _PIECE = 1 << 18
 _STANDARD = Path("-")
 _NOT_ASCII = re.compile(r"[^\0-~]+")
 _GOES_ON = "The node goes on with the import unless it has stopped, too: `orbit-lite actors audit` shows how far it is"
-
-
-class _Progress:
-    """Shows on stderr how far long work is: in one line of a terminal, and else in a new line every few seconds."""
-
-    def __init__(self, *, is_quiet: bool) -> None:
-        self._is_live = is_terminal(sys.stderr)
-        self._next = float("inf") if is_quiet else time.monotonic() + 1.0
-        self._has_line = False
-
-    def show(self, text: str) -> None:
-        if (now := time.monotonic()) >= self._next:
-            self._next, self._has_line = now + (0.2 if self._is_live else 5.0), self._is_live
-            unescaped(sys.stderr).write(f"\r\x1b[K{text}" if self._is_live else f"{text}\n")
-            sys.stderr.flush()
-
-    def close(self) -> None:
-        if self._has_line:
-            unescaped(sys.stderr).write("\r\x1b[K")
 
 
 def _count(actors: int) -> str:
@@ -112,13 +93,13 @@ def export(
         raise click.UsageError("write --type TYPE, or --actor TYPE:KEY", click.get_current_context())
     names = [actor_to_text(actor_of(name, key, key_kind)) for name, key in (one.split(":", 1) for one in actors)]
     count = 0
-    with _output(file) as write, closing(_Progress(is_quiet=as_json)) as progress:
+    with _output(file) as write, Meter(as_json=as_json) as progress:
 
         def take(chunk: lite.ExportChunk) -> None:
             nonlocal count
             write(chunk.data)
             count = chunk.actors
-            progress.show(f"exported {_count(count)} so far")
+            progress(f"exported {_count(count)} so far")
 
         if data_dir is None and state is None:
             run(_download(types, names, endpoint, timeout, take))
@@ -297,7 +278,7 @@ async def import_file(
 
     with ExitStack() as stack:
         pieces = _pieces(stack.enter_context(_opened(file)))
-        progress = stack.enter_context(closing(_Progress(is_quiet=is_quiet)))
+        progress = stack.enter_context(Meter(as_json=is_quiet))
         async with connected(endpoint, timeout) as channel:
             answers: Any = lite.DataStub(channel).import_(requests(pieces), timeout=_LONGEST)
             try:
@@ -305,12 +286,12 @@ async def import_file(
                     async with aclosing(answers):
                         async for last in answers:
                             stage = f"imported {last.imported:,} of" if last.is_accepted else "checked"
-                            progress.show(f"{stage} {_count(last.actors)}")
+                            progress(f"{stage} {_count(last.actors)}")
             except (OrbitError, asyncio.CancelledError) as error:
                 if unreadable:
                     raise unreadable[0] from None
                 if is_sent and not is_quiet and not isinstance(error, ParseError | ClusterError):
-                    progress.close()
+                    stack.close()
                     print(_GOES_ON, file=sys.stderr)
                 raise
     return last

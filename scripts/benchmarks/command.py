@@ -21,6 +21,7 @@ from benchmarks.actors import actors
 from benchmarks.balancing import balancing
 from benchmarks.codec import codec
 from benchmarks.commit import commit, cost, release, stages
+from benchmarks.data import data
 from benchmarks.directory import directory
 from benchmarks.durable import durable, records, state_in_database, transactions
 from benchmarks.etcd import etcd
@@ -67,6 +68,7 @@ SCENARIOS = {
     "stages": stages,
     "transactions": transactions,
     "records": records,
+    "data": data,
     STEADY: steady,
     "rows": rows,
     "live": live,

@@ -84,6 +84,11 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("disk_more", "over the first half", 1),
     ),
     "idle": (("percent", "% of a core", 2),),
+    "data": (
+        ("command_mib", "command, MiB or ratio", 2),
+        ("node_mib", "node, MiB or ratio", 2),
+        ("s", "s or ratio", 2),
+    ),
     "records": (("mib", "MiB", 1), ("s", "restart, s", 2)),
     "workflows": (("calls_per_s", "runs/s", 1), ("p50_us", "p50 µs", 0), ("p99_us", "p99 µs", 0)),
     "runs": (("figure", "ratio, or MiB", 2), ("ours_us", "CPU µs", 1), ("theirs_us", "against, µs", 1)),
@@ -124,6 +129,7 @@ PEER = {
 ALONE = {
     "balancing",
     "commands",
+    "data",
     "failover",
     "page",
     "layers",

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from benchmarks import (
     actors,
     balancing,
+    data,
     durable,
     etcd,
     failover,
@@ -79,6 +80,14 @@ TABLES = {
         Figure(f"{workflows.MEMORY}, MiB", workflows.SIZE, workflows.MEMORY, "figure"),
         Figure(f"{workflows.SECOND_HALF}, MiB", workflows.SIZE, workflows.SECOND_HALF, "figure"),
         Figure(workflows.STEP_COST, workflows.SIZE, workflows.STEP_COST, "figure"),
+    ),
+    data.SCENARIO: (
+        *(
+            Figure(f"{command}: {text}, against a tenth", data.SCENARIO, data.compared(command), metric)
+            for command in data.COMMANDS
+            for metric, text in data.RATIOS.items()
+        ),
+        *(Figure(f"{case}, s", data.SCENARIO, case, "s") for case in map(data.sized, data.COMMANDS)),
     ),
     "live": tuple(Figure(case, live.SCENARIO, case, "figure") for case in (live.WAY, *live.DELIVERIES.values())),
     "rows": (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks import balancing, commit, failover, live, rows, shards, workflows
+from benchmarks import balancing, commit, data, failover, live, rows, shards, workflows
 from benchmarks.operating import PAGE
 from benchmarks.results import Results, Spread, ratio_of
 from benchmarks.run import FLOOR, OURS, REFERENCE
@@ -113,6 +113,14 @@ def _workflow_targets() -> Iterator[Target]:
     yield Target(workflows.STEP_COST, value(workflows.SIZE, workflows.STEP_COST, "figure"), 1.5, 1.1, more=False)
 
 
+def _data_targets() -> Iterator[Target]:
+    for command in data.COMMANDS:
+        for metric, text in data.RATIOS.items():
+            found = value(data.SCENARIO, data.compared(command), metric)
+            bounds = (12, 10) if metric == "s" else (1.3, 1.1)
+            yield Target(f"{command} of 1,000,000 actors against 100,000: {text}", found, *bounds, more=False)
+
+
 def _live_targets() -> Iterator[Target]:
     yield Target(live.WAY, value(live.SCENARIO, live.WAY, "figure"), 1.5, 1.1, more=False)
     for case in live.DELIVERIES.values():
@@ -203,6 +211,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield from durable_targets()
     yield from _row_targets()
     yield from _live_targets()
+    yield from _data_targets()
     yield from _workflow_targets()
     yield from _shard_targets()
     yield from _balancing_targets()

@@ -72,6 +72,7 @@ nav:
           - Use all cores: guides/shards.md
           - Upgrade: guides/upgrade.md
           - Back up and restore: guides/back-up.md
+          - Export and import actors: guides/export.md
           - Certificates and access: guides/certificates.md
       - Look after it:
           - Watch a cluster: guides/watch-a-cluster.md

@@ -1,0 +1,115 @@
+"""`actors export`, `import` and `audit` as people run them."""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import io
+import json
+import os
+import sys
+import threading
+from contextlib import contextmanager
+
+import pytest
+
+from orbit_lite import OrbitNode
+
+LINES = (
+    '{"type":"Note","key":"é 🦊","version":3,"state":{"text":"a\u2028b"}}\n'
+    '{"type":"Note","key":7,"version":1,"state":{}}\n'
+)
+
+
+@contextmanager
+def running(**options):
+    """Run a node in a thread, and yield the option that names it."""
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+
+    async def start():
+        await (node := OrbitNode(port=0, **options)).start()
+        return node
+
+    try:
+        node = asyncio.run_coroutine_threadsafe(start(), loop).result()
+        try:
+            yield f"--endpoint={node.url}"
+        finally:
+            asyncio.run_coroutine_threadsafe(node.stop(), loop).result()
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.run_until_complete(loop.shutdown_default_executor())
+        loop.close()
+
+
+@pytest.fixture
+def file(tmp_path):
+    (path := tmp_path / "in.jsonl").write_text(LINES, encoding="utf-8")
+    return path
+
+
+def actors_in(text):
+    return sorted((json.loads(line) for line in text.split("\n") if '"type"' in line), key=str)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        codecs.BOM_UTF8 + LINES.replace("\n", "\r\n").encode() + b"\r\n",
+        LINES.replace("\n", "\r\n").encode("utf-16"),
+        codecs.BOM_UTF16_BE + LINES.encode("utf-16-be"),
+        LINES.replace("\n", "\r").encode(),
+        LINES.rstrip().encode(),
+    ],
+    ids=["BOM, CRLF, blank line", "PowerShell", "UTF-16 BE", "CR", "no last line end"],
+)
+def test_a_file_as_people_save_it_reads_like_a_clean_one(orbit, file, data, monkeypatch):
+    monkeypatch.setattr("orbit_lite.cli._transfer._PIECE", 7)
+    file.write_bytes(data)
+    with running() as endpoint:
+        told = orbit("actors", "import", file, endpoint)
+        assert (told.status, told.out) == (0, "imported 2 actors\n")
+        assert "no durable type Note" in told.err
+        out = orbit("actors", "export", endpoint).out
+    assert out.isascii()
+    assert actors_in(out) == actors_in(LINES)
+
+
+def test_a_mistake_early_in_a_long_file_is_named(orbit, file, monkeypatch):
+    with running() as endpoint:
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"\r\n{oops\r\n" + LINES.encode() * 50_000)))
+        told = orbit("actors", "import", "-", endpoint)
+        assert (told.status, told.err.count("\n")) == (1, 1)
+        assert "stdin, line 2: is not one whole JSON value" in told.err
+        file.write_bytes(LINES.encode("utf-16")[:-1])
+        assert "is not UTF-16 throughout, or is cut off" in orbit("actors", "import", file, endpoint).err
+        assert orbit("actors", "audit", endpoint).out == "no operator has changed anything\n"
+
+
+def test_a_stopped_node_exports_what_it_did_while_it_ran(orbit, file, tmp_path):
+    folder, out = tmp_path / "node", tmp_path / "out.jsonl"
+    with running(data_dir=folder) as endpoint:
+        orbit("actors", "import", file, endpoint)
+        assert "replace 2 of them (that needs --replace)" in orbit("actors", "import", file, "--dry-run", endpoint).out
+        [record] = orbit("actors", "audit", "--json", endpoint).document["records"]
+        assert (record["action"], record["count"], record["is_complete"]) == (f"import {file}", 2, True)
+        assert orbit("actors", "export", out, "--data-dir", folder).status == 1
+        assert not list(tmp_path.glob("out*"))
+    for path in (folder / "actors").iterdir():  # so the log must give all records
+        path.unlink()
+    assert orbit("actors", "export", out, "--data-dir", folder, "--json").document["actors"] == 2
+    assert actors_in(out.read_text(encoding="utf-8")) == actors_in(LINES)
+    assert os.name == "nt" or out.stat().st_mode & 0o777 == 0o600
+    chosen = orbit("actors", "export", "--data-dir", folder, "--actor", "Note:7", "--key-kind", "int64").out
+    assert [actor["key"] for actor in actors_in(chosen)] == [7]
+
+
+@pytest.mark.slow
+def test_a_database_exports_without_a_node(orbit, file, database_url):
+    assert "has no records of actors" in orbit("actors", "export", "--state", database_url).err
+    with running(state=database_url) as endpoint:
+        orbit("actors", "import", file, endpoint)
+    assert actors_in(orbit("actors", "export", "--state", database_url).out) == actors_in(LINES)
