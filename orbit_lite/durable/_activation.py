@@ -15,7 +15,6 @@ when a method raises.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 
 from orbit_lite.durable._buffer import NO_CHANGES, WriteBuffer
 from orbit_lite.durable._indexes import ActorKeys
@@ -123,14 +122,16 @@ class Activation:
         is_new = self.has_changed or answers or repeated
         version = self.version + 1 if is_new else self.version
         keys = self.keys.of(self.state) if self.keys is not None and is_new and self.state is not None else ()
-        change = Change(self.actor, self.epoch, self.version, version, self.state, answers, repeated, index_keys=keys)
-        if self.buffer.kept and self.state is not None:
-            change = replace(change, spaces=self.buffer.kept)
-        if not self._later:
-            return change
-        last = {item if isinstance(item, str) else item.name: item for item in self._later}
-        later = tuple(item for item in last.values() if not isinstance(item, str))
-        return replace(change, later=later, cancelled=tuple(item for item in last.values() if isinstance(item, str)))
+        spaces = NO_CHANGES if self.state is None else self.buffer.kept
+        later: tuple[LaterCall, ...] = ()
+        cancelled: tuple[str, ...] = ()
+        if self._later:
+            last = {item if isinstance(item, str) else item.name: item for item in self._later}.values()
+            later = tuple([item for item in last if not isinstance(item, str)])
+            cancelled = tuple([item for item in last if isinstance(item, str)])
+        return Change(
+            self.actor, self.epoch, self.version, version, self.state, answers, repeated, later, cancelled, spaces, keys
+        )
 
     def accept(self, change: Change, *, now: float) -> None:
         """Build on a change that is on its way to the log. If it gets lost, the activation ends."""

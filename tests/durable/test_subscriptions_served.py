@@ -24,6 +24,8 @@ from orbit_lite import (
     TransportConfig,
 )
 from orbit_lite.cli.demo.cluster import Cluster
+from orbit_lite.durable._feed import Inbox
+from orbit_lite.fast import FAST
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.enrolment import join
 from orbit_lite.security.permissions import Rule
@@ -107,6 +109,18 @@ async def test_subscribers_take_no_places_from_calls_share_their_bytes_and_leave
         await listening
         assert (seen, written.count("1")) == ([0] * 260 + [1] * 260, 1)
         await until(lambda: gc.collect() is not None and not node.actors._subscribers.attached)
+
+
+@pytest.mark.skipif(not FAST, reason="each update passes an inbox")
+async def test_subscribers_that_wait_get_events_without_a_wakeup_in_between(auction, monkeypatch):
+    async with OrbitNode(port=0, actors=[auction.Auction]) as node, OrbitClient(node.url) as client:
+        lot, takes, take = client.actor(auction.Auction, "vase"), [], Inbox.take
+        async with client.events(lot) as events:
+            for amount in range(1, 13):
+                if amount == 3:
+                    monkeypatch.setattr(Inbox, "take", lambda inbox: takes.append(inbox) or take(inbox))
+                assert (await asyncio.gather(amounts(events, 1), lot.bid()))[0] == [amount]
+    assert not takes
 
 
 async def test_a_clients_subscribers_share_a_stream_which_outlasts_the_first_and_the_slow(auction):

@@ -5,6 +5,8 @@ import gc
 import sys
 import weakref
 from collections import Counter
+from datetime import date
+from functools import partial
 
 import pytest
 
@@ -56,6 +58,16 @@ async def test_a_run_takes_one_turn_and_an_entry_for_its_start_and_each_step(nod
     assert await node.run(count, steps) == steps
     assert counts.pop("counted rows") <= 4  # for the run's own two rows, at its start and its end
     assert counts == {"turns": 1, "entries": 1 + steps}
+
+
+@virtual_time
+async def test_the_digest_of_arguments_stays_the_one_that_saved_steps_have(node):
+    async def flow(me):
+        step = me.context.step("step", partial(max, default=None), [1, "a", {"b": (2.5, None)}, date(2030, 1, 1)])
+        step.close()
+        return step._request.digest
+
+    assert await node.run(flow) == "7eb4248cfd52"
 
 
 @virtual_time

@@ -27,6 +27,7 @@ from orbit_lite.fast import FAST
 from orbit_lite.model import AddressableReference, Json, LaterCall
 from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.rpc.link.wakeup import Wakeup
 from orbit_lite.values._arguments import json_copy, render_arguments
 
 __all__ = ["CANCEL", "Observer", "RunHost"]
@@ -121,10 +122,10 @@ class RunHost:
             await self.saved()
 
     async def saved(self) -> None:
-        """Like `Turns.saved`, at half the cost of `asyncio.shield`."""
+        """Like `Turns.saved`, but the task goes on in the commit's own callback."""
         if (commit := self.turns.last_commit) is not None:
-            done = self.cell.loop.create_future()
-            commit.add_done_callback(lambda _: None if done.done() else done.set_result(None))
+            done = Wakeup(self.cell.loop)
+            commit.add_done_callback(lambda _: done.fire())
             await done
             commit.result()
 
