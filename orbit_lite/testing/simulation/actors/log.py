@@ -214,6 +214,11 @@ class Replica:
         self._log = log
         log.replicas[node_id] = self
 
+    @property
+    def applied_index(self) -> int:
+        """See `RaftConsensus`."""
+        return self.applied
+
     def catch_up(self, index: int, term: int) -> None:
         """Apply all entries up to this index."""
         if term > self.term:
