@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from orbit_lite.cli import _transfer
+from orbit_lite.cli import _repair, _transfer
 from orbit_lite.cli._listings import shown_of, tell_cut, tell_more
 from orbit_lite.cli.options import (
     WholeNumber,
@@ -49,9 +49,9 @@ class _Actors(click.Group):
         return super().parse_args(ctx, args)
 
 
-@click.group(cls=_Actors, short_help="Inspect actors and their recorded calls.")
+@click.group(cls=_Actors, short_help="Inspect and repair actors.")
 def actors() -> None:
-    """Inspect actors and the calls that they recorded with `context.later`. The default command is `list`."""
+    """Inspect and repair actors, and the calls recorded with `context.later`. The default command is `list`."""
 
 
 # ---------------------------------------------------------------- list
@@ -448,3 +448,5 @@ async def _change(actor: AddressableReference, name: str, endpoint: str, timeout
 actors.add_command(_transfer.export)
 actors.add_command(_transfer.import_)
 actors.add_command(_transfer.audit)
+for _command in _repair.COMMANDS:
+    actors.add_command(_command)

@@ -74,8 +74,8 @@ def call(
 # ---------------------------------------------------------------- arguments
 
 
-def read_data(text: str) -> Json:
-    """Return the JSON value of --data. No object may repeat a name. Raises ParseError and IoError."""
+def read_data(text: str, what: str = "--data") -> Json:
+    """Return the JSON value of an argument. No object may repeat a name. Raises ParseError and IoError."""
     from orbit_lite.converters.json_text import load_json_strictly
 
     if text.startswith("@"):
@@ -84,15 +84,15 @@ def read_data(text: str) -> Json:
             data = sys.stdin.buffer.read() if text == "@-" else path_of(text[1:]).read_bytes()
         except (OSError, ValueError) as error:
             reason = error.strerror if isinstance(error, OSError) else f"must be {error}"
-            raise IoError(f"--data: cannot read {quote(name)!r}: {reason}") from error
+            raise IoError(f"{what}: cannot read {quote(name)!r}: {reason}") from error
         try:
             text = decode(data)
         except ValueError as error:
-            raise ParseError(f"--data: {quote(name)!r} {error}") from error
+            raise ParseError(f"{what}: {quote(name)!r} {error}") from error
     try:
-        return load_json_strictly("--data", text)
+        return load_json_strictly(what, text)
     except ConversionError as error:
-        raise ParseError(f"--data is {error.problem}") from error
+        raise ParseError(f"{what} is {error.problem}") from error
 
 
 def parse_header(text: str) -> tuple[str, str | bytes]:

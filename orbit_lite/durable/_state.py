@@ -45,7 +45,7 @@ __all__ = ["BadState", "StateCodec", "StateType", "Upgrade", "sets_state", "show
 _LARGE = 4_096 if FAST else math.inf
 
 
-#: The record of an actor whose import takes several commits, until the last one. No state begins with this byte.
+#: The record of an actor whose import or rename has not made its last commit. No state begins with this byte.
 UNFINISHED = b"\x01an import has not finished"
 
 
@@ -151,7 +151,7 @@ class StateCodec:
         if record is None:
             return states.new()
         if record == UNFINISHED:
-            problem = "an operator's import of the actor has not finished; `orbit-lite actors audit` shows it"
+            problem = "an operator's import or rename of the actor has not finished; `orbit-lite actors audit` shows it"
             raise ClusterError(problem, retryable=True)
         if not isinstance(form, Conversion):
             return form.decode(states.cls, record)

@@ -31,6 +31,7 @@ from orbit_lite.admin._examiner import Examiner
 from orbit_lite.admin._health import NodeHealth
 from orbit_lite.admin._readiness import Facts, Verdict
 from orbit_lite.admin._rebalancer import Rebalancer
+from orbit_lite.admin._repair import RepairService
 from orbit_lite.admin._reports import Announcement
 from orbit_lite.admin._runs import Runs
 from orbit_lite.admin._service import NodeAdminService
@@ -241,6 +242,7 @@ class OrbitNode(LocalNode, ActorAccess):
             Rebalancer(self.actors, self.directory, self.config).part,
             runs.part,
             data.part,
+            Part("repair", services=[RepairService(self, data.editor)]),
             self._visibility.past,
             Part(
                 "health",

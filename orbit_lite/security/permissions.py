@@ -67,6 +67,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.Data", _OPERATORS, "Export Import ListAudit"),
         ("orbit.lite.Data", _MEMBERS, "Hold Release"),
         ("orbit.lite.LogFeed", _OPERATORS, "ReadLog"),
+        ("orbit.lite.Repair", _OPERATORS, "ScanSaved SetState DeleteActors RenameType"),
         ("orbit.lite.Rebalancing", _OPERATORS, "Rebalance"),
         ("orbit.lite.Diagnosis", _MEMBERS | _OPERATORS, "ListEvents Examine"),
         ("orbit.lite.Diagnosis", _MEMBERS, "NoteStall JudgeAttempt"),

@@ -372,7 +372,7 @@ async def test_a_large_actor_is_not_served_in_half(start, imported, monkeypatch)
         patch.setattr(Session, "commit", only_first)
         with pytest.raises(ClusterError, match="stopped after 0 of 1 actors; import the file again with --replace"):
             await imported(node, *lines)
-    with pytest.raises(OrbitError, match="import of the actor has not finished"):
+    with pytest.raises(OrbitError, match="import or rename of the actor has not finished"):
         await node.actor(Saver, "ann").look()
     assert not (await audit(node))[0].is_complete
     await imported(node, *lines, replace=True)

@@ -1,0 +1,365 @@
+"""The verbs `actors largest | check | set | delete | rename`, against real nodes on every store."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from dataclasses import dataclass, field
+from types import ModuleType
+from typing import Annotated
+
+import pytest
+
+from orbit_lite import ActorContext, DurableDict, DurableList, OrbitNode, Unique, actor, workflow
+from orbit_lite.admin import _renaming
+from orbit_lite.admin._editor import Session
+from orbit_lite.errors import ClusterError, OrbitError
+from orbit_lite.model import Role
+from orbit_lite.security.permissions import METHODS
+
+
+@dataclass
+class Address:
+    city: str = ""
+
+
+@dataclass
+class Money:
+    cents: int = 0
+    mail: Annotated[str | None, Unique] = None
+    address: Address = field(default_factory=Address)
+
+
+class Methods:
+    state: Money
+    context: ActorContext
+    log: DurableList[str]
+    tags: DurableDict[str, int]
+
+    async def add(self, cents: int) -> int:
+        self.state.cents += cents
+        return self.state.cents
+
+    async def fill(self, rows: int, size: int = 1) -> None:
+        self.state.mail, self.tags["rows"] = self.context.key.value, rows
+        for number in range(rows):
+            self.log.append(str(number) * size)
+
+    async def look(self) -> list:
+        return [self.state.cents, self.state.mail, await self.log.length(), await self.tags.get("rows")]
+
+    async def plan(self, kind: str, key: str, name: str, after: str = "30d") -> None:
+        self.context.later("add", 7, to=self.context.actor(kind, key), after=after, name=name)
+
+    async def forget(self) -> None:
+        del self.state
+
+    @workflow
+    async def order(self, count: int) -> str:
+        await self.context.step("pay", self.add, count)
+        return await self.context.step("ship", self.context.actor(Helper, "h").ship)
+
+
+@actor("Purse")
+class Purse(Methods):
+    pass
+
+
+@actor("Wallet")
+class Wallet(Methods):
+    pass
+
+
+@actor("Helper")
+class Helper(Methods):
+    @workflow
+    async def ship(self) -> str:
+        return await self.context.wait("shipped")
+
+    async def signal(self) -> None:
+        self.context.signal("shipped", "done")
+
+
+@pytest.fixture(params=["raft", pytest.param("postgres", marks=pytest.mark.slow)])
+def store(request, tmp_path):
+    return {"data_dir": tmp_path} if request.param == "raft" else {"state": request.getfixturevalue("database_url")}
+
+
+def asker(orbit, node):
+    return lambda *words: asyncio.to_thread(orbit, "actors", *words, "-e", node.url, "--timeout", 50)
+
+
+async def until(condition):
+    while not await condition():  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+
+
+async def start_order(node, cls, key):
+    """Start a run, and wait until its child waits."""
+    run = await node.launch(node.actor(cls, key).order, 3, id="o1")
+
+    async def both_wait():
+        page = await node._visibility._runs.list("", None, ["waiting"], 0, "")
+        return len(page.runs) == 2
+
+    await until(both_wait)
+    return run
+
+
+def test_only_operators_may_repair():
+    assert {roles for path, roles in METHODS.items() if "lite.Repair/" in path} == {frozenset({Role.OPERATOR})}
+
+
+async def test_set_changes_the_named_fields_of_a_busy_actor_and_loses_no_call(orbit, store):
+    async with OrbitNode(port=0, actors=[Purse], **store) as node:
+        ask, ann, added = asker(orbit, node), node.actor(Purse, "ann"), []
+        await ann.fill(2)
+
+        async def add():
+            while not setting.done():
+                try:
+                    added.append(await ann.add(1))
+                except OrbitError:  # it was under way
+                    continue
+
+        setting = asyncio.ensure_future(ask("set", "Purse", "ann", '{"mail": "new"}', "--json"))
+        await add()
+        told = (await setting).document
+        assert (told["before"]["mail"], told["after"]) == ("ann", told["before"] | {"mail": "new"})
+        assert added == sorted(set(added))
+        cents, *rest = await ann.look()
+        assert (cents >= max(added, default=0), rest) == (True, ["new", 2, 2])
+        assert [key async for key, _ in node.find(Purse, mail="new")] == ["ann"]
+        assert "set Purse:ann: mail" in (await ask("audit")).out
+
+
+async def test_set_refuses_mistakes_and_changes_nothing(orbit):
+    async with OrbitNode(port=0, actors=[Purse]) as node:
+        ask = asker(orbit, node)
+        for key in ("ann", "bob"):
+            await node.actor(Purse, key).fill(0)
+        for words, problem in {
+            ("Purse", "ann", '{"cnets": 1}'): "did you mean cents",
+            ("Purse", "ann", '{"address": {"town": "x"}}'): "check the names",
+            ("Purse", "ann", '{"cents": "1"}'): "must be int",
+            ("Purse", "ann", '{"mail": "bob"}'): "Purse:bob",
+            ("Purse", "ann", "[1]"): "JSON object",
+            ("Purse", "ann", '{"cents": 1}', "--if-version", 9): "has version 1, not 9",
+            ("Purse", "amn", '{"cents": 1}'): "--replace",
+            ("Purze", "ann", '{"cents": 1}'): "no class",
+        }.items():
+            told = await ask("set", *words)
+            assert (told.status, problem in told.err) == (1, True), told.err
+        assert '"cents": 5' in (await ask("set", "Purse", "ann", '{"cents": 5}', "--dry-run")).out
+        assert await node.actor(Purse, "ann").look() == [0, "ann", 0, 0]
+        for key in ("ann", "new"):
+            assert (await ask("set", "Purse", key, '{"cents": 5}', "--replace")).status == 0
+            assert (await node.actor(Purse, key).look())[:2] == [5, None]
+
+
+async def test_set_repairs_a_state_that_does_not_load_and_keeps_what_the_class_lacks(orbit, tmp_path):
+    @actor("Purse", upgrades=[lambda fields: fields.update(mail="upgraded")])
+    class Stricter:
+        state: Cents
+
+        async def read(self) -> str:
+            return self.state.cents
+
+    async with OrbitNode(port=0, actors=[Purse], data_dir=tmp_path) as node:
+        await node.actor(Purse, "ann").add(1)
+    async with OrbitNode(port=0, actors=[Stricter], data_dir=tmp_path) as node:
+        with pytest.raises(OrbitError, match="must be str"):
+            await node.actor(Stricter, "ann").read()
+        after = (await asker(orbit, node)("set", "Purse", "ann", '{"cents": "1"}', "--json")).document["after"]
+        assert after == {"cents": "1", "mail": "upgraded", "address": {"city": ""}, "$upgrades": 1}
+        assert await node.actor(Stricter, "ann").read() == "1"
+
+
+async def test_the_largest_come_first_and_delete_takes_all_that_an_actor_has(orbit, store):
+    async with OrbitNode(port=0, actors=[Purse, Helper], **store) as node:
+        ask = asker(orbit, node)
+        for key, rows in {"a": 1, "b": 3, "c": 2}.items():
+            await node.actor(Purse, key).fill(rows, 600_000)
+            await node.actor(Purse, key).plan("Helper", "h", "gift")
+        told = (await ask("largest", "--limit", 2, "--json")).document
+        assert [(one["key"], one["rows"], one["bytes"] // 600_000) for one in told["actors"]] == [
+            ("b", 4, 3),
+            ("c", 3, 2),
+        ]
+        assert "… 1 more" in (await ask("largest", "--limit", 2)).out
+
+        told = await ask("delete", "Purse", "b")
+        assert (told.status, told.out) == (
+            1,
+            "This would delete Purse:b: 1 actor, 4 rows, 1 scheduled call, 0 open runs.\n",
+        )
+        assert (await ask("delete", "Purse", "b", "--yes")).status == 0
+        assert "nothing is saved" in (await ask("delete", "Purse", "b", "--yes")).err
+        assert await node.actor(Purse, "b").look() == [0, None, 0, None]
+
+        await start_order(node, Purse, "a")
+        await node.actor(Purse, "c").forget()
+        assert (await ask("delete", "Purse", "--yes")).status == 2
+        assert "is no type" in (await ask("delete", "Purse:s", "--all", "--yes")).err
+        assert (await ask("delete", "Purse", "--all", "--yes", "--json")).document["open_runs"] == 1
+        assert [one["type"] for one in (await ask("largest", "--json")).document["actors"]] == ["Helper"]
+
+
+async def test_rename_moves_states_rows_calls_and_runs(orbit, store):
+    async with OrbitNode(port=0, actors=[Purse, Helper], **store) as node:
+        await node.actor(Purse, "ann").fill(3)
+        await node.actor(Purse, "bob").fill(1)
+        for cls, key, kind, target in [
+            (Purse, "ann", "Purse", "bob"),
+            (Purse, "ann", "Helper", "x"),
+            (Helper, "y", "Purse", "bob"),
+        ]:
+            await node.actor(cls, key).plan(kind, target, kind)
+        await start_order(node, Purse, "ann")
+        assert "still hosted" in (await asker(orbit, node)("rename", "Purse", "Wallet", "--yes")).err
+
+    async with OrbitNode(port=0, actors=[Wallet, Helper], **store) as node:
+        ask = asker(orbit, node)
+        await node.actor(Wallet, "bob").add(1)
+        assert "both types have saved data for Wallet:bob" in (await ask("rename", "Purse", "Wallet", "--yes")).err
+        await ask("delete", "Wallet", "bob", "--yes")
+        assert "2 actors, 6 rows, 3 scheduled calls, 1 open run" in (await ask("rename", "Purse", "Wallet")).out
+        told = await ask("rename", "Purse", "Wallet", "--yes")
+        assert told.out == "renamed Purse to Wallet: 2 actors, 6 rows, 3 scheduled calls, 1 open run\n", told.err
+        assert "nothing is saved" in (await ask("rename", "Purse", "Wallet", "--yes")).err
+
+        assert await node.actor(Wallet, "ann").look() == [3, "ann", 3, 3]
+        assert [key async for key, _ in node.find(Wallet, mail="bob")] == ["bob"]
+        for words in ["Wallet ann Purse", "Helper y Purse", "Wallet ann Helper"]:
+            assert (await ask("retry", *words.split())).status == 0
+
+        async def have_arrived():
+            return [await node.actor(Wallet, "bob").add(0), await node.actor(Helper, "x").add(0)] == [14, 7]
+
+        await until(have_arrived)
+        await node.actor(Helper, "h").signal()
+        assert await node.get_run(node.actor(Wallet, "ann").order, "o1").result() == "done"
+
+
+async def test_a_rename_that_stops_within_a_large_actor_serves_no_half_and_continues(orbit, tmp_path, monkeypatch):
+    async with OrbitNode(port=0, actors=[Purse], data_dir=tmp_path) as node:
+        await node.actor(Purse, "big").fill(5, 600_000)
+        await node.actor(Purse, "small").fill(1)
+    monkeypatch.setattr(_renaming, "_BYTES", 1)
+    commit, commits = Session.commit, []
+
+    async def failing(self, *edits, **options):
+        commits.append(edits)
+        if len(commits) == 2:
+            raise ClusterError("the disk is full")
+        return await commit(self, *edits, **options)
+
+    monkeypatch.setattr(Session, "commit", failing)
+    async with OrbitNode(port=0, actors=[Wallet], data_dir=tmp_path) as node:
+        ask = asker(orbit, node)
+        assert "run it again" in (await ask("rename", "Purse", "Wallet", "--yes")).err
+        with pytest.raises(OrbitError):
+            await node.actor(Wallet, "big").look()
+        assert (await ask("rename", "Purse", "Wallet", "--yes")).status == 0
+        assert [await node.actor(Wallet, key).look() for key in ("big", "small")] == [
+            [0, "big", 5, 5],
+            [0, "small", 1, 1],
+        ]
+        assert (await ask("largest", "--json")).document["actors"][0]["rows"] == 6
+
+
+async def test_calls_that_are_under_way_during_a_rename_take_effect_once(orbit, tmp_path):
+    begun, may_end = asyncio.Event(), asyncio.Event()
+
+    @actor("Slow")
+    class Slow(Methods):
+        async def add(self, cents: int) -> int:
+            begun.set()
+            await may_end.wait()
+            return await super().add(cents)
+
+    async with OrbitNode(port=0, actors=[Purse], data_dir=tmp_path) as node:
+        for name in "ab":
+            await node.actor(Purse, "ann").plan("Slow", "s", name)
+    async with OrbitNode(port=0, actors=[Wallet, Slow], data_dir=tmp_path) as node:
+        ask = asker(orbit, node)
+        for name in "ab":
+            await ask("retry", "Purse", "ann", name)
+        await begun.wait()
+        assert (await ask("rename", "Purse", "Wallet", "--yes")).status == 0
+        may_end.set()
+        for name in "ab":
+            await ask("retry", "Wallet", "ann", name)
+
+        async def are_done():
+            return not node._wiring.kept.count_recorded()[0]
+
+        await until(are_done)
+        assert await node.actor(Slow, "s").add(0) == 14
+
+
+@dataclass
+class Cents:
+    cents: str = ""
+
+
+@actor("Purse")
+class Broken:
+    state: Cents
+    context: ActorContext
+    log: DurableList[int]
+
+    async def add(self, cents: int, reason: str) -> None:
+        pass
+
+    @workflow
+    async def order(self, count: int) -> None:
+        await self.context.step("charge", self.add, count, "")
+
+
+@actor("Purse")
+class Extended(Methods):
+    def __init__(self, database):
+        self.database = database
+
+    @workflow
+    async def order(self, count: int) -> str:
+        await self.context.step("new", pytest.fail, "a step has run")
+        return await super().order(count)
+
+
+async def test_check_names_what_new_code_would_not_load(orbit, store, monkeypatch):
+    monkeypatch.setattr(sys, "path", [*sys.path])
+
+    def check(*classes, options=()):
+        monkeypatch.setitem(sys.modules, "new_code", module := ModuleType("new_code"))
+        vars(module).update({cls.__name__: cls for cls in classes})
+        return ask("check", "--actors", "new_code", *options)
+
+    async with OrbitNode(port=0, actors=[Purse, Helper], **store) as node:
+        ask = asker(orbit, node)
+        await node.actor(Purse, "ann").fill(2)
+        await node.actor(Helper, "h").plan("Purse", "ann", "gift")
+        await start_order(node, Purse, "ann")
+        for cls in (Purse, Extended):
+            told = await check(cls, Helper)
+            assert (told.status, told.out) == (
+                0,
+                "checked 2 states, 3 rows, 1 scheduled call, 2 open runs: no problem\n",
+            )
+
+        told = await check(Broken, Helper, options=["--json"])
+        found = {one["subject"]: one["problem"] for one in told.document["findings"]}
+        assert (told.status, told.document["problems"], told.document["warnings"]) == (1, 4, 1)
+        for subject, problem in {
+            "state": "cents must be str",
+            "collection log": "self.log[0]",
+            "collection tags": "saved_as",
+            "scheduled call 'gift'": "takes 2 arguments",
+            "run 'o1'": "has saved the step 'pay'",
+        }.items():
+            assert problem in found[subject]
+        assert "… 4 more" in (await check(Broken, Helper, options=["--limit", 1])).out
+        assert "no class has the type Helper" in (await check(Purse)).out
+        assert (await check(Purse, options=["--type", "Purse"])).status == 0
+        assert await node.actor(Purse, "ann").look() == [3, "ann", 2, 2]
