@@ -115,8 +115,8 @@ class Browsing:
         if not isinstance(values, list) or is_internal(InvocationRequest(actor, method)):
             raise ParseError(f"only nodes call {quote(method)}")
         with call_scope(CallContext("/orbit.lite.Actors/Invoke", Peer("127.0.0.1"), NOTHING, identity=operator)):
-            if (guard := self._node.protection.guard) is not None:
-                guard.check_actor(actor.addressable_type, method)
+            if (allow := self._node.protection.allow) is not None:
+                allow(actor.addressable_type, method)
             await self._editor.note(operator.name, f"call {method} on the admin page", actor)
             try:
                 return {"result": _indented(await self._node.actors.invoke(actor, method, values, timeout=_TIMEOUT))}

@@ -80,6 +80,7 @@ nav:
           - Metrics, traces and logs: guides/telemetry.md
           - Alerts: guides/alerts.md
           - Something is stuck: guides/stuck.md
+          - See and repair data: guides/repair-data.md
           - Operate workflows: guides/operate-workflows.md
           - Nodes or disks are lost: guides/recover.md
   - Reference:
