@@ -26,6 +26,7 @@ from benchmarks.directory import directory
 from benchmarks.durable import durable, records, state_in_database, transactions
 from benchmarks.etcd import etcd
 from benchmarks.failover import CASES, failover
+from benchmarks.following import follow
 from benchmarks.foreign import foreign
 from benchmarks.layers import layers
 from benchmarks.live import live
@@ -66,6 +67,7 @@ SCENARIOS = {
     "release": release,
     "cost": cost,
     "stages": stages,
+    "follow": follow,
     "transactions": transactions,
     "records": records,
     "data": data,

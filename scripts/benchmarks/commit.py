@@ -70,6 +70,7 @@ class Nodes(Side):
         if size > 1:
             command += ["--seed-nodes", ",".join(f"n{number}@{url}" for number, url in enumerate(urls))]
             founders = {"ORBIT_RAFT": "true", "ORBIT_EXPECTED_NODES": str(size)}
+        self.url, self.folder = urls[0], folder
         self._nodes = []
         for number, port in enumerate(ports):
             this = [*command, "--node-id", f"n{number}", "--data-dir", f"n{number}", "--grpc-port", str(port)]

@@ -122,6 +122,7 @@ PEER = {
     "commit": "PostgreSQL",
     "release": "the other installation",
     "cost": "the other installation",
+    "follow": "no backup",
     "transactions": "PostgreSQL",
     "workflows": "Restate",
 }

@@ -16,6 +16,7 @@ from benchmarks import (
     durable,
     etcd,
     failover,
+    following,
     live,
     memory,
     raft,
@@ -98,6 +99,10 @@ TABLES = {
         Figure(f"calls/s, {case}", COMMIT, case, peers=(durable.POSTGRES,), has_ratio=True) for case in CALLS
     ),
     RELEASE: tuple(Figure(f"{case}, per s", RELEASE, case, peers=(failover.OTHER,), has_ratio=True) for case in WORKS),
+    following.FOLLOW: tuple(
+        Figure(f"durable calls/s, {case}", following.FOLLOW, case, peers=(following.NONE,), has_ratio=True)
+        for case in following.CASES
+    ),
     STAGES: (Figure("all", STAGES, "all", "python_calls"),),
     "failover": (
         *(Figure(f"{case}, s", "failover", case, "s") for case in failover.WAITS),

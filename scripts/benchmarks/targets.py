@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks import balancing, commit, data, failover, live, rows, shards, workflows
+from benchmarks import balancing, commit, data, failover, following, live, rows, shards, workflows
 from benchmarks.operating import PAGE
 from benchmarks.results import Results, Spread, ratio_of
 from benchmarks.run import FLOOR, OURS, REFERENCE
@@ -268,6 +268,9 @@ def durable_targets() -> Iterator[Target]:
     for case, (_, _, least, goal) in commit.CALLS.items():
         beside = times(commit.COMMIT, case, theirs="PostgreSQL")
         yield Target(f"durable calls, {case}, against an UPDATE of PostgreSQL", beside, least, goal)
+    for case in following.CASES:
+        beside = times(following.FOLLOW, case, theirs=following.NONE)
+        yield Target(f"durable calls while a backup follows, {case}, against none", beside, 0.85, 0.95)
     for case in commit.COSTS:
         cpu = times(commit.COST, case, "server_us", theirs=failover.OTHER)
         yield Target(f"a node's CPU for {case}, against the other installation", cpu, 1.05, 0.9, more=False)
