@@ -11,7 +11,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from orbit_lite.cli._meter import Meter
+from orbit_lite.cli._restore import Wishes
 from orbit_lite.cli.output import print_json, print_pairs
+from orbit_lite.cli.stores import _check_backup
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError, ParseError, quote
 
 if TYPE_CHECKING:
@@ -79,8 +81,9 @@ class Moment:
     unix_ms: int
     text: str
     archive: Archive
+    warnings: list[str]
 
-    def newest(self) -> tuple[Path, SecurityRecord]:
+    def newest(self) -> tuple[Path, list[SecurityRecord]]:
         """Return the newest intact base, and the last that the archive knows of the cluster's certificates."""
         from orbit_lite.model import LiteCommand
         from orbit_lite.node._restoring import Past
@@ -95,7 +98,7 @@ class Moment:
                     for entry in self.archive.leftovers(base.through):
                         if isinstance(entry.command, LiteCommand) and entry.command.kind == MACHINE:
                             record.apply(entry.index, entry.command.data)
-                    return base.path, record
+                    return base.path, [record]
         raise StoreCorrupt(f"{self.base} has changed while it was read: try again")
 
 
@@ -109,15 +112,15 @@ def _reading(folder: Path) -> Iterator[None]:
         raise IoError(f"{error.filename or folder}: {error.strerror or error}") from error
 
 
-def find_moment(folder: Path, until: Until, meter: Meter) -> tuple[Moment, list[str]]:
-    """Return a moment of an archive, and warnings.
+def find_moment(folder: Path, until: Until, *, as_json: bool) -> Moment:
+    """Return a moment of an archive.
 
     Raises ConfigurationError for a moment that it does not keep; StoreCorrupt if damage may be the reason.
     """
     from orbit_lite.raft import StoreCorrupt
     from orbit_lite.storage._archive import Archive, NotKept
 
-    with _reading(folder):
+    with _reading(folder), Meter(as_json=as_json) as meter:
         archive, damage, reason = Archive(folder), list[str](), ""
         bases = archive.bases()
         for base in reversed(bases.copy()):
@@ -135,9 +138,9 @@ def find_moment(folder: Path, until: Until, meter: Meter) -> tuple[Moment, list[
             except NotKept as error:
                 reason = str(error)
                 break
-            unix_ms = max(reached[0], reached[-1]) if until.unix_ms is None else until.unix_ms
+            unix_ms = reached[-1] if until.unix_ms is None else until.unix_ms
             warnings = [f"{problem}. An older base takes its place" for problem in damage]
-            return Moment(base.path, entries, unix_ms, until.describe(unix_ms), archive), warnings
+            return Moment(base.path, entries, unix_ms, until.describe(unix_ms), archive, warnings)
         is_damaged = bool(damage or archive.damage)
         kept = " and ".join(_spans(archive.ranges(bases, with_entries=is_damaged), until))
     wanted = "the latest moment" if until.unix_ms is None else until.describe(until.unix_ms)
@@ -165,8 +168,8 @@ def _spans(ranges: list[tuple[int, int]], until: Until) -> Iterator[str]:
         yield "from {} to {}".format(*map(until.show, seconds if seconds[0] <= seconds[1] else (first, last)))
 
 
-def verify_archive(folder: Path, *, as_json: bool) -> Path:
-    """Check every byte of an archive, print its moments, and return its newest base. Raises StoreCorrupt for damage."""
+def verify_archive(folder: Path, wishes: Wishes, *, as_json: bool) -> None:
+    """Check every byte of an archive, and its newest keys, and print its moments. Raises StoreCorrupt for damage."""
     from orbit_lite.raft import StoreCorrupt
     from orbit_lite.storage._archive import Archive
 
@@ -175,14 +178,16 @@ def verify_archive(folder: Path, *, as_json: bool) -> Path:
         problems = {base: _problem_with(base, meter) for base in archive.bases()}
         bases = [base for base, problem in problems.items() if not problem]
         ranges = archive.ranges(bases, with_entries=True, read=lambda size: meter("checking the changes", size))
+        keys = _check_backup(bases[-1].path, wishes, meter)[1] if bases else ""
     damage = [*filter(None, problems.values()), *archive.damage]
     if as_json:
         moments = [{"from_ms": first, "to_ms": last} for first, last in ranges]
-        print_json({"folder": str(folder), "bases": len(bases), "moments": moments, "damage": damage})
+        print_json(
+            {"folder": str(folder), "bases": len(bases), "has_keys": bool(keys), "moments": moments, "damage": damage}
+        )
     else:
         spans = [("moments", span) for span in _spans(ranges, Until())]
         gaps = [("gaps", f"{len(ranges) - 1}, whose moments cannot be restored")] if len(ranges) > 1 else []
-        print_pairs([("backup", folder), ("bases", len(bases)), *spans, *gaps])
+        print_pairs([("backup", folder), ("bases", len(bases)), *spans, *gaps, ("keys", keys or "none")])
     if damage or not ranges:
         raise StoreCorrupt("; ".join(damage) or f"{folder} has no moment yet")
-    return bases[-1].path

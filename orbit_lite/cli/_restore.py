@@ -20,6 +20,7 @@ from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.model import Identity, Json, NodeId
 
 if TYPE_CHECKING:
+    from orbit_lite.cli._moments import Moment
     from orbit_lite.node._restoring import Beginning
     from orbit_lite.raft import Configuration, Member
     from orbit_lite.security import SecurityRecord
@@ -66,10 +67,10 @@ class Wishes:
     paused: bool = False
 
 
-def restore_file(file: Path, wishes: Wishes, *, newer: Path | None = None, as_json: bool) -> None:
+def restore_file(file: Path, wishes: Wishes, *, at: Moment | None = None, as_json: bool) -> None:
     """Create a data directory from a backup, and print the result. Raises OrbitError.
 
-    newer: a later backup of the same cluster, whose keys and revocations count.
+    at: the moment to restore, whose base is `file`. The newest keys and revocations of its archive count.
     """
     from orbit_lite.node import NodeConfig, load_config
     from orbit_lite.node._restoring import restore
@@ -86,10 +87,14 @@ def restore_file(file: Path, wishes: Wishes, *, newer: Path | None = None, as_js
                 f"option: cluster.seed_nodes = {url!r}: expected ID@URL, since the founders are known by their ids"
             )
     with Meter(as_json=as_json) as meter, _Backup(file, meter) as backup:
+        if at is not None:
+            backup.extend(at.entries, at.unix_ms)
         report, former = backup.report, backup.report.configuration
         node_id = config.node_id or min(former.voters if former else (), default=NodeId("node-1"))
         data_dir = config.data_dir or identified(NodeConfig(node_id=node_id)).data_dir or Path()
+        newer, records = (None, []) if at is None else at.newest()
         keys, later = find_keys(file, backup, wishes, newer)
+        later += records
         beginning = restore(
             backup,
             data_dir,
@@ -101,8 +106,10 @@ def restore_file(file: Path, wishes: Wishes, *, newer: Path | None = None, as_js
             is_paused=wishes.paused,
         )
     configuration = beginning.configuration
-    since = "the newest source of keys" if later else f"the backup ({time_of(report)})"
-    warnings = [*_about_state(report, beginning), *warnings_about(beginning, since)]
+    since = (
+        "the end of the backup" if at else "the newest source of keys" if later else f"the backup ({time_of(report)})"
+    )
+    warnings = [*(at.warnings if at else ()), *_about_state(report, beginning), *warnings_about(beginning, since)]
     if as_json:
         print_json(
             {
@@ -110,6 +117,7 @@ def restore_file(file: Path, wishes: Wishes, *, newer: Path | None = None, as_js
                 "data_dir": str(data_dir),
                 "node": str(node_id),
                 "taken_ms": report.taken_ms or None,
+                "time": at.text if at else time_of(report),
                 "through": report.through,
                 "last_term": report.last_term,
                 "cluster_id": configuration.cluster_id,
@@ -126,7 +134,7 @@ def restore_file(file: Path, wishes: Wishes, *, newer: Path | None = None, as_js
     pairs: list[tuple[str, object]] = [
         ("store", raft_directory(data_dir)),
         ("restored", f"entries up to {report.through} (term {report.last_term})"),
-        ("time", time_of(report)),
+        ("time", at.text if at else time_of(report)),
         ("was", "unknown" if former is None else f"{names(former.members)} in cluster {former.cluster_id}"),
         ("now", f"{names(configuration.members)} in cluster {configuration.cluster_id}"),
     ]

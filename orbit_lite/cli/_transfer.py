@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from orbit_lite.durable._dump import Snapshot
     from orbit_proto.orbit import lite
 
-__all__ = ["audit", "export", "import_", "import_file"]
+__all__ = ["audit", "chosen_actors", "export", "import_", "import_file"]
 
 #: Seconds for a whole export or import.
 _LONGEST = 86_400.0
@@ -85,13 +85,9 @@ def export(
 
     FILE appears only when it is whole.
     """
-    from orbit_lite.model._actor_text import actor_to_text
-
     if data_dir is not None and state is not None:
         raise click.UsageError("give either --data-dir or --state", click.get_current_context())
-    if any(":" in name or not name for name in types) or any(":" not in actor for actor in actors):
-        raise click.UsageError("write --type TYPE, or --actor TYPE:KEY", click.get_current_context())
-    names = [actor_to_text(actor_of(name, key, key_kind)) for name, key in (one.split(":", 1) for one in actors)]
+    names = chosen_actors(types, actors, key_kind)
     count = 0
     with _output(file) as write, Meter(as_json=as_json) as progress:
 
@@ -117,6 +113,15 @@ def export(
         print_json({"file": str(file), "actors": count})
     else:
         print(f"exported {_count(count)} to {file}")
+
+
+def chosen_actors(types: Sequence[str], actors: Sequence[str], key_kind: str) -> list[str]:
+    """Check the values of --type and --actor, and return the actors as text."""
+    from orbit_lite.model._actor_text import actor_to_text
+
+    if any(":" in name or not name for name in types) or any(":" not in actor for actor in actors):
+        raise click.UsageError("write --type TYPE, or --actor TYPE:KEY", click.get_current_context())
+    return [actor_to_text(actor_of(name, key, key_kind)) for name, key in (one.split(":", 1) for one in actors)]
 
 
 @contextmanager

@@ -213,11 +213,23 @@ def _take(
 
 
 def _verify(file: Path, wishes: Wishes, *, as_json: bool) -> None:
-    """Check a backup, and print what it holds. Keys under a passphrase are checked only if that is given."""
+    """Check a backup, and print what it holds."""
+    with Meter(as_json=as_json) as meter:
+        report, keys, has_authority = _check_backup(file, wishes, meter)
+    print_backup(report, file, keys=keys, as_json=as_json)
+    if has_authority and not keys:
+        warn([_NO_KEYS])
+
+
+def _check_backup(file: Path, wishes: Wishes, meter: Meter) -> tuple[BackupReport, str, bool]:
+    """Check a backup. Return its report, what there is to say of its keys, and whether its cluster has a CA.
+
+    Keys under a passphrase are checked only if that is given.
+    """
     from orbit_lite.node._restoring import Past, check_keys
     from orbit_lite.storage.backup import _Backup
 
-    with Meter(as_json=as_json) as meter, _Backup(file, meter) as backup:
+    with _Backup(file, meter) as backup:
         past, keys = Past.of_backup(backup), ""
         try:
             found, _ = find_keys(file, backup, wishes, may_ask=False)
@@ -227,9 +239,7 @@ def _verify(file: Path, wishes: Wishes, *, as_json: bool) -> None:
             if found is not None:
                 check_keys(past, found)
                 keys = f"of authority {found.authority.digest[:8]}, checked"
-    print_backup(backup.report, file, keys=keys, as_json=as_json)
-    if past.certificates.newest and not keys:
-        warn([_NO_KEYS])
+    return backup.report, keys, bool(past.certificates.newest)
 
 
 def print_backup(

@@ -47,7 +47,7 @@ from orbit_lite.storage.database import STATES, exists, lock_folder, read_only
 from orbit_lite.storage.files import Lock, replacing, sync_directory
 from orbit_lite.storage.raft_log import create_store
 from orbit_lite.storage.refounding import begun_anew, last_term, latest_configuration
-from orbit_lite.storage.rows import dump_command, dump_snapshot, load_command, load_snapshot
+from orbit_lite.storage.rows import _dump_entries, _load_entries, dump_snapshot, load_snapshot
 
 __all__ = [
     "BackupReport",
@@ -65,7 +65,6 @@ _VERSION: Final = 1
 _MAGIC: Final = b"orbit-lite raft backup %d\n" % _VERSION
 _ANY_MAGIC: Final = re.compile(rb"orbit-lite raft backup ([1-9][0-9]{0,8})\n")
 _LENGTH: Final = struct.Struct(">Q")
-_ENTRY: Final = struct.Struct(">QQqI")  # index, term, timestamp_ms, bytes of the command
 _DIGEST_BYTES: Final = 32
 _PIECE: Final = 1 << 20
 #: Follows the keys and their length. Earlier releases do not read that far.
@@ -352,8 +351,7 @@ def _parts(report: BackupReport, store: LogStore, entries: Iterable[LogEntry]) -
     if meta is not None:
         yield from parts_of(store, meta)
     for entry in entries:
-        command = dump_command(entry.command)
-        yield _ENTRY.pack(entry.index, entry.term, entry.timestamp_ms, len(command)) + command
+        yield _dump_entries((entry,))
 
 
 class _Backup:
@@ -382,6 +380,15 @@ class _Backup:
 
     def __exit__(self, *_: object) -> None:
         self.source.close()
+
+    def extend(self, entries: Sequence[LogEntry], taken_ms: int) -> None:
+        """Act as a backup that was taken later, after these committed entries. The file stays as it is."""
+        self.entries += entries
+        report = self.report
+        term = max(report.term, last_term(None, entries))
+        later = _report(term, report.snapshot, self.entries, report.machines)
+        self.report = replace(later, taken_ms=taken_ms, is_in_database=report.is_in_database)
+        self.digest = blake2b(f"{self.digest} {later.through}".encode(), digest_size=_DIGEST_BYTES).hexdigest()
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the bytes of the snapshot."""
@@ -467,7 +474,7 @@ def _read(path: Path, source: BinaryIO, progress: _Progress) -> tuple[BackupRepo
         meta = None if header["snapshot"] is None else load_snapshot(header["snapshot"])
         begin = source.tell()
         source.seek(0 if meta is None else meta.size, os.SEEK_CUR)
-        entries = list(islice(_entries(source), header["entries"]))
+        entries = list(islice(_load_entries(source), header["entries"]))
         machines = header.get("machines", {})  # missing in backups of earlier versions
         report = _report(header["term"], meta, entries, machines)
         added = {name: header[name] for name in ("taken_ms", "is_in_database") if name in header}
@@ -478,12 +485,6 @@ def _read(path: Path, source: BinaryIO, progress: _Progress) -> tuple[BackupRepo
         raise
     except (OrbitError, struct.error, ValueError, TypeError, LookupError) as error:
         raise StoreCorrupt(f"{path}: {error}") from error
-
-
-def _entries(source: BinaryIO) -> Iterator[LogEntry]:
-    while True:
-        index, term, timestamp_ms, size = _ENTRY.unpack(source.read(_ENTRY.size))
-        yield LogEntry(term, index, load_command(source.read(size)), timestamp_ms)
 
 
 def _pieces(source: BinaryIO, size: int) -> Iterator[bytes]:

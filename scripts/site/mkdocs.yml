@@ -73,6 +73,7 @@ nav:
           - Upgrade: guides/upgrade.md
           - Back up and restore: guides/back-up.md
           - Export and import actors: guides/export.md
+          - Go back to any moment: guides/point-in-time.md
           - Certificates and access: guides/certificates.md
       - Look after it:
           - Watch a cluster: guides/watch-a-cluster.md
