@@ -6,14 +6,15 @@ import heapq
 import json
 import sys
 from collections import Counter
-from contextlib import aclosing, asynccontextmanager, closing
+from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from orbit_lite.cli._listings import tell_cut
-from orbit_lite.cli._transfer import _LONGEST, _needs_release, _Progress
+from orbit_lite.cli._meter import Meter
+from orbit_lite.cli._transfer import _LONGEST, _needs_release
 from orbit_lite.cli.options import (
     WholeNumber,
     actor_of,
@@ -56,13 +57,13 @@ async def _parts(types: Sequence[str], endpoint: str, timeout: float, *, as_json
     from orbit_proto.orbit import lite
 
     read = 0
-    with closing(_Progress(is_quiet=as_json)) as progress:
+    with Meter(as_json=as_json) as progress:
         async with _service(endpoint, timeout) as stub:
             async for page in stub.scan_saved(lite.ScanSavedRequest(list(types)), timeout=_LONGEST):
                 for part in map(change_from_proto, page.parts):
                     read += part.state is not None
                     yield part
-                progress.show(f"{read:,} actors read")
+                progress(f"{read:,} actors read")
 
 
 def _name(actor: AddressableReference) -> dict[str, Any]:
@@ -317,12 +318,12 @@ def _confirmed(
     async def ask(*, dry_run: bool) -> None:
         nonlocal last
         request.dry_run, request.user, last = dry_run, _operator(), lite.RepairProgress()
-        with closing(_Progress(is_quiet=as_json)) as progress:
+        with Meter(as_json=as_json) as progress:
             async with _service(endpoint, timeout) as stub:
                 call: Any = stub.delete_actors if verb == "delete" else stub.rename_type
                 async for last in call(request, timeout=_LONGEST):
                     is_reading = dry_run or not (last.actors or last.calls)
-                    progress.show(
+                    progress(
                         f"{max(last.looked_at, last.actors):,} actors read"
                         if is_reading
                         else f"{verb}d {_amount(last)}"
