@@ -132,10 +132,12 @@ class Import:
 
     async def _note_existing(self, actors: Sequence[tuple[int, str]]) -> None:
         await self._editor.journal.read([], is_fresh=True)
-        records = await self._editor.store.read(lambda state: [state.record(actor) for _, actor in actors])
-        for (line, _), record in zip(actors, records, strict=True):
-            if record is not None and record[1]:
-                if (prepared := prepared_state(record[2])) is not None:
+        found = await self._editor.store.read(
+            lambda state: [(state.record(actor) or (0, 0, None), bool(state.calls_of(actor))) for _, actor in actors]
+        )
+        for (line, _), ((_, version, saved), has_calls) in zip(actors, found, strict=True):
+            if version or has_calls:
+                if (prepared := prepared_state(saved)) is not None:
                     raise self._mistake(line, f"the actor waits for `orbit-lite tx show {quote(prepared.transaction)}`")
                 self.progress.existing += 1
                 self._first_existing = self._first_existing or f"the first in line {line}"

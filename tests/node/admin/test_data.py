@@ -281,6 +281,7 @@ async def test_an_export_is_of_one_moment_and_of_the_chosen_actors(start, store,
     assert [part.state for part in parts] == [b'{"cents":1}'] * 1200
     lines = await exported(node, types=["Save"], actors=["Saver:s:absent"])
     assert [*map(json.loads, lines[1:-1])] == [others[0], {"type": "Saver", "key": "absent", "state": None}]
+    assert (await imported(node, *lines, dry_run=True)).existing == 1  # it has only a scheduled call
 
 
 START, END = {"orbit_lite_export": 1}, {"end_of_export": True}
