@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-import time
+from time import monotonic
 
 from orbit_lite.cli.output import is_terminal, unescaped
 
@@ -19,12 +19,12 @@ class Meter:
     def __init__(self, *, as_json: bool) -> None:
         self._is_terminal = is_terminal(sys.stderr)
         self._interval = float("inf") if as_json else _ON_TERMINAL if self._is_terminal else _IN_LOG
-        self._next = time.monotonic() + self._interval
+        self._next = monotonic() + self._interval
         self._width = 0
 
     def __call__(self, doing: str, done: int = 0, total: int = 0) -> None:
         """Report bytes. total: 0 if unknown."""
-        if (now := time.monotonic()) < self._next:
+        if (now := monotonic()) < self._next:
             return
         self._next = now + self._interval
         text = doing + (f" {done / 1e6:,.1f} MB" if done else "") + (f", {done * 100 // total} %" if total else "")

@@ -113,6 +113,8 @@ def copy_store(data_dir: Path, out: Path, place: KeyPlace, *, everything: bool, 
     from orbit_lite.storage.backup import _begin, states_for_backup
 
     before = describe(raft_directory(data_dir))
+    if before.configuration is not None and len(before.configuration.members) == 1:
+        everything = True  # what a lone node has written is committed, though a crash keeps it from noting that
     with (
         SqliteLogStore.open(raft_directory(data_dir), create=False) as store,
         _records(data_dir, store) as machines,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import sys
 from collections.abc import Callable
@@ -30,7 +31,7 @@ from orbit_lite.cli._taking import KeyPlace, Taken, copy_store, download
 from orbit_lite.cli.options import connected, json_option, run
 from orbit_lite.cli.output import is_terminal, print_json, print_pairs, print_table
 from orbit_lite.cli.problems import FAILED, Problem
-from orbit_lite.errors import ConfigurationError, IoError
+from orbit_lite.errors import ConfigurationError, IoError, OrbitError, Status
 from orbit_lite.model import Json, NodeId
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ __all__ = ["inspect", "lower_term", "print_backup", "recover", "restore"]
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 _NO_SUCH_STORE = "--data-dir must be the node's server.data_dir; the store is in its folder raft"
+_NO_LOG = "with --state, back up the database; without that and without --data-dir, the state is only in memory"
 _NO_KEYS = (
     "the backup has no keys: if all voters are lost, every client needs a new cluster file. `orbit-lite backup` "
     "includes them with --passphrase-file or --keys"
@@ -209,7 +211,13 @@ def _take(
             warn(["no keys were written, since the cluster has no CA of its own"])
         return 0
 
-    return _attempt(write, as_json=as_json)
+    try:
+        return _attempt(write, as_json=as_json)
+    except OrbitError as error:
+        if error.code is not Status.UNIMPLEMENTED:
+            raise
+        problem = dataclasses.replace(Problem.of(error), hint=_NO_LOG)
+        return problem.show(as_json=as_json)
 
 
 def _verify(file: Path, wishes: Wishes, *, as_json: bool) -> None:

@@ -7,7 +7,7 @@ import math
 import sqlite3
 import threading
 import time
-from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager
 from pathlib import Path
@@ -22,7 +22,7 @@ from orbit_lite.durable._sqlite import Damaged, SqliteTables, dump_head, index_o
 from orbit_lite.durable._sqlite_snapshot import reading
 from orbit_lite.durable._store import Counts
 from orbit_lite.errors import InternalError, StateUnavailable
-from orbit_lite.model import Life, TransactionEnd
+from orbit_lite.model import Life, LiteCommand, LogEntry, TransactionEnd
 from orbit_lite.model._limits import LARGEST_TRANSACTION
 from orbit_lite.model._rows import Page, Question
 from orbit_lite.raft import StoreCorrupt, StoreFailed
@@ -48,6 +48,8 @@ _BACKLOG_PATIENCE: Final = 1.0
 _MOST_SKIPPED: Final = 10_000
 #: Bytes of a piece of a snapshot.
 _PIECE: Final = 1 << 20
+#: The first byte of an entry that has only the field `move`.
+_MOVE: Final = bytes(lite.RecordsEntry(move=lite.RecordsMove("-")))[:1]
 #: The clock stops this long after the last entry.
 _IDLE_MS: Final = 5_000
 
@@ -89,10 +91,13 @@ class RecordsMachine:
         """See LargeStateMachine."""
         return self.state.head.index
 
-    @property
-    def _is_in_database(self) -> bool:
-        """Whether the records have moved, so that a backup of the log lacks them."""
-        return bool(self.state.head.moved_to)
+    def _is_in_database(self, entries: Iterable[LogEntry]) -> bool:
+        """Return whether the records have moved, so that a backup lacks them. entries: the file may lack these."""
+        head = self.state.head
+        commands = (entry.command for entry in entries if entry.index > head.index)
+        ours = (one.data for one in commands if isinstance(one, LiteCommand) and one.kind == ACTORS)
+        moves = (lite.RecordsEntry.FromString(data).move for data in ours if data.startswith(_MOVE))
+        return bool(head.moved_to) or any(not (move.only_if_empty and (head.records or head.calls)) for move in moves)
 
     def advance_clock(self) -> int:
         """Return the time for the next entry, by which results expire.

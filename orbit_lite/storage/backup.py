@@ -233,7 +233,7 @@ def _begin(
     report = _report(
         stored.hard_state.term, stored.snapshot, entries, {name: index for name, (index, _) in states.items()}
     )
-    is_in_database = any(getattr(machine, "_is_in_database", False) for machine in machines.values())
+    is_in_database = any(one._is_in_database(entries) for one in machines.values() if hasattr(one, "_is_in_database"))
     taken_ms = now_ms or max((entry.timestamp_ms for entry in stored.entries if entry.index <= end), default=0)
     report = replace(report, taken_ms=taken_ms, is_in_database=is_in_database)
     digest = blake2b(digest_size=_DIGEST_BYTES)

@@ -70,6 +70,8 @@ class Patient:
     is_overdue: bool = False
     #: The paused runs of the cluster, as far as the node knows.
     paused: int = 0
+    #: A restore has paused all scheduled calls.
+    is_held: bool = False
     #: The scheduled calls that are no longer retried. Each paused run has one.
     parked: int = 0
     #: The actor types that it hosts.
@@ -402,6 +404,12 @@ def _workflows(cluster: _Cluster) -> _Found:
 
 
 def _calls(cluster: _Cluster) -> _Found:
+    if any(patient.is_held for patient in cluster.patients):
+        yield (
+            Verdict.ADVICE,
+            "scheduled calls and runs are paused since a restore",
+            "`orbit-lite resume` lets them go on",
+        )
     if (parked := max((patient.parked - patient.paused for patient in cluster.patients), default=0)) > 0:
         calls = "1 scheduled call is" if parked == 1 else f"{parked:,} scheduled calls are"
         fix = "`orbit-lite actors list --parked`, and `actors show` says why; then `actors retry`, or `actors cancel`"

@@ -117,6 +117,7 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
         is_overdue=is_overdue,
         paused=paused,
         parked=parked,
+        is_held=any("`orbit-lite resume`" in warning for warning in status.warnings),
         types=frozenset(map(quote, status.node.capabilities.addressable_types)),
     )
 
