@@ -153,7 +153,7 @@ class StateFetcher:
         if self._transport is None or not peers:
             raise StoreCorrupt(
                 f"state machine {name!r} has lost entries up to {last}: its file is missing, damaged or too old, the "
-                "log no longer has them, and no other member can send them. Restore a backup: `orbit-lite raft restore`"
+                "log no longer has them, and no other member can send them. Restore a backup: `orbit-lite restore`"
             )
         for peer in sorted(peers, key=lambda peer: peer == core.leader):
             self.waits = self.waits or f"it gets the state of {name!r} from {peer}"

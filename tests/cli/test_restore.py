@@ -26,6 +26,14 @@ from orbit_proto.orbit import lite
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
 
+CLOSED = set()
+
+
+async def gate() -> None:
+    while CLOSED:
+        await asyncio.sleep(0.02)
+
+
 @dataclass
 class Book:
     cents: int = 0
@@ -54,7 +62,7 @@ class Account:
 
     @workflow
     async def bonus(self) -> int:
-        await self.context.sleep("rest", 0.01)
+        await self.context.step("gate", gate)
         return await self.context.step("pay", self.credit, 100)
 
 
@@ -221,6 +229,7 @@ async def test_keys_from_before_a_rotation_serve_until_it_is_finished(command):
         assert await is_admitted(command, new, "ops.pem")
 
 
+@pytest.mark.slow
 async def test_revocations_are_kept_and_later_certificates_can_be_revoked(command):
     async with founder() as old:
         await export(command, old, "early")
@@ -344,15 +353,16 @@ async def test_epochs_exceed_those_given_after_the_backup_and_after_an_earlier_r
                 await new.consensus.take_snapshot()
 
 
+@pytest.mark.slow
 async def test_scheduled_calls_and_runs_wait_through_restarts_until_they_are_resumed(command):
     async with node("old") as old:
         old._wiring.raft.restores.is_paused = True  # so that the backup has work that is due
         ann = old.actor(Account, "ann")
         await ann.plan(7)
-        run = await old.launch(ann.bonus, id="bonus")
-        while await run.status() != "waiting":
-            await asyncio.sleep(0.02)
+        CLOSED.add("until the backup is taken")
+        await old.launch(ann.bonus, id="bonus")
         await command("backup", "backup", at=old)
+        CLOSED.clear()
     assert "wait for `orbit-lite resume`" in (await command("restore", "backup", "--paused")).out
     async with node("one.orbit") as new:
         assert await new.actor(Account, "ann").credit(0) == 0
@@ -360,7 +370,7 @@ async def test_scheduled_calls_and_runs_wait_through_restarts_until_they_are_res
     async with node("one.orbit") as new:
         ann = new.actor(Account, "ann")
         assert await ann.credit(0) == 0
-        await asyncio.sleep(1.2)  # longer than a node takes to look for due calls
+        await asyncio.sleep(2.2)  # longer than a node takes to look for due calls and lost runs
         assert "paused since the restore" in (await command("status", at=new)).out
         assert await ann.credit(0) == 0
         assert (await command("resume", "--json", at=new)).document == {"was_paused": True}
