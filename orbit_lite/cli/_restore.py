@@ -138,7 +138,9 @@ def restore_file(file: Path, wishes: Wishes, *, at: Moment | None = None, as_jso
         ("was", "unknown" if former is None else f"{names(former.members)} in cluster {former.cluster_id}"),
         ("now", f"{names(configuration.members)} in cluster {configuration.cluster_id}"),
     ]
-    if beginning.has_keys:
+    if beginning.has_other_keys:
+        pairs.append(("keys", "of a later CA than the backup's: its clients and operators keep their cluster files"))
+    elif beginning.has_keys:
         pairs.append(("keys", "restored: clients and operators keep their cluster files"))
     if beginning.revoked:
         pairs.append(("revoked", ", ".join(beginning.revoked)))

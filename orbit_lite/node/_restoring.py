@@ -73,8 +73,8 @@ class Past:
 class Beginning:
     """How the new cluster begins.
 
-    commands: its first entries. has_authority: the old one had its own CA. has_keys: the new one has that CA, too.
-    revoked: the clients and operators that have a revoked certificate.
+    commands: its first entries. has_authority: the old one had its own CA. has_keys: the new one begins with
+    keys. has_other_keys: of a CA that the log does not know. revoked: clients and operators with a revoked certificate.
     """
 
     configuration: Configuration
@@ -82,6 +82,7 @@ class Beginning:
     origin: Origin
     has_authority: bool
     has_keys: bool
+    has_other_keys: bool
     is_paused: bool
     revoked: tuple[str, ...]
 
@@ -227,6 +228,7 @@ def _plan(
         origin if keys is None else origin.with_keys(keys),
         has_authority=bool(records),
         has_keys=keys is not None,
+        has_other_keys=keys is not None and keys.authority.digest not in record.authorities,
         is_paused=is_paused,
         revoked=tuple(sorted({Identity.parse(issued.uri).name for issued in revoked.values()})),
     )

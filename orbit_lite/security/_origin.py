@@ -55,7 +55,7 @@ class Origin:
         elif authority.digest in self.withdrawn or authority.expires < self.expires:
             raise ConfigurationError(
                 f"the keys are of authority {authority.digest[:8]}, which the cluster has replaced or never had: take "
-                "newer ones, or none"
+                "newer ones, or none (--without-keys, or no authority.pem in the data directory)"
             )
         else:
             roots = (

@@ -477,8 +477,8 @@ def _read(path: Path, source: BinaryIO, progress: _Progress) -> tuple[BackupRepo
         entries = list(islice(_load_entries(source), header["entries"]))
         machines = header.get("machines", {})  # missing in backups of earlier versions
         report = _report(header["term"], meta, entries, machines)
-        added = {name: header[name] for name in ("taken_ms", "is_in_database") if name in header}
-        return replace(report, **added), entries, begin
+        taken_ms = header.get("taken_ms") or max((entry.timestamp_ms for entry in entries), default=0)
+        return replace(report, taken_ms=taken_ms, is_in_database=header.get("is_in_database")), entries, begin
     except OSError as error:
         raise StoreFailed(f"{path}: {error}") from error
     except (StoreCorrupt, ConfigurationError):

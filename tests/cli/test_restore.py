@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite import ActorContext, DurableList, OrbitClient, OrbitNode, actor, workflow
+from orbit_lite import ActorContext, DurableList, NodeId, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.cli._meter import Meter
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.raft import RaftConfig, StoreFailed
@@ -329,6 +329,26 @@ async def test_a_survivor_goes_on_with_its_usual_settings_and_its_clients(comman
             assert await balance(survivor, "shop.pem") == 7
             assert await survivor.actor(Account, "ann").epoch() > epoch
             await export(command, survivor, "ops")
+
+
+@pytest.mark.slow
+async def test_several_founders_begin_with_the_same_backup_and_keys(command, reserve_port):
+    async with founder() as old:
+        await old.actor(Account, "ann").credit(7)
+        await command("cert", "export", "shop.pem", at=old)
+        await command("backup", "backup", "--keys", "backup.keys", at=old)
+    ports = {name: reserve_port() for name in "ab"}
+    async with AsyncExitStack() as stack:
+        founders = []
+        for name, other in ("ab", "ba"):
+            url = f"https://127.0.0.1:{ports[other]}"
+            options = ("--data-dir", name, "-n", name, "--seed-nodes", f"{other}@{url}", "--cluster-id")
+            assert "choose a new one" in (await command("raft", "restore", "backup", *options, "default", status=1)).err
+            await command("raft", "restore", "backup", *options, "new")
+            settings = {"node_id": name, "port": ports[name], "seed_nodes": {NodeId(other): url}}
+            founders.append(await stack.enter_async_context(node(name, **settings)))
+        await founders[0].wait_for_members(2)
+        assert [await balance(one, "shop.pem") for one in founders] == [7, 7]
 
 
 # ---------------------------------------------------------------- actors
