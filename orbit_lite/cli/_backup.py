@@ -28,6 +28,7 @@ __all__ = ["backup", "restore", "resume"]
 @click.option("--keys", type=UserPath(), metavar="FILE", help="Write the keys to this file, not into the backup.")
 @click.option("--replace", is_flag=True, help="Replace existing files once the new backup is complete.")
 @click.option("--data-dir", type=UserPath(), metavar="DIR", help="Back up a node that is not running.")
+@click.option("--all", "everything", is_flag=True, help="With --data-dir: include entries that may be uncommitted.")
 @click.option("--follow", is_flag=True, help="Keep running, and keep every committed change in the folder FILE.")
 @click.option(
     "--keep", metavar="DURATION", help=f"With --follow: how far back `restore` can go. Default: {DEFAULT_KEEP}."
@@ -43,6 +44,7 @@ def backup(
     keys: Path | None,
     replace: bool,
     data_dir: Path | None,
+    everything: bool,
     follow: bool,
     keep: str | None,
     verify: bool,
@@ -61,6 +63,8 @@ def backup(
         raise click.UsageError("--follow takes none of --verify, --replace and --data-dir", click.get_current_context())
     if keep is not None and not follow:
         raise click.UsageError("--keep needs --follow", click.get_current_context())
+    if everything and data_dir is None:
+        raise click.UsageError("--all needs --data-dir", click.get_current_context())
     if verify:
         if replace or data_dir is not None:
             raise click.UsageError("--verify takes neither --replace nor --data-dir", click.get_current_context())
@@ -74,7 +78,14 @@ def backup(
         run(follow_cluster(file, place, DEFAULT_KEEP if keep is None else keep, endpoint, timeout, as_json=as_json))
         return 0
     return stores._take(
-        file, place, replace=replace, data_dir=data_dir, endpoint=endpoint, timeout=timeout, as_json=as_json
+        file,
+        place,
+        replace=replace,
+        data_dir=data_dir,
+        everything=everything,
+        endpoint=endpoint,
+        timeout=timeout,
+        as_json=as_json,
     )
 
 

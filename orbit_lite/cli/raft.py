@@ -18,6 +18,7 @@ from orbit_lite.cli._taking import KeyPlace
 from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json, print_pairs, print_table
 from orbit_lite.cli.problems import show_verbs
+from orbit_lite.errors import OrbitError
 from orbit_lite.model import Json, NodeId
 
 if TYPE_CHECKING:

@@ -182,7 +182,7 @@ def _take(
     *,
     replace: bool,
     data_dir: Path | None,
-    everything: bool = False,
+    everything: bool,
     endpoint: str,
     timeout: float,
     as_json: bool,
