@@ -122,12 +122,14 @@ class RunHost:
             await self.saved()
 
     async def saved(self) -> None:
-        """Like `Turns.saved`, but the task goes on in the commit's own callback."""
-        if (commit := self.turns.last_commit) is not None:
-            done = Wakeup(self.cell.loop)
-            commit.add_done_callback(lambda _: done.fire())
-            await done
-            commit.result()
+        """Wait until all commits up to now are durable, and go on in the last one's callback. Raises OrbitError."""
+        if (commit := self.turns.last_commit) is None:
+            self.turns.check_alive()  # it may have failed already
+            return
+        done = Wakeup(self.cell.loop)
+        commit.add_done_callback(lambda _: done.fire())
+        await done
+        commit.result()
 
     # ------------------------------------------------------------ in a turn
 
