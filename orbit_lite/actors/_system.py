@@ -197,10 +197,13 @@ class ActorSystem(Dispatcher):
         active = [(cell, cell.durable) for cell in cells if cell.durable is not None]
         for cell in cells:
             cell.step_aside()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(limit):
-                while active := [(cell, durable) for cell, durable in active if cell.durable is durable]:  # noqa: ASYNC110
-                    await asyncio.sleep(0.002)
+        now = asyncio.get_running_loop().time
+        began = now()
+        while active := [(cell, durable) for cell, durable in active if cell.durable is durable]:
+            # A transaction may be waiting for an actor that has stepped aside, and can run again.
+            if now() - began >= (limit if any(cell.mailbox.holder is None for cell, _ in active) else limit / 10):
+                break
+            await asyncio.sleep(0.002)
 
     async def _supersede(self, claims: Sequence[tuple[AddressableReference, int | None]]) -> None:
         """End activations at once that an operator's claims have outdated; see `Cell.supersede`."""

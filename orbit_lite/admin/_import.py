@@ -21,7 +21,7 @@ from orbit_lite.durable._dump import Part
 from orbit_lite.durable._lines import END, START, read_line
 from orbit_lite.durable._prepared import prepared_state
 from orbit_lite.durable._state import UNFINISHED
-from orbit_lite.errors import ClusterError, IoError, OrbitError, ParseError, quote
+from orbit_lite.errors import ClusterError, IoError, OrbitError, ParseError, StateUnknown, quote
 from orbit_lite.model._rows import ActorPage, IndexKey, ScanActors, ScanIndex
 from orbit_proto.orbit import lite
 
@@ -203,15 +203,17 @@ class Import:
     async def commit(self, operator: str) -> None:
         """Commit all actors, in the order of the file."""
         action = f"import {self._source}{' --replace' * self._options.replace}{' --force' * self._options.force}"
-        try:
-            with self._spooling():
-                async with self._editor.session(operator, action) as session:
+        async with self._editor.session(operator, action) as session:
+            try:
+                with self._spooling():
                     await self._commit_all(session)
-        except OrbitError as error:
-            raise ClusterError(
-                f"the import has stopped after {self.progress.imported:,} of {self.progress.actors:,} actors; "
-                f"import the file again with --replace. The next commit failed: {error.message}"
-            ) from error
+            except OrbitError as error:
+                if not session.audit.count and not isinstance(error, StateUnknown):
+                    raise
+                raise ClusterError(
+                    f"the import has stopped after {self.progress.imported:,} of {self.progress.actors:,} actors; "
+                    f"import the file again with --replace. The next commit failed: {error.message}"
+                ) from error
         self.progress.is_done = True
 
     async def _commit_all(self, session: Session) -> None:

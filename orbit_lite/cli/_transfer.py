@@ -26,7 +26,7 @@ from orbit_lite.cli.options import (
     timeout_option,
 )
 from orbit_lite.cli.output import is_terminal, moment, print_json, print_table, unescaped
-from orbit_lite.errors import ClusterError, ConfigurationError, IoError, OrbitError, ParseError, quote
+from orbit_lite.errors import ConfigurationError, IoError, NetworkError, OrbitError, ParseError, TimeoutError, quote
 
 if TYPE_CHECKING:
     from orbit_lite.durable._dump import Snapshot
@@ -53,7 +53,7 @@ def _needs_release() -> Iterator[None]:
     try:
         yield
     except Unimplemented as error:
-        raise ClusterError("the node runs an older release, which lacks this command: upgrade it") from error
+        raise ConfigurationError("the node runs an older release, which lacks this command: upgrade it") from error
 
 
 # ---------------------------------------------------------------- export
@@ -295,7 +295,7 @@ async def import_file(
             except (OrbitError, asyncio.CancelledError) as error:
                 if unreadable:
                     raise unreadable[0] from None
-                if is_sent and not is_quiet and not isinstance(error, ParseError | ClusterError):
+                if is_sent and not is_quiet and isinstance(error, asyncio.CancelledError | NetworkError | TimeoutError):
                     stack.close()
                     print(_GOES_ON, file=sys.stderr)
                 raise

@@ -12,6 +12,7 @@ import click
 from orbit_lite.cli.output import escaped
 from orbit_lite.errors import (
     AddressableNotFound,
+    ClusterError,
     ConfigurationError,
     ConnectError,
     ConnectionLost,
@@ -60,6 +61,8 @@ _WRONG_PATHS = {errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.EACCES, errno.E
 
 #: Methods that only nodes with Raft serve.
 _RAFT_METHODS = "/orbit.lite.Raft"
+#: Methods that change saved data. Their plain ClusterErrors say what to do, and are not about a cluster's setup.
+_DATA_METHODS = ("/orbit.lite.Data/", "/orbit.lite.Repair/")
 
 
 def _hint(error: OrbitError) -> str:
@@ -78,6 +81,8 @@ def _hint(error: OrbitError) -> str:
     for kind, text in _HINTS_IF_EXECUTED:
         if isinstance(error, kind):
             return _NOT_EXECUTED if error.executed is Executed.NO else text
+    if error.orb_code == ClusterError.orb_code and (error.method or "").startswith(_DATA_METHODS):
+        return ""
     return "" if isinstance(error, _CLEAR) else _explained(error.orb_code)
 
 

@@ -136,7 +136,7 @@ def _call_fields(call: LaterCall) -> dict[str, Any]:
 def read_line(line: bytes) -> Part | str:
     """Return the part in a line, or START or END. Raises ParseError, whose message can follow the line's number."""
     try:
-        fields = parse_strictly(line)
+        fields = None if line.startswith(b"[") else parse_strictly(line)
     except UnicodeDecodeError:
         raise ParseError("is not UTF-8: save the file as UTF-8, and uncompressed") from None
     except json.JSONDecodeError as error:
@@ -146,10 +146,10 @@ def read_line(line: bytes) -> Part | str:
     except (ValueError, RecursionError) as error:
         raise ParseError(f"is not JSON that can be saved: {error}") from None
     if type(fields) is not dict:
-        raise ParseError("is no JSON object: each line must have one actor")
+        raise ParseError("is no JSON object: each line must have one actor, and no array may enclose them")
     if START in fields:
-        if fields[START] != _VERSION:
-            raise ParseError(f"begins an export of format {quote(str(fields[START]))}: use a newer release")
+        if (version := _get(fields, START, int)) != _VERSION:
+            raise ParseError(f"begins an export of format {version}, and this node reads {_VERSION}: upgrade it")
         return START
     return END if END in fields else _part(fields)
 

@@ -94,6 +94,9 @@ def test_a_stopped_node_exports_what_it_did_while_it_ran(orbit, file, tmp_path):
     with running(data_dir=folder) as endpoint:
         orbit("actors", "import", file, endpoint)
         assert "replace 2 of them (that needs --replace)" in orbit("actors", "import", file, "--dry-run", endpoint).out
+        refusal = orbit("actors", "import", file, endpoint).err
+        assert "--replace replaces them" in refusal
+        assert "hint" not in refusal
         [record] = orbit("actors", "audit", "--json", endpoint).document["records"]
         assert (record["action"], record["count"], record["is_complete"]) == (f"import {file}", 2, True)
         assert orbit("actors", "export", out, "--data-dir", folder).status == 1

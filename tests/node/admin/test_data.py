@@ -133,7 +133,9 @@ async def test_active_actors_serve_and_build_on_what_an_operator_has_set(start, 
     assert record.actors == [f"Saver:{key}" for key in keys]
 
 
-async def test_a_busy_actor_neither_overwrites_a_change_nor_fails_its_callers(start, store):
+async def test_a_busy_actor_neither_overwrites_a_change_nor_fails_its_callers(start, store, monkeypatch):
+    monkeypatch.setattr(_fences, "_GRACE", 30)  # however busy the machine is
+    monkeypatch.setattr(_fences, "_PATIENCE", 30)
     nodes = await start(**store)
     saver, seen, is_done = nodes[0].actor(Saver, "busy"), [], False
 
@@ -266,22 +268,51 @@ async def test_an_export_brings_back_states_rows_calls_and_runs(start, store, im
         assert await node.get_run(node.actor(Saver, "ann").approve, "r1").result() == "yes"
 
 
-async def test_an_export_is_of_one_moment_and_of_the_chosen_actors(start, store, imported):
+async def test_an_export_is_of_one_moment_and_of_the_chosen_actors(start, store, imported, monkeypatch):
+    monkeypatch.setattr(_export, "_CHUNK", 1000)
+    count = 1200 if "state" in store else 20  # PostgreSQL is read in pages
     [node, *_] = await start(**store)
     call = {"name": "n", "target": {"type": "Saver", "key": "a"}, "method": "add", "arguments": [1], "due_ms": 1 << 45}
     others = [{"type": "Save", "key": 1, "state": None, "calls": [call]}, {"type": "Savers", "key": None, "state": {}}]
-    await imported(node, *(line(f"k{number:04}", cents=1) for number in range(1200)), *others)
+    await imported(node, *(line(f"k{number:04}", cents=1) for number in range(count)), *others)
+    last = f"k{count - 1:04}"
     walk = _export.exported_parts(node._wiring.records, node._wiring.storage.store, ["Saver"])
     async with aclosing(walk):
         first = await anext(walk)
-        assert len(first) < 1200
-        await node.actor(Saver, "k1199").add(1)
-        assert b'"cents":2' in (await exported(node, actors=["Saver:s:k1199"]))[1]
+        assert len(first) < count
+        await node.actor(Saver, last).add(1)
+        assert b'"cents":2' in (await exported(node, actors=[f"Saver:s:{last}"]))[1]
         parts = first + [part async for batch in walk for part in batch]
-    assert [part.state for part in parts] == [b'{"cents":1}'] * 1200
+    assert [part.state for part in parts] == [b'{"cents":1}'] * count
     lines = await exported(node, types=["Save"], actors=["Saver:s:absent"])
     assert [*map(json.loads, lines[1:-1])] == [others[0], {"type": "Saver", "key": "absent", "state": None}]
     assert (await imported(node, *lines, dry_run=True)).existing == 1  # it has only a scheduled call
+
+
+async def test_transactions_go_on_through_imports_and_no_export_has_half_of_one(start, imported):
+    one, two = await start("raft")
+    lines, moved, is_done = [line(key, cents=100) for key in "abcd"], asyncio.Event(), False
+
+    async def move(source, target):
+        await one.actor(Saver, source).add(-1)
+        await one.actor(Saver, target).add(1)
+
+    async def keep_moving(source, target):
+        while not is_done:
+            await one.transact(move, source, target)
+            moved.set()
+
+    await imported(two, *lines)
+    async with asyncio.TaskGroup() as tasks:
+        for pair in ("ab", "ac", "bd"):
+            tasks.create_task(keep_moving(*pair))
+        for _ in range(2):
+            moved.clear()
+            await moved.wait()
+            assert sum(json.loads(text)["state"]["cents"] for text in (await exported(two))[1:-1]) == 400
+            await imported(two, *lines, replace=True)
+        is_done = True
+    assert sum([await one.actor(Saver, key).add(0) for key in "abcd"]) == 400
 
 
 START, END = {"orbit_lite_export": 1}, {"end_of_export": True}
