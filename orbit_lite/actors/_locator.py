@@ -10,6 +10,7 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
+from orbit_lite.actors._claims import Claims
 from orbit_lite.actors.calls import ActorCall, Stage
 from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.population import Population
@@ -55,6 +56,7 @@ class Locator:
             call.deadline = now + (deadline - now) * _SEEKING
             self._around.in_flight.take_back(call)
         call.enter(Stage.SEEKING)
+        claims = self._claim_early(call, actor_type)
         try:
             with nullcontext() if call.transaction is None else self._cut_at_failover(call):
                 return await self._find_place(call, actor_type, forwards)
@@ -69,6 +71,20 @@ class Locator:
             raise ending from error
         finally:
             call.deadline = deadline
+            if claims is not None and call.reference not in self._population.cells:
+                claims.drop(call.reference)
+
+    def _claim_early(self, call: ActorCall, actor_type: ActorType | None) -> Claims | None:
+        """Claim the call's actor if it is durable, and about to get its home here. Return who keeps that claim."""
+        claims, reference = self._around.claims, call.reference
+        if claims is None or not claims.may_be_early or actor_type is None or actor_type.state is None:
+            return None
+        if call.method not in actor_type.methods or reference in self._population.cells:
+            return None
+        if self._ownership.next_home(reference) != self._around.node_id:
+            return None
+        claims.begin_early(reference)
+        return claims
 
     @contextmanager
     def _cut_at_failover(self, call: ActorCall) -> Iterator[None]:
@@ -90,8 +106,8 @@ class Locator:
             timer.cancel()
 
     def other_home(self, reference: AddressableReference) -> NodeId | None:
-        """Return the other node that is the actor's home, if we know it without waiting."""
-        home = self._ownership.known_home(reference)
+        """Return the other node that is the actor's home or about to be, if we know it without waiting."""
+        home = self._ownership.known_home(reference) or self._ownership.next_home(reference)
         return None if home == self._around.node_id else home
 
     async def _find_place(self, call: ActorCall, actor_type: ActorType | None, forwards: int) -> Cell | Forward:

@@ -8,6 +8,8 @@ cluster gives after the release.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from orbit_lite.errors import LeaseExpired, quote
 from orbit_lite.model import AddressableReference, Homes, NodeId
 from orbit_lite.model.shards import node_of
@@ -24,6 +26,9 @@ class Ownership:
         #: See `Homes`. Bound directly, because every actor call needs them.
         self.permit = homes.permit
         self.known_home = homes.known_home
+        #: Returns the node that an actor without a home would get now, or None. Its calls go there, and that node asks
+        #: for the home: it must apply the entry anyway before it runs them.
+        self.next_home: Callable[[AddressableReference], NodeId | None] = lambda _: None
         self._used_up: dict[AddressableReference, int] = {}
 
     def epoch_of(self, reference: AddressableReference) -> int | None:

@@ -15,6 +15,7 @@ from itertools import islice
 from types import TracebackType
 from typing import Self
 
+from orbit_lite.actors._claims import Claims
 from orbit_lite.actors._dispatch import Dispatcher
 from orbit_lite.actors._home_loop import HomeLoop
 from orbit_lite.actors._ownership import Ownership
@@ -104,6 +105,7 @@ class ActorSystem(Dispatcher):
             None if transactions is None else transactions.locks,
             self.deadlocks,
             records,
+            None if records is None else Claims(records),
             Queries(records, registry._indexes),
             self._workflows.serve,
         )
@@ -117,6 +119,13 @@ class ActorSystem(Dispatcher):
     def ref(self, addressable_type: str, key: Key | str | int | None = None) -> ActorRef:
         """Return a reference to any actor of the cluster; see `Key.of` for plain keys."""
         return ActorRef(self, AddressableReference.of(addressable_type, key))
+
+    def _expect_homes(self, next_home: Callable[[AddressableReference], NodeId | None], *, may_claim: bool) -> None:
+        """Let new actors get their homes in fewer steps; see `Ownership.next_home` and `Claims.may_be_early`."""
+        around = self._population.around
+        around.ownership.next_home = next_home
+        if around.claims is not None:
+            around.claims.may_be_early = may_claim
 
     def _subscribe(self, topic: Topic) -> Attempt:
         """See `ActorCaller`."""

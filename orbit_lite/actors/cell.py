@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
 
+from orbit_lite.actors._claims import Claims
 from orbit_lite.actors._ownership import Ownership
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.calls import RUNNING, ActorCall, Stage, current_call
@@ -75,7 +76,8 @@ class Surroundings:
 
     spawn: runs a coroutine as a task, and logs its failure. on_gone: is called once for each cell, when it has closed:
     forget the cell, and let no call enter it. ownership: says which actors may run here. locks: knows which of them
-    transactions hold. deadlocks: checks waiting calls for deadlocks. records: None if no actor here has a `state`.
+    transactions hold. deadlocks: checks waiting calls for deadlocks. records, claims: None if no actor here has a
+    `state`.
     """
 
     node_id: NodeId
@@ -90,6 +92,7 @@ class Surroundings:
     locks: Locks | None
     deadlocks: DeadlockDetector
     records: Records | None
+    claims: Claims | None
     queries: Queries
     serve_workflow: Callable[[Cell, ActorCall, Any], Coroutine[Any, Any, Any]]
 
@@ -594,11 +597,11 @@ class Cell:
 
     async def _activate(self, opener: ActorCall | None) -> None:
         actor_type, around, claimed = self.actor_type, self.around, None
-        if actor_type.state is not None and around.records is not None:
+        if actor_type.state is not None and around.records is not None and around.claims is not None:
             try:
                 while claimed is None or self._is_outdated:
                     self._is_outdated = False
-                    claimed = actor_type.state, await around.records.claim(self.reference), around.records
+                    claimed = actor_type.state, await around.claims.claim(self.reference), around.records
             except OrbitError as error:
                 self._close(error)
                 return

@@ -266,7 +266,7 @@ class OrbitClient(ActorAccess):
         began, failover = monotonic(), None
         left = self._call_timeout if timeout is None else min(timeout, self._longest)
         deadline = began + left
-        if (way := first or nodes.known(reference, began)) is None:
+        if (way := first or nodes.known(reference, began) or nodes.likely(reference, began)) is None:
             way = await nodes.pick(deadline)
             left = deadline - monotonic()
         while True:
@@ -417,7 +417,7 @@ class OrbitClient(ActorAccess):
     ) -> tuple[_Result, Way[ShardedPeer]]:
         """Return the first answer of any node, and that node. ask: takes the node's URL and the seconds left."""
         failover = Failover(self._nodes, key, now := monotonic(), deadline)
-        way = self._nodes.known(key, now) or await self._nodes.pick(deadline)
+        way = self._nodes.known(key, now) or self._nodes.likely(key, now) or await self._nodes.pick(deadline)
         while True:
             try:
                 return await ask(way.peer.shard_for(key).url, deadline - monotonic()), way

@@ -2,17 +2,23 @@
 
 Only entrances, the nodes in the client's configuration, can name homes. The client does not trust a node that it
 learned from another one, so nobody can redirect it from one forged address to the next.
+
+For any other actor the client chooses as the cluster would, among the entrances that were named as homes of its type.
+A wrong guess costs what any other choice would: the node forwards the call.
 """
 
 from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable, Hashable
+from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
 from typing import Generic, TypeVar
 
+from orbit_lite.directory.placement import Placement
 from orbit_lite.errors import ParseError
+from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.rpc.endpoint import Endpoint
 
 __all__ = ["KnownHomes", "Way"]
@@ -43,6 +49,8 @@ class KnownHomes(Generic[P]):
         #: Keyed by the URL that an entrance gave for them.
         self.learned: dict[str, Way[P]] = {}
         self._entrance = entrance
+        self._hosts: dict[str, dict[NodeId, Way[P]]] = {}  # by actor type
+        self._placement = Placement()
 
     def passed_on(self, key: Hashable, way: Way[P], url: str) -> Endpoint | None:
         """Record that the node forwarded the call to `url`. Return the endpoint if it is new and may be learned."""
@@ -57,15 +65,35 @@ class KnownHomes(Generic[P]):
             home = self._entrance(endpoint)
             if home is None:
                 return endpoint if len(self.learned) < MAX_LEARNED else None
+        self.keep(key, home)
+        return None
+
+    def keep(self, key: Hashable, home: Way[P]) -> None:
+        """Send the actor's next calls to this node."""
         if len(self.of_actor) >= MAX_HOMES:
             del self.of_actor[next(iter(self.of_actor))]
         self.of_actor[key] = home
-        return None
+
+    def note_host(self, key: Hashable, node_id: str) -> None:
+        """Note that the home which was just named for an actor hosts its type."""
+        if isinstance(key, AddressableReference) and (home := self.of_actor.get(key)) is not None and home.is_entrance:
+            with suppress(ParseError):
+                hosts = self._hosts.get(key.addressable_type, {})
+                others = {host: way for host, way in hosts.items() if way is not home}  # it may have a new id
+                self._hosts[key.addressable_type] = {**others, NodeId.parse(node_id): home}
+
+    def guess(self, actor: AddressableReference) -> Way[P] | None:
+        """Return the entrance that probably is the actor's home, or will be."""
+        hosts = self._hosts.get(actor.addressable_type)
+        host = self._placement.place(actor, list(hosts)) if hosts else None
+        return hosts[host] if hosts and host is not None else None
 
     def forget(self, way: Way[P]) -> None:
         """Forget which actors live on a node."""
         for key in [key for key, home in self.of_actor.items() if home is way]:
             del self.of_actor[key]
+        for name, hosts in self._hosts.items():
+            self._hosts[name] = {host: other for host, other in hosts.items() if other is not way}
 
     def learn(self, url: str, endpoint: Endpoint, peer: P) -> Way[P]:
         """Remember a node. Calls go there once its `away_until` is 0."""

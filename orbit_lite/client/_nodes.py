@@ -33,7 +33,7 @@ from orbit_lite.errors import (
     TimeoutError,
     quote,
 )
-from orbit_lite.model import Attempt
+from orbit_lite.model import AddressableReference, Attempt
 from orbit_lite.model._retries import Caller, Retries
 from orbit_lite.rpc import ConnectionPool, Endpoint, PooledChannel, current_deadline
 from orbit_lite.services.actors.peer import INVOKE
@@ -99,6 +99,18 @@ class Nodes:
             return home
         return self.only
 
+    def likely(self, key: Hashable, now: float) -> Way[ShardedPeer] | None:
+        """Return the entrance that probably is the home of an actor that is not `known`, if it can take calls now."""
+        if not isinstance(key, AddressableReference) or key in self._of_actor:
+            return None
+        way = self.homes.guess(key)
+        if way is None or way.away_until > now:
+            return None
+        if (member := self._group.members.get(way.endpoint)) is None or not member.is_ready or member.ejection.is_open:
+            return None
+        self.homes.keep(key, way)
+        return way
+
     async def pick(self, deadline: float, tried: Collection[Way[ShardedPeer]] = ()) -> Way[ShardedPeer]:
         """Return one of several entrances, if possible one that was not tried. Raises ConnectError."""
         group, now = self._group, monotonic()
@@ -161,6 +173,7 @@ class Nodes:
     def _removed(self, member: Member) -> None:
         if (way := self._ways.pop(member, None)) is not None:
             way.away_until = inf
+            self.homes.forget(way)
             self._tasks.spawn(self._retire(way.peer), f"leave {way.endpoint}")
 
     async def _retire(self, peer: ShardedPeer) -> None:
@@ -180,7 +193,11 @@ class Nodes:
 
     def passed_on(self, key: Hashable, way: Way[ShardedPeer], node_id: str, url: str) -> None:
         """Record that a node forwarded a call to the actor's home."""
-        if not way.peer.crossed(node_id) and (endpoint := self.homes.passed_on(key, way, url)) is not None:
+        if way.peer.crossed(node_id):
+            return
+        if (endpoint := self.homes.passed_on(key, way, url)) is None:
+            self.homes.note_host(key, node_id)
+        else:
             home = self.homes.learn(url, endpoint, self._peer(self.pool.channel(endpoint.url, retry=False)))
             self._tasks.spawn(self._meet(home, node_id), f"meet {endpoint}")
 

@@ -13,6 +13,7 @@ from typing import Generic, TypeVar
 
 from orbit_lite.admin._readiness import ConsensusFacts, Facts
 from orbit_lite.admin._records import RecordsAdministration
+from orbit_lite.directory import ReplicatedDirectory
 from orbit_lite.durable._deliveries import Deliveries
 from orbit_lite.durable._machine import ACTORS
 from orbit_lite.errors import ConfigurationError
@@ -67,6 +68,9 @@ class Wiring(Generic[_Hosting]):
             node.node_id, node.config, registry=node.registry, directory=self.homes, records=records, pool=node.pool
         )
         node.actors, node.peers = self.hosting.actors, self.hosting.peers
+        if isinstance(directory, ReplicatedDirectory):
+            is_one_log = isinstance(storage, RaftStorage) and self.hosting.count == 1  # only shard 0 applies it
+            node.actors._expect_homes(directory._next_home, may_claim=is_one_log)
         #: The parts that start before the node's actors, and stop after them.
         self.foundation = [*([] if raft is None else [raft.part]), *membership.foundation, storage.part]
         if raft is not None and fallback is not None:

@@ -92,7 +92,7 @@ class Hosting:
         count: int = 1,
         system: type[ActorSystem] = ActorSystem,
     ) -> None:
-        self.peers = peers
+        self.peers, self.count = peers, count
         actors = self.actors = traced(system, config.trace_ratio)(
             shard,
             registry=registry,

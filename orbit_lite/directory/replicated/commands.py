@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from json.encoder import encode_basestring as _quoted
 from typing import Any, Final, TypeAlias, TypeVar
 
 from orbit_lite.directory.documents import (
@@ -173,10 +174,16 @@ def encode_command(command: Command) -> bytes:
         case Register():
             return dump({"op": "register", **register_to_json(command)})
         case Place(reference, node_id):
-            return dump({"op": "place", "actor": reference_to_json(reference), "node": str(node_id)})
+            return f'{{"actor":{_written(reference)},"node":{_quoted(str(node_id))},"op":"place"}}'.encode()
         case Release(reference, node_id, epoch):
-            actor = reference_to_json(reference)
-            return dump({"op": "release", "actor": actor, "node": str(node_id), "epoch": epoch})
+            actor, node = _written(reference), _quoted(str(node_id))
+            return f'{{"actor":{actor},"epoch":{epoch},"node":{node},"op":"release"}}'.encode()
+
+
+def _written(reference: AddressableReference) -> str:
+    """Return what `dump` would. It takes several times as long, and every member writes every actor's commands."""
+    parts = [_quoted(part) if isinstance(part, str) else f"{part:d}" for part in reference_to_json(reference)]
+    return f"[{','.join(parts)}]"
 
 
 def decode_command(data: bytes) -> Command:
@@ -207,7 +214,7 @@ def encode_reply(reply: Reply) -> bytes:
         case Registered(expires_ms):
             return dump({"registered": expires_ms})
         case ActorPlacement(node_id, epoch):
-            return dump({"node": str(node_id), "epoch": epoch})
+            return f'{{"epoch":{epoch},"node":{_quoted(str(node_id))}}}'.encode()
         case Released(was_held):
             return dump({"released": was_held})
         case Refused(reason, message):

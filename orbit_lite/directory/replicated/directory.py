@@ -413,6 +413,15 @@ class ReplicatedDirectory:
             return None
         return None if self._held and reference in self._held else placement.node_id
 
+    def _next_home(self, reference: AddressableReference) -> NodeId | None:
+        """Return the node that an actor without a home would get; None if it has one, or must wait for one."""
+        actors = self.machine.actors
+        if not actors or reference in actors or reference in self._held or self.permit() is None or self._is_starting:
+            return None
+        hosts = self.machine.hosts_of(reference.addressable_type)
+        home = self._placement.place(reference, hosts)
+        return home if home in hosts else None
+
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
         """Return the node where the actor lives. An actor without a home gets one.
 
