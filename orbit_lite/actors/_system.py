@@ -10,7 +10,7 @@ import contextlib
 import logging
 import time
 from collections import Counter
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from itertools import islice
 from types import TracebackType
 from typing import Self
@@ -219,6 +219,8 @@ class ActorSystem(Dispatcher):
         for reference, epoch in claims:
             if (cell := self._cells.get(reference)) is not None:
                 cell.supersede(epoch)
+            if (early := self._population.around.claims) is not None:
+                early.drop(reference)
 
     async def make_room(self) -> int:
         """Deactivate the least recently used idle actors, to make room for others: 1% of the limit."""

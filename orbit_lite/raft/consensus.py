@@ -420,6 +420,12 @@ class RaftConsensus:
         else:  # above all snapshots: read the one that is being restored before the next one replaces it
             driver.wake()
 
+    def _notify(self, node_id: NodeId) -> None:
+        """On the leader, send a member all that is committed without the usual pause: somebody waits for it there."""
+        driver = self._running()
+        driver.core._expect_read(node_id)
+        driver.wake()
+
     async def propose_forwarded(self, commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
         """Append commands for a follower, and return (term, index of the first).
 

@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Mapping
-from contextlib import AsyncExitStack
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any
 
 from orbit_lite.admin._readiness import ConsensusFacts
+from orbit_lite.converters.records import actor_from_text
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.durable._machine import ACTORS, RecordsMachine
-from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
+from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
 from orbit_lite.model import Identity, LiteKind, NodeId
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster._erasure import Eraser
@@ -44,6 +45,9 @@ _log = logging.getLogger("orbit_lite.node")
 
 #: Seconds that a stopping leader waits until another node leads.
 _HAND_OVER = 1.0
+
+#: So many actors of an entry are looked up; more probably live on all members.
+_FEW = 8
 
 
 class ReplicatedState:
@@ -139,6 +143,7 @@ class NodeConsensus(ReplicatedState):
         self._voters = Voters(self.consensus, may_vote=self._may_vote)
         self._eraser = Eraser(self._folder, self.consensus, self.store, self.records, self.directory)
         self.consensus.on_failed(self._failed)
+        self.records.on_transacted = self._notify_homes
         feed = LogFeedService(
             self.consensus,
             allow_remote=config.allow_remote_drain,
@@ -163,6 +168,19 @@ class NodeConsensus(ReplicatedState):
         keep_name(self._folder, KeptName(self.consensus.node_id, is_member=True))
         for warning in self.warnings():
             _log.warning("%s", warning)
+
+    def _notify_homes(self, actors: Sequence[str]) -> None:
+        """On the leader, send a commit at once to the nodes of these locked actors."""
+        consensus = self.consensus
+        if not consensus.is_leader():
+            return
+        homes: list[NodeId] = []
+        if len(actors) <= _FEW:
+            with suppress(KeyError, ParseError):  # the directory may be in etcd
+                homes = [self.directory.actors[actor_from_text(actor)].node_id for actor in actors]
+        for node_id in homes or consensus.get_cluster_nodes():
+            if node_id != consensus.node_id:
+                consensus._notify(node_id)
 
     def _services(self) -> list[Any]:
         """Return the services for peers and operators."""

@@ -249,6 +249,10 @@ class RaftCore(RaftState):
         self._set_clock(now)
         return leader.change(self, node_id, member, timestamp_ms)
 
+    def _expect_read(self, follower: NodeId) -> None:
+        """Note that somebody on a follower waits for all that is committed. Raises NotLeader."""
+        leader.expect_read(self, follower)
+
     def read(self, token: object, now: float) -> None:
         """Ask up to which index a linearizable read must wait; a ReadState with the token follows. Raises NotLeader."""
         self._set_clock(now)
