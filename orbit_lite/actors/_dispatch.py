@@ -399,8 +399,10 @@ class Dispatcher:
         # The attempt differs if the method began here, and yielded to a transaction.
         if pass_on is not None and call.attempt is request.attempt:
             return pass_on(to.node_id, to.attempts, timeout)
-        request = replace(request, reason=InvocationReason.REROUTED, attempt=call.attempt)
+        if call.attempt is not request.attempt:
+            request = replace(request, attempt=call.attempt)
         if request.transaction is None:
+            request = replace(request, reason=InvocationReason.REROUTED)
             return self._invoker.invoke(to.node_id, request, attempts=to.attempts, timeout=timeout)
         self.transactions.note_sent(request.transaction, to.node_id)
         return self.transactions.others.take_part(to.node_id, request, attempts=to.attempts, timeout=timeout)

@@ -416,12 +416,13 @@ class OrbitClient(ActorAccess):
         self, ask: Callable[[str, float], Awaitable[_Result]], deadline: float, key: Hashable = None
     ) -> tuple[_Result, Way[ShardedPeer]]:
         """Return the first answer of any node, and that node. ask: takes the node's URL and the seconds left."""
-        failover = Failover(self._nodes, key, now := monotonic(), deadline)
+        now, failover = monotonic(), None
         way = self._nodes.known(key, now) or self._nodes.likely(key, now) or await self._nodes.pick(deadline)
         while True:
             try:
                 return await ask(way.peer.shard_for(key).url, deadline - monotonic()), way
             except OrbitError as error:
+                failover = failover or Failover(self._nodes, key, now, deadline)
                 way = await failover.after(way, error)
 
     async def close(self) -> None:

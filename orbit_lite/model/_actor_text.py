@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final
 
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model.identifiers import AddressableReference, Int32Key, Int64Key, Key, NoKey, StringKey
 
 _KINDS: Final[Mapping[type[Key], str]] = {StringKey: "s", Int32Key: "i", Int64Key: "l", NoKey: "n"}
+_REMEMBERED_TEXT: Final = 200
 
 
 def actor_to_text(actor: AddressableReference) -> str:
@@ -16,11 +18,16 @@ def actor_to_text(actor: AddressableReference) -> str:
     name, key = actor.addressable_type, actor.key
     if ":" in name:
         raise ParseError(f"actor type {quote(name)!r}: must be a name without ':'")
-    return f"{name}:{_KINDS[type(key)]}:{'' if key.value is None else key.value}"
+    value = key.value
+    return f"{name}:{_KINDS[type(key)]}:{'' if value is None else value}"
 
 
 def actor_from_text(text: str) -> AddressableReference:
     """Read what `actor_to_text` returned. Raises ParseError."""
+    return _read_once(text) if len(text) <= _REMEMBERED_TEXT else _read(text)
+
+
+def _read(text: str) -> AddressableReference:
     name, _, rest = text.partition(":")
     kind, colon, value = rest.partition(":")
     key: Key
@@ -39,3 +46,7 @@ def actor_from_text(text: str) -> AddressableReference:
     except ValueError as error:
         raise ParseError(f"actor {quote(text)!r}: {error}") from error
     return AddressableReference(name, key)
+
+
+#: For speed: a transaction's actors are read from the replies of their nodes, and again from its commit.
+_read_once = lru_cache(4_096)(_read)

@@ -27,7 +27,7 @@ from orbit_lite.raft import RaftConfig, store_thread
 
 #: The calls that are counted. Each goes to another actor, and a third of these live on the leader.
 CALLS = 24
-ALL = "all"
+ALL, TRANSFER, FIRST = "all", "all, for a transfer", "all, for a first call"
 PATIENCE = 120.0  # seconds
 _MAIN = threading.main_thread()
 #: A function belongs to the first stage that has a part of its file's path, or else to its caller's.
@@ -144,7 +144,11 @@ async def main(folder: str, loop: StoppingLoop) -> None:
     client = commit_side.Client()
     await client.connect([f"http://{HOST}:{node.port}" for node in nodes], CALLS)
     loop.stopped_at = loop.time()
-    print(json.dumps(await count(nodes, client.call, tally)), flush=True)
+    found = await count(nodes, client.call, tally)
+    for name, work in {TRANSFER: client.transfer, FIRST: client.first}.items():
+        tally.counts.clear()
+        found[name] = (await count(nodes, work, tally))[ALL]
+    print(json.dumps(found), flush=True)
 
 
 if __name__ == "__main__":

@@ -63,6 +63,7 @@ SHELLS = {
     "orbit_lite.actors.population",
     "orbit_lite.actors.proxy",
     "orbit_lite.actors.reference",
+    "orbit_lite.actors._claims",
     "orbit_lite.actors._locator",
     "orbit_lite.actors.transactions._deadlocks",
     "orbit_lite.actors.transactions._enlistment",

@@ -237,7 +237,14 @@ def test_a_quick_run_of_rows_measures_all_its_targets() -> None:
 
 @pytest.mark.slow
 def test_the_work_of_a_lone_durable_call_is_bounded() -> None:
-    found = commit.count_stages()["all"]
+    stages = commit.count_stages()  # the clock stands still: a transfer that waits for a timer never ends
+    transfer, first = stages["all, for a transfer"], stages["all, for a first call"]
+    assert transfer["entries"] <= 1.2
+    assert transfer["messages"] <= 15
+    assert first["entries"] <= 3.2
+    assert first["messages"] <= 13  # two rounds of consensus, and no forwarding
+    assert first["syncs"] <= 9
+    found = stages["all"]
     assert 1 <= found["entries"] <= 1.2
     assert found["messages"] <= 7  # with the client's request
     assert found["syncs"] <= 4.5

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.directory.documents import LONGEST_LEASE_MS, SHORTEST_LEASE_MS
+from orbit_lite.directory.documents import LONGEST_LEASE_MS, SHORTEST_LEASE_MS, dump
 from orbit_lite.directory.replicated.commands import (
     ActorPlacement,
     Command,
@@ -66,6 +66,11 @@ def test_every_command_can_be_read_back(command: Command) -> None:
 @given(REPLIES)
 def test_every_reply_can_be_read_back(reply: Reply) -> None:
     assert decode_reply(encode_reply(reply)) == reply
+
+
+@given(COMMANDS.map(encode_command) | REPLIES.map(encode_reply))
+def test_all_is_written_in_the_one_form_that_earlier_releases_take(written: bytes) -> None:
+    assert dump(json.loads(written)) == written
 
 
 @given(COMMANDS, st.data())

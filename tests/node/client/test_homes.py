@@ -8,6 +8,8 @@ import pytest
 
 from orbit_lite.client import _homes as client_homes
 from orbit_lite.client._homes import KnownHomes, Way
+from orbit_lite.directory import Placement
+from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.rpc import Endpoint
 
 KEY = "Account:a"
@@ -28,6 +30,21 @@ def test_a_new_home_needs_a_proof_and_an_entrance_does_not() -> None:
     homes.learn(THREE, Endpoint.parse(THREE), THREE)
     assert homes.passed_on(KEY, entrance, THREE) is None
     assert (homes.of_actor[KEY].peer, homes.of_actor[KEY].away_until) == (THREE, inf)
+
+
+def test_a_client_guesses_as_the_cluster_chooses_among_the_entrances_that_host_the_type() -> None:
+    homes, entrance = known(ONE, TWO, THREE)
+    homes.learn(FOUR, Endpoint.parse(FOUR), FOUR)
+    actors = [AddressableReference.of("Account", number) for number in range(40)]
+    assert homes.guess(actors[0]) is None
+    for node_id, url in (("former b", TWO), ("b", TWO), ("c", THREE), ("d", FOUR), ("no id:", ONE)):
+        homes.passed_on(actors[0], entrance, url)
+        homes.note_host(actors[0], node_id)
+    urls = {NodeId("b"): TWO, NodeId("c"): THREE}
+    assert [homes.guess(one).peer for one in actors] == [urls[Placement().place(one, list(urls))] for one in actors]
+    assert homes.guess(AddressableReference.of("Order", 1)) is None
+    homes.forget(gone := homes.guess(actors[1]))
+    assert {homes.guess(one).peer for one in actors} == {TWO, THREE} - {gone.peer}
 
 
 def test_a_learned_node_cannot_name_homes_but_shows_that_the_actor_has_moved() -> None:

@@ -1,0 +1,67 @@
+"""A claim that was made before the actor had its home counts only while it is the latest one."""
+
+from __future__ import annotations
+
+import asyncio
+
+from orbit_lite.actors._claims import Claims
+from orbit_lite.converters.records import actor_to_text
+from orbit_lite.durable._journal import Journal
+from orbit_lite.durable._lone import LoneLog
+from orbit_lite.durable._machine import RecordsMachine
+from orbit_lite.model import AddressableReference, Change, ChangeSet
+
+ACTOR = AddressableReference.of("Account", "a")
+
+
+def two_nodes() -> tuple[RecordsMachine, Journal, Journal]:
+    machine = RecordsMachine()
+    log = LoneLog(machine, lambda: None)
+    return machine, Journal(log, machine, name="a", clock=int), Journal(log, machine, name="b", clock=int)
+
+
+async def save(records: Journal, state: bytes) -> None:
+    life = await records.claim(ACTOR)
+    await records.commit(ChangeSet((Change(ACTOR, life.epoch, life.version, life.version + 1, state),)))
+
+
+async def claimed_early(records: Journal) -> Claims:
+    claims = Claims(records)
+    claims.begin_early(ACTOR)
+    await asyncio.sleep(1)
+    return claims
+
+
+async def test_all_calls_of_a_new_actor_share_one_claim() -> None:
+    machine, here, _ = two_nodes()
+    claims = await claimed_early(here)
+    claims.begin_early(ACTOR)
+    life = await claims.claim(ACTOR)
+    assert (life.epoch, machine.applied_index) == (1, 1)
+    assert (await claims.claim(ACTOR)).epoch == 2, "the next life has its own"
+
+
+async def test_an_actor_that_lived_elsewhere_in_between_is_claimed_again() -> None:
+    _, here, there = two_nodes()
+    claims = await claimed_early(here)
+    await save(there, b"newer")
+    life = await claims.claim(ACTOR)
+    assert life.state == b"newer"
+    assert here.is_alive(ACTOR, life.epoch)
+
+
+async def test_an_unused_claim_leaves_no_record() -> None:
+    machine, here, _ = two_nodes()
+    (await claimed_early(here)).drop(ACTOR)
+    await here.drain(10)
+    assert machine.state.record(actor_to_text(ACTOR)) is None
+
+
+async def test_an_unused_claim_deletes_no_state() -> None:
+    _, here, there = two_nodes()
+    claims = await claimed_early(here)
+    await save(there, b"after the claim")
+    claims.drop(ACTOR)
+    (await claimed_early(here)).drop(ACTOR)
+    await here.drain(10)
+    assert (await there.claim(ACTOR)).state == b"after the claim"
