@@ -47,8 +47,10 @@ class Locator:
         check_names(call.reference, call.method)
         if (actor_type := self._around.registry.get(call.reference.addressable_type)) is not None:
             call.reference = actor_type.canonical(call.reference, call.method)
-        home = None if forwards or is_retry else self.other_home(call.reference)
-        if home is not None and call.reference not in self._population.cells:
+        known = self._ownership.known_home(call.reference)
+        home = known or self._ownership.next_home(call.reference)
+        is_here = home == self._around.node_id
+        if home is not None and not (is_here or forwards or is_retry or call.reference in self._population.cells):
             return Forward(home, 1)
         deadline = call.deadline
         if not is_own:
@@ -56,7 +58,7 @@ class Locator:
             call.deadline = now + (deadline - now) * _SEEKING
             self._around.in_flight.take_back(call)
         call.enter(Stage.SEEKING)
-        claims = self._claim_early(call, actor_type)
+        claims = self._claim_early(call, actor_type) if is_here and known is None else None
         try:
             with nullcontext() if call.transaction is None else self._cut_at_failover(call):
                 return await self._find_place(call, actor_type, forwards)
@@ -75,13 +77,11 @@ class Locator:
                 claims.drop(call.reference)
 
     def _claim_early(self, call: ActorCall, actor_type: ActorType | None) -> Claims | None:
-        """Claim the call's actor if it is durable, and about to get its home here. Return who keeps that claim."""
+        """Claim the call's actor, which is about to get its home here, if it is durable. Return who keeps the claim."""
         claims, reference = self._around.claims, call.reference
         if claims is None or not claims.may_be_early or actor_type is None or actor_type.state is None:
             return None
         if call.method not in actor_type.methods or reference in self._population.cells:
-            return None
-        if self._ownership.next_home(reference) != self._around.node_id:
             return None
         claims.begin_early(reference)
         return claims
@@ -106,8 +106,8 @@ class Locator:
             timer.cancel()
 
     def other_home(self, reference: AddressableReference) -> NodeId | None:
-        """Return the other node that is the actor's home or about to be, if we know it without waiting."""
-        home = self._ownership.known_home(reference) or self._ownership.next_home(reference)
+        """Return the other node that is the actor's home, if we know it without waiting."""
+        home = self._ownership.known_home(reference)
         return None if home == self._around.node_id else home
 
     async def _find_place(self, call: ActorCall, actor_type: ActorType | None, forwards: int) -> Cell | Forward:

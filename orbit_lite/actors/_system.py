@@ -105,9 +105,9 @@ class ActorSystem(Dispatcher):
             None if transactions is None else transactions.locks,
             self.deadlocks,
             records,
-            None if records is None else Claims(records),
             Queries(records, registry._indexes),
             self._workflows.serve,
+            None if records is None else Claims(records),
         )
         self._population: Population = Population(around, cells, tasks)
         self._threads = Threads(config.blocking_threads)  # `blocking` finds them through the owner of its call

@@ -92,9 +92,9 @@ class Surroundings:
     locks: Locks | None
     deadlocks: DeadlockDetector
     records: Records | None
-    claims: Claims | None
     queries: Queries
     serve_workflow: Callable[[Cell, ActorCall, Any], Coroutine[Any, Any, Any]]
+    claims: Claims | None = None
 
 
 class Cell:
