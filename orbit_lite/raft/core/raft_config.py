@@ -72,7 +72,7 @@ class RaftConfig(Config):
     snapshot_bytes: int = size(16 * MIB, 1, 1 << 40)
     """Maximum bytes of applied entries between two snapshots: the log is in memory until then."""
 
-    snapshot_trailing_entries: int = whole(10_000, 0, 1 << 62)
+    snapshot_trailing_entries: int = whole(5_000, 0, 1 << 62)
     """Maximum entries that stay in the log after a snapshot, for followers that are a little behind."""
 
     snapshot_trailing_bytes: int = size(8 * MIB, 0, 1 << 40)
