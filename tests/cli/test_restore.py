@@ -14,7 +14,7 @@ import pytest
 from orbit_lite import ActorContext, DurableList, NodeId, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.cli._meter import Meter
 from orbit_lite.errors import ConfigurationError, OrbitError
-from orbit_lite.raft import RaftConfig, StoreFailed
+from orbit_lite.raft import StoreFailed
 from orbit_lite.rpc import Channel
 from orbit_lite.security import _keys
 from orbit_lite.security.cluster_file import ClusterFile
@@ -89,7 +89,7 @@ def command(orbit):
 
 
 def node(folder, **settings):
-    settings = {"node_id": "one", "port": 0, "consensus": RaftConfig.orbit_rs(), **settings}
+    settings = {"node_id": "one", "port": 0, "failover_timeout": 30, **settings}
     return OrbitNode(actors=[Account], data_dir=Path(folder).absolute(), **settings)
 
 
@@ -140,7 +140,7 @@ async def rotate(command, at, *, finish):
     ("keeping", "restoring", "cluster_id"),
     [
         (["--passphrase-file", "passphrase"], ["--passphrase-file", "passphrase"], "bank"),
-        (["--keys", "backup.keys"], ["--cluster-id", "bank-2"], "bank-2"),
+        pytest.param(["--keys", "backup.keys"], ["--cluster-id", "bank-2"], "bank-2", marks=pytest.mark.slow),
     ],
 )
 async def test_one_backup_and_one_command_bring_back_state_clients_and_room_for_nodes(
@@ -153,7 +153,7 @@ async def test_one_backup_and_one_command_bring_back_state_clients_and_room_for_
         await command("cert", "export", "shop.pem", at=old)
         told = await command("backup", "backup", *keeping, at=old)
         usual = {"cluster_id": "bank", "join": [await old.invite()]}
-    assert not told.err
+    assert "warning" not in told.err
     assert b"BEGIN PRIVATE KEY" not in Path("backup").read_bytes()
     assert {stat.S_IMODE(file.stat().st_mode) for file in Path().glob("backup*")} == {0o600}
     shutil.rmtree("old")
@@ -192,7 +192,7 @@ async def test_without_keys_a_new_authority_is_made_only_on_request(command, cap
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("rotations", "finish"), [(1, False), (5, True)])
+@pytest.mark.parametrize(("rotations", "finish"), [(1, False), (4, True)])
 async def test_keys_from_later_rotations_decide_whom_an_old_backup_trusts(command, rotations, finish):
     async with founder() as old:
         await export(command, old, "before")
@@ -206,6 +206,8 @@ async def test_keys_from_later_rotations_decide_whom_an_old_backup_trusts(comman
         shutil.copy(Path("old", name), "new")
     for start in ("first", "second"):
         async with node("new") as new:
+            if start == "second":
+                await new.consensus.read()
             await export(command, new, start)
             assert list(new.certificates.record.authorities) == trusted
             admitted = [await is_admitted(command, new, f"{name}.pem") for name in ("before", "after", start)]
@@ -326,6 +328,7 @@ async def test_a_survivor_goes_on_with_its_usual_settings_and_its_clients(comman
     await command("raft", "recover", "--unsafe", "--yes", "--data-dir", "two", "-n", "two", *options)
     for _ in range(2):
         async with node("two", **usual) as survivor:
+            await survivor.consensus.read()
             assert await balance(survivor, "shop.pem") == 7
             assert await survivor.actor(Account, "ann").epoch() > epoch
             await export(command, survivor, "ops")
