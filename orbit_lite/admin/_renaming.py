@@ -67,6 +67,7 @@ class Rename:
             raise ParseError(f"the new name must be another one, of 1 to {LONGEST_NAME} characters without ':'")
         self._node, self._records, self._old, self._new = node, editor.journal, old, new
         self._scan = partial(scan, editor)
+        #: The indexes in which moved actors must not take the value of one that the new type has already.
         self._unique: set[str] = set()
 
     def _renamed(self, actor: AddressableReference) -> AddressableReference:

@@ -78,11 +78,15 @@ def timeline(*, files: tuple[Path, ...], last: int, endpoint: str, timeout: floa
     recordings, silent = (_read(files), {}) if files else run(_ask_all(endpoint, timeout))
     events = list(merge(recordings))
     merged = events[-last:]
-    if len(events) > last:
-        tell_cut(f"{len(events) - last:,} earlier events are left out: raise --last", as_json=as_json)
     if as_json:
         print_json({"events": [_document(name, event) for name, event in merged], "silent": silent})
-        return
+    else:
+        _print_timeline(merged, silent)
+    if len(events) > last:
+        tell_cut(f"{len(events) - last:,} earlier events are left out: raise --last", as_json=as_json)
+
+
+def _print_timeline(merged: Sequence[tuple[str, Event]], silent: dict[str, str]) -> None:
     rows = [
         (event.term, event.index, datetime.fromtimestamp(event.at).strftime("%H:%M:%S.%f")[:-3], name, event.text)  # noqa: DTZ006
         for name, event in merged

@@ -27,7 +27,7 @@ __all__ = ["cli", "main"]
 #: Each verb: its module in this package, and what `--help` says about it. So `--help` loads no verb, and each verb
 #: loads only what it needs itself.
 _VERBS = {
-    "actors": ("actors", "Inspect actors and their recorded calls."),
+    "actors": ("actors", "Inspect and repair actors."),
     "backup": ("_backup", "Write a backup of a cluster, or verify one."),
     "call": ("call", "Call a method of any gRPC server, by reflection."),
     "cert": ("certificates", "Manage the certificates of a cluster."),

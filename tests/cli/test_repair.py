@@ -80,9 +80,14 @@ class Helper(Methods):
         self.context.signal("shipped", "done")
 
 
-@pytest.fixture(params=["raft", pytest.param("postgres", marks=pytest.mark.slow)])
+STORES = ["raft", pytest.param("postgres", marks=pytest.mark.slow)]
+
+
+@pytest.fixture(params=STORES)
 def store(request, tmp_path):
-    return {"data_dir": tmp_path} if request.param == "raft" else {"state": request.getfixturevalue("database_url")}
+    if request.param == "postgres":
+        return {"state": request.getfixturevalue("database_url")}
+    return {"data_dir": tmp_path} if request.param == "raft" else {}
 
 
 def asker(orbit, node):
@@ -150,6 +155,7 @@ async def test_set_refuses_mistakes_and_changes_nothing(orbit):
         }.items():
             told = await ask("set", *words)
             assert (told.status, problem in told.err) == (1, True), told.err
+            assert "--cluster-id" not in told.err
         assert '"cents": 5' in (await ask("set", "Purse", "ann", '{"cents": 5}', "--dry-run")).out
         assert await node.actor(Purse, "ann").look() == [0, "ann", 0, 0]
         for key in ("ann", "new"):
@@ -175,6 +181,7 @@ async def test_set_repairs_a_state_that_does_not_load_and_keeps_what_the_class_l
         assert await node.actor(Stricter, "ann").read() == "1"
 
 
+@pytest.mark.parametrize("store", ["memory", *STORES], indirect=True)
 async def test_the_largest_come_first_and_delete_takes_all_that_an_actor_has(orbit, store):
     async with OrbitNode(port=0, actors=[Purse, Helper], **store) as node:
         ask = asker(orbit, node)
@@ -186,6 +193,11 @@ async def test_the_largest_come_first_and_delete_takes_all_that_an_actor_has(orb
             ("b", 4, 3),
             ("c", 3, 2),
         ]
+        asked = {"do": "rows", "actor": "Purse:s:b", "collection": "tags", "after": ""}
+        assert await node._visibility._browsing.serve(None, asked) == {
+            "items": [{"key": "'rows'", "value": "3"}],
+            "cursor": "",
+        }
         assert "… 1 more" in (await ask("largest", "--limit", 2)).out
 
         told = await ask("delete", "Purse", "b")
@@ -296,6 +308,23 @@ async def test_calls_that_are_under_way_during_a_rename_take_effect_once(orbit, 
 
         await until(are_done)
         assert await node.actor(Slow, "s").add(0) == 14
+
+
+async def test_a_listing_of_transactions_says_that_more_follow(orbit):
+    async with OrbitNode(port=0, actors=[Purse]) as node:
+        begun, may_end = asyncio.Queue(), asyncio.Event()
+
+        async def hold(key):
+            begun.put_nowait(await node.actor(Purse, key).add(1))
+            await may_end.wait()
+
+        both = asyncio.gather(*(node.transact(hold, key, timeout=50) for key in "ab"))
+        for _ in "ab":
+            await begun.get()
+        told = [await asyncio.to_thread(orbit, "tx", "list", "--limit", n, "-e", node.url) for n in (1, 2)]
+        may_end.set()
+        await both
+        assert ["more follow" in one.out for one in told] == [True, False]
 
 
 @dataclass
