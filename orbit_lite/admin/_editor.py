@@ -188,7 +188,7 @@ class Editor:
         """Claim the actors and commit. epochs: gets those of the claims, as far as it is long."""
         names = [actor_to_text(edit.actor) for edit in edits]
         await self.journal.read([])  # a node that has left consensus, or is shutting down, says so
-        claimed = await self.journal.claim_all(names)
+        claimed = await self.journal._claim_all(names)
         epochs[:] = claimed[: len(epochs)]
         found = await self.store.read(lambda state: [_look(state, *pair) for pair in zip(names, edits, strict=True)])
         try:

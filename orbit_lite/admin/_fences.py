@@ -63,13 +63,13 @@ class Fences:
         """Deactivate these actors, and delay their claims."""
         if request.id not in self._holds:
             ended = asyncio.Event()
-            self._journal.held.update(dict.fromkeys(request.actors, ended))
+            self._journal._held.update(dict.fromkeys(request.actors, ended))
 
             def let_go(_: object) -> None:
                 del self._holds[request.id]
                 for actor in request.actors:
-                    if self._journal.held.get(actor) is ended:
-                        del self._journal.held[actor]
+                    if self._journal._held.get(actor) is ended:
+                        del self._journal._held[actor]
                 ended.set()
 
             task = self._holds[request.id] = self._tasks.spawn(self._expire(request), "hold actors for an operator")

@@ -170,7 +170,7 @@ class Journal:
         self._is_closed = False
         self._committed = self._refused = self._claimed = 0
         #: The actors that an operator is changing. Their claims wait for the event.
-        self.held: dict[str, asyncio.Event] = {}
+        self._held: dict[str, asyncio.Event] = {}
 
     # ------------------------------------------------------------ what this node knows
 
@@ -250,7 +250,7 @@ class Journal:
 
     async def claim(self, actor: AddressableReference) -> Life:
         name = actor_to_text(actor)
-        if (released := self.held.get(name)) is not None:
+        if (released := self._held.get(name)) is not None:
             await released.wait()
         epoch = await self._ask(lite.RecordsEntry(claims=[name]))
         self._claimed += 1
@@ -258,7 +258,7 @@ class Journal:
             raise _refusal("another node has claimed the actor since")
         return life
 
-    async def claim_all(self, actors: Sequence[str]) -> list[int]:
+    async def _claim_all(self, actors: Sequence[str]) -> list[int]:
         """Claim actors for an operator, even held or prepared ones. Return their epochs. Raises OrbitError."""
         size = max(1, _LONGEST_QUESTION // (4 * max(map(len, actors)) + 4))
         groups = [list(actors[start : start + size]) for start in range(0, len(actors), size)]

@@ -84,12 +84,12 @@ def measure(command: str, folder: Path, count: int) -> dict[str, float]:
         peak = execute("restore", backup, "--data-dir", restored)
         with serving(restored) as (_, status):
             return {"command_mib": peak, "node_mib": peak_mib(status.read_text()), "s": time.perf_counter() - began}
-    arguments, node = {
-        "backup": (("backup", backup, "--replace"), (folder / "source",)),
-        "export": (("actors", "export", export), (restored,)),
-        "import": (("actors", "import", export), (imported, "--new-cluster", "--insecure")),
+    arguments, store = {
+        "backup": (("backup", backup, "--replace"), folder / "source"),
+        "export": (("actors", "export", export), restored),
+        "import": (("actors", "import", export), imported),
     }[command]
-    with serving(*node) as (endpoint, status):
+    with serving(store) as (endpoint, status):
         began = time.perf_counter()
         peak = execute(*arguments, endpoint)
         found = {"command_mib": peak, "node_mib": peak_mib(status.read_text()), "s": time.perf_counter() - began}
@@ -98,15 +98,15 @@ def measure(command: str, folder: Path, count: int) -> dict[str, float]:
             if (exported := sum(1 for _ in lines) - 2) != count:
                 raise SideFailed(f"the export of the restored node has {exported:,} of {count:,} actors")
     if command != "backup":
-        shutil.rmtree(node[0])
+        shutil.rmtree(store)
     return found
 
 
 @contextmanager
-def serving(folder: Path, *options: object) -> Iterator[tuple[str, Path]]:
+def serving(folder: Path) -> Iterator[tuple[str, Path]]:
     """Run a node until it answers. Yield the option that names it, and the status file of its process."""
     command = [sys.executable, "-m", "orbit_lite", *_SERVE, "--actors=benchmarks.durable_side", f"--data-dir={folder}"]
-    command += map(str, options)
+    command += [] if folder.exists() else ["--new-cluster", "--insecure"]
     with subprocess.Popen(command, env=environment(), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as node:
         try:
             if not (ready := next(iter(node.stdout or ()), b"")):

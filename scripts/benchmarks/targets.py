@@ -117,8 +117,8 @@ def _data_targets() -> Iterator[Target]:
     for command in data.COMMANDS:
         for metric, text in data.RATIOS.items():
             found = value(data.SCENARIO, data.compared(command), metric)
-            bounds = (12, 10) if metric == "s" else (1.3, 1.1)
-            yield Target(f"{command} of 1,000,000 actors against 100,000: {text}", found, *bounds, more=False)
+            most, goal = (12, 10) if metric == "s" else (1.3, 1.1)
+            yield Target(f"{command} of 1,000,000 actors against 100,000: {text}", found, most, goal, more=False)
 
 
 def _live_targets() -> Iterator[Target]:
