@@ -16,6 +16,7 @@ from orbit_lite.cli._restore import IN_DATABASE, time_of, warn
 from orbit_lite.cli._transfer import import_file
 from orbit_lite.cli.options import run
 from orbit_lite.cli.output import is_terminal, print_json, print_pairs
+from orbit_lite.cli.places import place_of
 from orbit_lite.cli.problems import Problem
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError
 
@@ -38,12 +39,13 @@ def take_actors(
             lines = Path(folder, "actors.jsonl")
             with Meter(as_json=as_json) as meter:
                 time, absent = _export(source, types, actors, lines, meter)
-            name = f"the backup of {time}"
+            name = f"the backup of {time.partition(' (')[0]}"
             plan = run(import_file(lines, endpoint, timeout, replace=True, dry_run=True, is_quiet=as_json, source=name))
             warn(source.warnings if isinstance(source, Moment) else ())
             if not as_json:
                 pairs = [
                     ("time", time),
+                    ("into", f"the cluster of {place_of(endpoint).url}"),
                     ("actors", f"{plan.actors:,}, with their rows, scheduled calls and runs"),
                     ("replaces", f"{plan.existing:,} that the cluster has now"),
                 ]
@@ -102,9 +104,9 @@ def _export(
             for name in types:
                 if next(parts_of(snapshot, [name]), None) is None:
                     raise ConfigurationError(f"no actor of type {name!r} was saved at {time}")
-            firsts = {actor: next(parts_of(snapshot, (), [actor])) for actor in actors}
+            firsts = [next(parts_of(snapshot, (), [actor])) for actor in actors]
         with replacing(out) as file, closing(chunks_of(machine._snapshot(), types, actors)) as chunks:
             for chunk in chunks:
                 file.write(chunk.data)
                 meter("exporting", file.tell())
-    return time, [actor for actor, part in firsts.items() if part.state is None and not part.calls]
+    return time, [str(part.actor) for part in firsts if part.state is None and not part.calls]

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import signal
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -14,7 +16,7 @@ from orbit_lite.cli._meter import Meter
 from orbit_lite.cli._taking import KeyPlace, download
 from orbit_lite.cli.options import connected
 from orbit_lite.cli.output import moment, print_json
-from orbit_lite.errors import ConfigurationError, quote
+from orbit_lite.errors import ConfigurationError, IoError, OrbitError, quote
 
 if TYPE_CHECKING:
     from orbit_lite.rpc import Channel
@@ -26,14 +28,21 @@ DEFAULT_KEEP = "7d"
 _LEAST_KEEP = 10.0
 
 
-async def follow_cluster(folder: Path, place: KeyPlace, keep: str, endpoint: str, timeout: float, *, as_json: bool) -> None:
+async def follow_cluster(
+    folder: Path, place: KeyPlace, keep: str, endpoint: str, timeout: float, *, as_json: bool
+) -> None:
     """Follow a cluster until SIGTERM or Ctrl-C. Raises OrbitError."""
     from orbit_lite.admin._follower import Follower
+    from orbit_lite.background import spawn
     from orbit_lite.cli.places import place_of
     from orbit_lite.config import seconds_of
 
     if not _LEAST_KEEP <= (seconds := seconds_of(keep, "--keep")) < float("inf") or keep.strip()[-1].isdigit():
-        raise ConfigurationError(f"--keep {quote(keep)}: write a duration with its unit, such as 36h or 30d; at least 10s")
+        raise ConfigurationError(
+            f"--keep {quote(keep)}: write a duration with its unit, such as 36h or 30d; at least 10s"
+        )
+    if place.file is not None:
+        _check_replaceable(place.file, folder)
     has_warned = False
 
     def tell(text: str, is_warning: bool) -> None:
@@ -61,9 +70,48 @@ async def follow_cluster(folder: Path, place: KeyPlace, keep: str, endpoint: str
         download=take_base,
         has_keys=place.is_wanted,
     )
-    following = asyncio.create_task(follower.run(place_of(endpoint).url))
+    asked = place_of(endpoint)
+    following = asyncio.create_task(follower.run(asked.url))
+    renewing = [] if asked.file is None else [spawn(_keep_renewing(asked.file, tell), "renew the cluster file")]
     with suppress(NotImplementedError):  # Windows
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, following.cancel)
     await asyncio.wait([following])
+    for task in renewing:
+        task.cancel()
     if not following.cancelled():
         following.result()
+
+
+def _check_replaceable(keys: Path, folder: Path) -> None:
+    """Raise IoError unless an earlier run of this backup can have written the file, if there is one."""
+    from orbit_lite.storage._archive import is_archive
+
+    with suppress(OSError, ValueError, TypeError):
+        if not keys.exists() or (is_archive(folder) and "chain" in json.loads(keys.read_bytes())):
+            return
+    raise IoError(f"{keys} exists, and the backup would replace it: name another file with --keys")
+
+
+async def _keep_renewing(file: Path, tell: Callable[[str, bool], None]) -> None:
+    """Renew the operator's cluster file as a client does, so that it outlasts its expiry and a rotation of the CA."""
+    from orbit_lite.client._renewal import _INTERVAL, FileRenewal
+    from orbit_lite.rpc import ConnectionPool
+    from orbit_lite.rpc.client.credentials import Credentials
+    from orbit_lite.security.clusters import credentials_of
+
+    def make_pool() -> ConnectionPool:
+        pool = ConnectionPool()
+        pool.credentials = Credentials(credentials)
+        return pool
+
+    credentials, problem = credentials_of(file)[1], ""
+    renewal = FileRenewal(file, credentials, make_pool)
+    while True:
+        try:
+            await renewal.look(time.time())
+            problem = ""
+        except OrbitError as error:
+            if problem != error.message:
+                tell(f"{file} could not be renewed: {error}", True)
+            problem = error.message
+        await asyncio.sleep(_INTERVAL)

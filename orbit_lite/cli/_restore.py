@@ -230,7 +230,8 @@ def find_keys(
 ) -> tuple[Keys | None, list[SecurityRecord]]:
     """Return the keys for a backup, and what other sources know of its cluster's certificates.
 
-    The keys are the first of: those that the operator names, those of the newer backup, the backup's own.
+    The keys are the first of: those that the operator names, those of the newer backup, the backup's own, those
+    beside the folder of a backup that follows.
     may_ask: for the passphrase, at a terminal.
     """
     from orbit_lite.node._restoring import Past
@@ -238,6 +239,7 @@ def find_keys(
     from orbit_lite.raft import StoreCorrupt, StoreFailed, StoreLocked
     from orbit_lite.security._keys import Keys
     from orbit_lite.security.cluster_file import read_private
+    from orbit_lite.storage._archive import is_archive
     from orbit_lite.storage.backup import _Backup, _is_backup
 
     @cache
@@ -273,6 +275,8 @@ def find_keys(
         else:
             sources.append(partial(in_file, path))
     sources.append(partial(of_backup, file, backup.keys))
+    if is_archive(folder := file.absolute().parent):
+        sources.append(partial(of_backup, folder, ""))
     keys = None if wishes.without_keys else next(filter(None, (source() for source in sources)), None)
     if keys is None and wishes.keys is not None and not wishes.without_keys:
         raise ConfigurationError(f"{wishes.keys} has no keys: name those of a voter, or add --without-keys")

@@ -82,7 +82,7 @@ class Batch(NamedTuple):
 
 def is_archive(folder: Path) -> bool:
     """Return whether a folder has any file of an archive. Raises OSError."""
-    names = (path.name for path in folder.iterdir()) if folder.is_dir() else ()
+    names = (path.name for path in folder.iterdir()) if os.access(folder, os.R_OK) and folder.is_dir() else ()
     return any(name == _MANIFEST or _BASE.fullmatch(name) or _SEGMENT.fullmatch(name) for name in names)
 
 
@@ -106,6 +106,8 @@ class Archive:
             self.members: list[str] = list(manifest["members"])
             self._newest: str = manifest["newest"]
             self._key = _checksum(self.cluster.encode())
+            if manifest["key"] != self._key.hex():  # else every batch would count as damaged, and be dropped
+                raise ValueError(self.cluster)
         except ConfigurationError:
             raise
         except (OrbitError, FileNotFoundError, ValueError, TypeError, LookupError, AttributeError) as error:
@@ -152,7 +154,9 @@ class Archive:
             if at < size and not is_last:  # the last one may be in the middle of a write, or was when it was killed
                 self.damage[f"{path} is cut short"] = None
 
-    def ranges(self, bases: Sequence[Base], *, with_entries: bool, read: Callable[[int], object] = int) -> list[tuple[int, int]]:
+    def ranges(
+        self, bases: Sequence[Base], *, with_entries: bool, read: Callable[[int], object] = int
+    ) -> list[tuple[int, int]]:
         """Return the first and last moment of each span that these bases can restore.
 
         with_entries: check those, too. read: gets the number of their bytes so far.
@@ -280,8 +284,10 @@ class ArchiveWriter(Archive):
 
 
 def _save(folder: Path, cluster: str, members: Sequence[str], newest: str) -> None:
+    key = _checksum(cluster.encode()).hex()
+    manifest = {"format": _VERSION, "cluster": cluster, "key": key, "members": members, "newest": newest}
     with replacing(folder / _MANIFEST) as file:
-        file.write(json.dumps({"format": _VERSION, "cluster": cluster, "members": members, "newest": newest}).encode())
+        file.write(json.dumps(manifest).encode())
 
 
 def _checksum(data: bytes, key: bytes = b"") -> bytes:

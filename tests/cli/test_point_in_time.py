@@ -75,6 +75,7 @@ def test_a_time_that_is_unclear_is_refused(in_berlin, text, problem):
         ("backup new --follow --keep 30", "with its unit"),
         ("backup new --follow --replace", "takes none of"),
         ("backup . --follow", "has other files"),
+        ("backup new --follow --keys file", "would replace it"),
         ("restore file --until '2026-12-26 13:59'", "needs the folder"),
         ("restore . --until '2026-12-26 13:59'", "has no backup"),
         ("restore . --actor Account:ann --data-dir new", "change the running cluster"),
@@ -127,9 +128,7 @@ class Bank:
         return told.document
 
     def follow(self, *options):
-        process = self.start(
-            "backup", "--follow", self.archive, "--passphrase-file", self.passphrase, "--json", *options
-        )
+        process = self.start("backup", "--follow", self.archive, "--json", *options)
         assert any(json.loads(line)["message"] == "up to date" for line in process.stdout), process.communicate()[1]
         return process
 
@@ -192,7 +191,8 @@ def test_a_destroyed_bank_comes_back_as_it_was_at_chosen_moments(start, orbit, r
         assert orbit("cert", "export", file, *options, *founder).status == 0
     asyncio.run(bank.call_all("credit", 10_000))
 
-    backup = bank.follow(*operator, *at["n1"])
+    keys = ("--passphrase-file", bank.passphrase)
+    backup = bank.follow(*keys, *operator, *at["n1"])
     asyncio.run(bank.pay(10))
     moments = [bank.moment()]
     bank.wait_for_backup(now_ms())
@@ -205,7 +205,7 @@ def test_a_destroyed_bank_comes_back_as_it_was_at_chosen_moments(start, orbit, r
         segment.write(b"\xf5ORC half a batch")
     asyncio.run(bank.pay(10))
     moments.append(bank.moment())
-    backup = bank.follow(*operator, *at["n1"])  # which is down
+    backup = bank.follow(*keys, *operator, *at["n1"])  # which is down
     asyncio.run(bank.pay(10))
     moments.append(bank.moment())
 
@@ -215,7 +215,9 @@ def test_a_destroyed_bank_comes_back_as_it_was_at_chosen_moments(start, orbit, r
     ((since_ms, _),) = (span.values() for span in bank.wait_for_backup(now_ms()))
     chosen = ("restore", bank.archive, "--until", text(moments[2][0]), "--actor", "Account:ann", *operator, *at["n2"])
     spoiled = {name: cents + 777 for name, cents in bank.balances.items()}
-    assert "--yes does it" in orbit(*chosen).err
+    told = orbit(*chosen, "--actor", "Account:eve")
+    assert "deletes   Account:eve, which did not exist then" in told.out
+    assert "--yes does it" in told.err
     assert asyncio.run(bank.call_all("balance")) == spoiled
     assert bank.ask(*chosen, "--yes")["imported"] == 1
     assert asyncio.run(bank.call_all("balance")) == spoiled | {"ann": bank.balances["ann"]}
@@ -227,7 +229,6 @@ def test_a_destroyed_bank_comes_back_as_it_was_at_chosen_moments(start, orbit, r
     backup.terminate()
     assert backup.wait() == 0
 
-    keys = ("--passphrase-file", bank.passphrase)
     for unix_ms in (since_ms - 1, now_ms()):
         told = orbit("restore", bank.archive, "--until", text(unix_ms), *keys, "--data-dir", tmp_path / "none")
         assert "It has the moments from " in told.err
@@ -244,3 +245,27 @@ def test_a_destroyed_bank_comes_back_as_it_was_at_chosen_moments(start, orbit, r
             assert orbit("invoke", "Account", "ann", "balance", "--cluster-file", stolen, *at["n1"]).status == 1
             assert "its own folder" in orbit("backup", "--follow", bank.archive, *operator, *at["n1"]).err
         bank.kill("n1")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+def test_a_moment_before_a_rotation_admits_the_clients_of_today(start, orbit, reserve_port, tmp_path):
+    bank, port = Bank(start, orbit, tmp_path), reserve_port()
+    founder = ("--cluster-file", tmp_path / "n1" / "cluster.pem", "--endpoint", f"https://127.0.0.1:{port}")
+    bank.serve("n1", "n1", port, "--new-cluster", "--secure")
+    bank.ask("cert", "export", tmp_path / "old.pem", *founder)
+    backup = bank.follow("--keys", tmp_path / "backup.keys", *founder)
+    bank.ask("invoke", "Account", "ann", "credit", 5, *founder)
+    before_ms, _ = bank.moment()
+    bank.ask("invoke", "Account", "ann", "credit", 1, *founder)
+    bank.ask("cert", "rotate-ca", *founder)
+    assert any("took a base" in line for line in backup.stdout)
+    bank.ask("cert", "export", bank.client_file, *founder)
+    bank.wait_for_backup(now_ms())
+    bank.kill("n1")
+    backup.kill()
+
+    assert bank.ask("restore", bank.archive, "--until", text(before_ms), "--data-dir", tmp_path / "new")["has_keys"]
+    bank.serve("n1", "new", port)
+    assert asyncio.run(bank.call_all("balance"))["ann"] == 5

@@ -157,3 +157,12 @@ def test_a_newer_format_is_no_damage(tmp_path):
     (tmp_path / "archive.json").write_text("{")
     with pytest.raises(StoreCorrupt):
         ArchiveWriter(tmp_path)
+
+
+def test_a_damaged_manifest_costs_no_segment(tmp_path):
+    segments = filled(tmp_path).segments()
+    manifest = tmp_path / "archive.json"
+    manifest.write_text(manifest.read_text().replace("bank", "bonk"))
+    with pytest.raises(StoreCorrupt):
+        ArchiveWriter(tmp_path)
+    assert all(path.exists() for _, path in segments)

@@ -205,3 +205,12 @@ async def test_a_cluster_with_its_state_in_postgresql_is_refused(tmp_path, backu
         with pytest.raises(OrbitError, match="that database's point-in-time recovery"):
             await backup.run(node)
     assert not backup.folder.exists()
+
+
+async def test_a_wrong_clock_of_the_backups_machine_is_told_and_moves_no_moment(node, backup, monkeypatch):
+    monkeypatch.setattr(_follower, "unix_ms", lambda: unix_ms() + 3_600_000)
+    async with backup.following(node):
+        await credit(node)
+    assert "differs from this machine's by -3" in backup.told[0]
+    ((since, until),) = backup.ranges()
+    assert since <= until < unix_ms() + 600_000
