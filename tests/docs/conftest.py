@@ -25,6 +25,7 @@ import types
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import redirect_stderr, redirect_stdout
+from datetime import datetime
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -100,7 +101,7 @@ class Reader:
         self._patch = patch
         self._ports: defaultdict[str, int] = defaultdict(reserve_port)
         self._running: dict[str, Program] = {}
-        self._token = ""
+        self._token = self._moment = ""
         self.database = _DATABASE
         self._etcd: LocalEtcd | None = None
         self._runner: asyncio.Runner | None = None
@@ -123,6 +124,9 @@ class Reader:
             text = text.replace("localhost:2379", self._etcd.url.removeprefix("etcd://"))
         text = text.replace("/opt/orbit/bin/", "")
         text = re.sub(r"(?<![\w/])/(?=(var/lib/orbit|etc/orbit|opt/orbit|tls)\b)", f"{self._folder}/", text)
+        if '--until "' in text:  # the moment at which a page first names one
+            self._moment = self._moment or f"{datetime.now().astimezone():%Y-%m-%d %H:%M:%S.%f}"
+            text = re.sub('--until "[^"]+"', f'--until "{self._moment}"', text)
         if "ORB1-<" in text:
             text = _TOKEN.sub(self._find_token(), text)
         return text.replace(_DATABASE, self.database)

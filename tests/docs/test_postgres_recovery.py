@@ -49,7 +49,7 @@ async def pay(server, *amounts):
 def test_the_database_goes_back_to_a_moment():
     pytest.importorskip("pg8000")
     section = PAGE.read_text(encoding="utf-8").partition("## With PostgreSQL")[2]
-    settings, base, recovery = re.findall(r"```text\n(.*?)```", section, re.DOTALL)
+    settings, base, recovery = re.findall(r"```text[^\n]*\n(.*?)```", section, re.DOTALL)
     with LocalPostgres(fsync="off") as server:
         shell(server, f'mkdir /backup/wal\ncat >> "$PGDATA/postgresql.conf" <<END\n{settings}END\npg_ctl stop')
         server.start()
