@@ -215,12 +215,9 @@ class Journal:
         return Outcome(is_committed=False) if result[2] is None else Outcome(is_committed=True, result=result[2])
 
     async def answer(self, actor: AddressableReference, call: str) -> str | None:
-        result = await self._store.read(lambda state: state.result(call, actor_to_text(actor)))
-        if result is not None:
-            return result[2]
-        delivery = delivery_of(call)
-        if delivery is None:
-            return None
+        if (delivery := delivery_of(call)) is None:
+            result = await self._store.read(lambda state: state.result(call, actor_to_text(actor)))
+            return None if result is None else result[2]
         # The recorded call was answered, however long ago. Nobody waits for its result.
         return "null" if await self._store.read(lambda state: state.is_delivered(*delivery)) else None
 
