@@ -82,7 +82,7 @@ class RecordsMachine:
         #: Called after an entry that has recorded or changed calls.
         self.on_recorded: Callable[[], None] | None = None
         #: Called after an entry with transactions, with their actors. These are locked until their nodes apply it.
-        self.on_transacted: Callable[[Sequence[str]], None] | None = None
+        self._on_transacted: Callable[[Sequence[str]], None] | None = None
 
     def listen(self, listener: Callable[[TransactionEnd], None], wanted: Container[str]) -> None:
         """See `Records.on_transaction`. The listener must not raise."""
@@ -127,10 +127,10 @@ class RecordsMachine:
         except (Damaged, sqlite3.Error, OSError) as error:
             self._fail(error)
         self._tell_ends(index, entry, reply)
-        if self.on_transacted is not None and (
+        if self._on_transacted is not None and (
             locked := [change.actor for commit in entry.commits if commit.transaction for change in commit.changes]
         ):
-            self.on_transacted(locked)
+            self._on_transacted(locked)
         if self.on_recorded is not None and (entry.updates or self.state.head.last_number != last_number):
             self.on_recorded()
         return reply

@@ -143,7 +143,7 @@ class NodeConsensus(ReplicatedState):
         self._voters = Voters(self.consensus, may_vote=self._may_vote)
         self._eraser = Eraser(self._folder, self.consensus, self.store, self.records, self.directory)
         self.consensus.on_failed(self._failed)
-        self.records.on_transacted = self._notify_homes
+        self.records._on_transacted = self._notify_homes
         feed = LogFeedService(
             self.consensus,
             allow_remote=config.allow_remote_drain,
