@@ -68,8 +68,11 @@ def backup(
     if verify:
         if replace or data_dir is not None:
             raise click.UsageError("--verify takes neither --replace nor --data-dir", click.get_current_context())
-        check = verify_archive if file.is_dir() else stores._verify
-        check(file, Wishes(keys=keys, passphrase_file=passphrase_file), as_json=as_json)
+        wishes = Wishes(keys=keys, passphrase_file=passphrase_file)
+        if file.is_dir():
+            verify_archive(file, lambda base, meter: stores._check_backup(base, wishes, meter)[1], as_json=as_json)
+        else:
+            stores._verify(file, wishes, as_json=as_json)
         return 0
     if keys is not None and keys.resolve() == file.resolve():
         raise click.UsageError("--keys must name another file than the backup", click.get_current_context())

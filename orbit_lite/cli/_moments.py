@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
@@ -11,9 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from orbit_lite.cli._meter import Meter
-from orbit_lite.cli._restore import Wishes
 from orbit_lite.cli.output import print_json, print_pairs
-from orbit_lite.cli.stores import _check_backup
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError, ParseError, quote
 
 if TYPE_CHECKING:
@@ -168,7 +166,7 @@ def _spans(ranges: list[tuple[int, int]], until: Until) -> Iterator[str]:
         yield "from {} to {}".format(*map(until.show, seconds if seconds[0] <= seconds[1] else (first, last)))
 
 
-def verify_archive(folder: Path, wishes: Wishes, *, as_json: bool) -> None:
+def verify_archive(folder: Path, check_keys: Callable[[Path, Meter], str], *, as_json: bool) -> None:
     """Check every byte of an archive, and its newest keys, and print its moments. Raises StoreCorrupt for damage."""
     from orbit_lite.raft import StoreCorrupt
     from orbit_lite.storage._archive import Archive
@@ -178,7 +176,7 @@ def verify_archive(folder: Path, wishes: Wishes, *, as_json: bool) -> None:
         problems = {base: _problem_with(base, meter) for base in archive.bases()}
         bases = [base for base, problem in problems.items() if not problem]
         ranges = archive.ranges(bases, with_entries=True, read=lambda size: meter("checking the changes", size))
-        keys = _check_backup(bases[-1].path, wishes, meter)[1] if bases else ""
+        keys = check_keys(bases[-1].path, meter) if bases else ""
     damage = [*filter(None, problems.values()), *archive.damage]
     if as_json:
         moments = [{"from_ms": first, "to_ms": last} for first, last in ranges]
