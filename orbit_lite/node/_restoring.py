@@ -218,7 +218,6 @@ def _plan(
         cluster_id=cluster_id,
         founding=founding,
         former_ids=(*past.restores.former_ids, former_id),
-        is_alone=len(founders) == 1,
     )
     if records:
         origin = _with_authorities(origin, records)

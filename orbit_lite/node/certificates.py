@@ -29,6 +29,7 @@ from orbit_lite.security.enrolment import join
 from orbit_lite.security.registrar import INVITED
 from orbit_lite.security.signing import can_sign
 from orbit_lite.security.tokens import fingerprint
+from orbit_lite.storage import describe
 
 __all__ = ["Certificates", "Standing", "is_loopback", "standing_of", "with_cluster_file"]
 
@@ -142,6 +143,7 @@ class Certificates:
             origin = None
         #: Set if the store was restored, and the node has no certificate of the new cluster yet.
         self._origin = origin
+        self._is_alone = True  # that store has no other member, whom a new CA would shut out
         if origin is not None and config.security.certificate is None:
             self.standing = self._standing_after(origin)
         else:
@@ -158,17 +160,17 @@ class Certificates:
             raise ConfigurationError(
                 f"the store is of cluster {origin.cluster_id!r}: say --cluster-id {origin.cluster_id}"
             )
-        if self.authority_file.exists():
-            standing_of(config, has_log=True, has_file=True)  # refuses --insecure
-            return Standing.FOUNDER
-        if config.secure and origin.is_alone:
-            return Standing.FOUNDER
+        has_keys = self.authority_file.exists()
         is_expected = config.has_cluster_file or config.token is not None or config.cluster_file is not None
-        if config.secure is False or (config.secure is None and is_loopback(config.bind) and not is_expected):
+        is_local = config.secure is None and is_loopback(config.bind) and not is_expected
+        if not has_keys and (config.secure is False or is_local):
             return Standing.NONE
-        anew = (
-            "Start it with --secure to make a new CA" if origin.is_alone else "Restore one node alone to make a new CA"
-        )
+        standing_of(config, has_log=True, has_file=True)  # refuses --insecure
+        configuration = describe(raft_directory(self.file.parent)).configuration
+        is_alone = self._is_alone = configuration is None or len(configuration.members) == 1
+        if has_keys or (config.secure and is_alone):
+            return Standing.FOUNDER
+        anew = "Start it with --secure to make a new CA" if is_alone else "Restore one node alone to make a new CA"
         raise ConfigurationError(
             f"{config.data_dir} was restored without keys. {anew}, for which all clients need new files. Or copy "
             f"{CLUSTER_FILE} and {AUTHORITY_FILE} of an old voter there. On a network that you trust, use --insecure"
@@ -279,7 +281,7 @@ class Certificates:
             origin = origin.with_keys(keys)
             authority, roots = keys.authority, origin.roots
             if fingerprint(roots[-1]) != authority.digest:  # the key of its successor is lost
-                if not origin.is_alone:
+                if not self._is_alone:
                     raise ConfigurationError("the keys are from before a rotation: restore one node alone with them")
                 authority = Authority.found(now, authority)
                 roots = (*roots[-3:], authority.pair.certificate)

@@ -27,15 +27,14 @@ _FORMAT: Final = 1
 class Origin:
     """The cluster that a restored store founds, and the latest that is known of the old one's CAs.
 
-    former_ids: the ids of the clusters that it continues. is_alone: it has one founder. realm: the cluster's name in
-    its certificates. roots: the trusted CAs, oldest first. expires: when the last of them does. withdrawn: digests of
-    CAs that are no longer trusted. is_settled: the log has the CAs and the certificate with which the node began.
+    former_ids: the ids of the clusters that it continues. realm: the cluster's name in its certificates. roots: the
+    trusted CAs, oldest first. expires: when the last of them does. withdrawn: digests of CAs that are no longer
+    trusted. is_settled: the log has the CAs and the certificate with which the node began.
     """
 
     cluster_id: str
     founding: str
     former_ids: tuple[str, ...] = ()
-    is_alone: bool = True
     realm: str = ""
     roots: tuple[str, ...] = field(default=(), repr=False)
     expires: int = 0

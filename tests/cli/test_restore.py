@@ -191,6 +191,17 @@ async def test_without_keys_a_new_authority_is_made_only_on_request(command, cap
         assert list(new.certificates.record.authorities) == [fingerprint(ClusterFile.read(Path("fresh.pem")).roots[0])]
 
 
+async def test_no_new_authority_shuts_out_the_members_that_a_restored_cluster_has_by_then(command):
+    async with node("old") as old:
+        await old.actor(Account, "ann").credit(7)
+        await command("backup", "backup", at=old)
+    await command("restore", "backup", "--cluster-id", "new")
+    async with node("one.orbit") as new, node("two", node_id="two", join=[new.url], cluster_id="new"):
+        await new.wait_for_members(2)
+    with pytest.raises(ConfigurationError, match="--insecure"):
+        founder("one.orbit")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("rotations", "finish"), [(1, False), (4, True)])
 async def test_keys_from_later_rotations_decide_whom_an_old_backup_trusts(command, rotations, finish):
