@@ -366,7 +366,7 @@ class RaftCore(RaftState):
         first = max(
             meta.index + 1 - config.snapshot_trailing_entries,
             self.log.first_within(config.snapshot_trailing_bytes, meta.index),
-            min(self.drop_through, meta.index) + 1,
+            min(self._drop_through, meta.index) + 1,
         )
         return max(self.first_index, min([first, *leader.needed_by_followers(self), *self._needed_by_backups()]))
 

@@ -99,6 +99,7 @@ class RaftState:
 
     __slots__ = (
         "_draw",
+        "_drop_through",
         "_is_thrifty",
         "_needed_by_backups",
         "_write_known_until",
@@ -106,7 +107,6 @@ class RaftState:
         "applied",
         "commit",
         "config",
-        "drop_through",
         "duties",
         "fault",
         "incoming",
@@ -165,7 +165,7 @@ class RaftState:
         self.is_transfer_target = False  # whether the leader asked for this candidacy
         self._is_thrifty = False  # whether a busy leader sends at once only to a majority; the driver may set it
         self._needed_by_backups: Callable[[], Iterable[int]] = tuple  # entries that no compaction may drop
-        self.drop_through = 0  # entries up to this one do not trail a snapshot; the driver's owner may set it
+        self._drop_through = 0  # entries up to this one do not trail a snapshot; the driver's owner may set it
         self.is_reluctant = False  # see `RaftCore.hesitate`
         # A leader's lease relies on what this node may have promised just before it was restarted.
         self.sticky_until = now + config.election_timeout_min if config.lease_reads else now
