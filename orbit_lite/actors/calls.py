@@ -19,6 +19,7 @@ from hashlib import sha256
 from typing import Any, Final
 from zlib import crc32
 
+from orbit_lite._wakeup import Wakeup
 from orbit_lite.actors._threads import Job, current_job
 from orbit_lite.actors.mailbox import Call
 from orbit_lite.durable import _host
@@ -34,7 +35,6 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, Attempt, Json, JsonText, NodeId
 from orbit_lite.model._limits import LONGEST_CALL_ID
-from orbit_lite.rpc.link.wakeup import Wakeup
 from orbit_lite.telemetry.tracing import step
 from orbit_lite.values._methods import refusal
 

@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 
+from orbit_lite._wakeup import Wakeup
 from orbit_lite.actors.calls import ActorCall
 from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.routing import Moved
@@ -27,7 +28,6 @@ from orbit_lite.fast import FAST
 from orbit_lite.model import AddressableReference, Json, LaterCall
 from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model.messages import WORKFLOW
-from orbit_lite.rpc.link.wakeup import Wakeup
 from orbit_lite.values._arguments import json_copy, render_arguments
 
 __all__ = ["CANCEL", "Observer", "RunHost"]

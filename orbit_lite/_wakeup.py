@@ -1,0 +1,88 @@
+"""Wake a task as soon as its event occurs, instead of in the event loop's next turn.
+
+When an `asyncio.Future` is done, it asks the loop to continue the waiting task. So a task hears of a received message
+one turn of the loop, and one system call, later: a third of the cost of a call that is alone. Where no other task runs,
+as at the end of `data_received`, the task can continue at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Generator
+from contextvars import Context
+from types import SimpleNamespace
+from typing import Any, cast
+
+__all__ = ["Wakeup"]
+
+#: For speed: a task that wakes up asks a future for its result, and one of asyncio's own answers without Python code.
+#: It needs no real loop, since nobody waits for it.
+_FINISHED: asyncio.Future[None] = asyncio.Future(loop=cast(Any, SimpleNamespace(get_debug=bool)))
+_FINISHED.set_result(None)
+
+
+class Wakeup:
+    """One wait of one task; await it once. Tasks treat it like a future (PEP 3156); cancelling the task ends it."""
+
+    __slots__ = ("_asyncio_future_blocking", "_callback", "_cancelled", "_context", "_loop", "is_done")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop  # tasks read this if a future has no `get_loop`, which saves a call
+        self.is_done = False
+        self._asyncio_future_blocking = False  # tasks recognise a future by this name
+        self._callback: Callable[[Any], object] | None = None
+        self._context: Context | None = None
+        self._cancelled: asyncio.CancelledError | None = None
+
+    def fire(self) -> None:
+        """Continue the task now; do nothing if it already continues. Call this only where no task runs."""
+        if not self.is_done:
+            self.is_done = True
+            if self._context is not None:
+                self._context.run(self._callback, _FINISHED)  # type: ignore[arg-type]  # both are set together
+
+    def fire_soon(self) -> None:
+        """Continue the task in the loop's next turn; do nothing if it already continues."""
+        if not self.is_done:
+            self.is_done = True
+            if self._callback is not None:
+                self._loop.call_soon(self._callback, self, context=self._context)
+
+    # ---------------------------------------------------------------- what a task needs of a future
+
+    def __await__(self) -> Generator[Any, None, None]:
+        if self.is_done:
+            self.result()
+            return iter(())  # type: ignore[return-value]  # `await` takes any iterator, and a generator costs more
+        self._asyncio_future_blocking = True
+        return iter((self,))  # type: ignore[return-value]  # the same
+
+    def add_done_callback(self, callback: Callable[[Any], object], *, context: Context | None = None) -> None:
+        """Set the callback that continues the task. The task itself calls this."""
+        self._callback, self._context = callback, context
+        if self.is_done:
+            self._loop.call_soon(callback, self, context=context)
+
+    def done(self) -> bool:
+        """Return whether the wait has ended."""
+        return self.is_done
+
+    def result(self) -> None:
+        """Return None. Raises CancelledError if the task was cancelled."""
+        if self._cancelled is not None:
+            cancelled, self._cancelled = self._cancelled, None
+            try:
+                raise cancelled
+            finally:
+                del cancelled
+
+    def cancel(self, msg: object = None) -> bool:
+        """Cancel the wait. The task continues in the loop's next turn. Return False if it already continues."""
+        if self.is_done:
+            return False
+        self._cancelled = asyncio.CancelledError() if msg is None else asyncio.CancelledError(msg)
+        self.fire_soon()
+        # The error's traceback will refer to this object. Without references from here to the task there is no cycle,
+        # which would keep each cancelled call and its message until the garbage collector runs.
+        self._callback = self._context = None
+        return True
