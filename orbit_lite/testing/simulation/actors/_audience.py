@@ -80,13 +80,21 @@ class Audience:
 
     async def _find_problem(self, name: str, method: str, number: int) -> str:
         topic, has_begun = Topic(AddressableReference.of(BOOK, name), method), False
+        problem = ""
+
+        def take_one(updates: Sequence[Update]) -> int:
+            """See Outlet. An update with a problem is left for the loop, which so ends."""
+            nonlocal problem
+            problem = problem or self._check(name, method, number, updates[0])
+            return 0 if problem else 1
+
         while True:
             try:
-                async with aclosing(follow(self._subscribe, topic, is_patient=True)) as batches:
+                async with aclosing(follow(self._subscribe, topic, is_patient=True, outlet=take_one)) as batches:
                     async for updates in batches:
                         has_begun = True
                         for update in updates:
-                            if problem := self._check(name, method, number, update):
+                            if problem := problem or self._check(name, method, number, update):
                                 return problem
             except OrbitError as error:
                 if has_begun or not is_passing(error):
