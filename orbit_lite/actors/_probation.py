@@ -35,6 +35,7 @@ from orbit_lite.model import Attempt, ChangeSet, NodeId, Records
 from orbit_lite.model._idempotency import is_from_key
 from orbit_lite.model._retries import GIVEN_UP
 from orbit_lite.model.records import is_scheduled
+from orbit_lite.rpc.link.wakeup import Wakeup
 
 __all__ = ["Probation"]
 
@@ -238,7 +239,7 @@ class Probation:
                     self._guilty = [*self._guilty[-_KEPT:], self._marks[call].id]
                 self._blamed.discard(call)
             is_activating = cell.actor_type.activates and cell.mailbox.state is MailboxState.ACTIVATING
-            awaits_tasks = asyncio.isfuture(awaited) and type(awaited) is not asyncio.Future
+            awaits_tasks = asyncio.isfuture(awaited) and type(awaited) not in (asyncio.Future, Wakeup)
             self._note(call, is_running=bool(call.jobs) or is_activating or awaits_tasks)
             try:
                 resume, value = work.send, (yield awaited)

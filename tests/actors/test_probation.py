@@ -7,6 +7,7 @@ import pytest
 
 from orbit_lite import InvocationFailed, actor
 from orbit_lite.actors._probation import Probation
+from orbit_lite.actors.calls import Stage, current_call
 from orbit_lite.errors import ConnectionLost
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId
 from orbit_lite.model._retries import GIVEN_UP
@@ -56,7 +57,9 @@ class Lives:
         self.runs += 1
         if self._ending == "crash":
             self._left = self._file.read_bytes()
-        if self._ending:
+        if self._ending == "kill during a commit":
+            await current_call.get().wait_for(asyncio.get_running_loop().create_future(), Stage.SAVING)
+        elif self._ending:
             await asyncio.sleep(5)
 
     def attempt(self, attempt=Attempt.IF_DURABLE):
@@ -88,10 +91,11 @@ async def test_a_call_whose_code_ran_when_its_node_ended_is_refused_for_good(orb
     assert lives.runs == 1
 
 
+@pytest.mark.parametrize("ending", ["kill", "kill during a commit"])
 @virtual_time
-async def test_a_call_that_only_waited_goes_on_once_its_node_can_say_so(orbit_node, tmp_path):
+async def test_a_call_that_only_waited_goes_on_once_its_node_can_say_so(orbit_node, tmp_path, ending):
     lives = Lives(orbit_node, tmp_path)
-    await lives.lose("kill", elsewhere=True)
+    await lives.lose(ending, elsewhere=True)
     lives.is_reachable = False
     third = asyncio.ensure_future(lives.attempt())
     await asyncio.sleep(10)

@@ -10,7 +10,6 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated
 from uuid import uuid4
@@ -18,7 +17,7 @@ from uuid import uuid4
 import pytest
 
 from orbit_lite import ActorContext, Indexed, actor, blocking, read_only, step_key, workflow
-from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
+from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.testing import SimulatedCluster, simulate
 from orbit_lite.testing._scenarios.run import ScenarioSimulation
 from orbit_lite.testing.clock import Deadlock
@@ -233,8 +232,7 @@ def test_one_seed_is_one_run_also_with_threads_clocks_and_random_numbers():
         cluster.register(Account)
         cluster.register(Order, charge=Payments().charge_on_a_thread)
         await asyncio.gather(*(cluster.launch(cluster.actor(Order, key).fulfil, 500) for key in "ab"))
-        with suppress(InvocationFailed):  # the seed may end two nodes while its thread runs
-            await cluster.actor(Account, "alice").take_from("bob")
+        await cluster.actor(Account, "alice").take_from("bob")
 
     before = set(threading.enumerate())
     assert play(scenario, 10) == play(scenario, 10) != play(scenario, 20)
