@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from orbit_lite.raft import Member
     from orbit_lite.storage import BackupReport, RecoveryReport, StoreReport
 
-__all__ = ["inspect", "lower_term", "print_backup", "recover", "restore"]
+__all__ = ["backup", "inspect", "lower_term", "print_backup", "recover", "restore"]
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
@@ -174,6 +174,20 @@ def _span(indices: range) -> Json:
 
 
 # ---------------------------------------------------------------- backup and restore
+
+
+def backup(data_dir: Path, file: Path, *, everything: bool, as_json: bool) -> int:
+    """Write a backup of a store that no node has open. everything: include entries that may be uncommitted."""
+    return _take(
+        file,
+        KeyPlace(),
+        replace=True,
+        data_dir=data_dir,
+        everything=everything,
+        endpoint="",
+        timeout=0,
+        as_json=as_json,
+    )
 
 
 def _take(
