@@ -27,6 +27,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Any, NamedTuple, TypeVar
 
+from orbit_lite._wakeup import Wakeup
 from orbit_lite.actors.calls import ActorCall, Stage
 from orbit_lite.actors.cell import Cell
 from orbit_lite.actors.mailbox import MailboxState
@@ -35,7 +36,6 @@ from orbit_lite.model import Attempt, ChangeSet, NodeId, Records
 from orbit_lite.model._idempotency import is_from_key
 from orbit_lite.model._retries import GIVEN_UP
 from orbit_lite.model.records import is_scheduled
-from orbit_lite.rpc.link.wakeup import Wakeup
 
 __all__ = ["Probation"]
 
