@@ -51,7 +51,7 @@ def test_actors_are_listed_up_to_the_limit(orbit: Orbit, node: dict[str, Any]) -
     document = orbit("actors", "-e", node["url"], "--limit", "1", "--json").document
     assert len(document["actors"]) == 1
     assert document["total"] >= 2
-    assert "more; --limit shows more" in orbit("actors", "-e", node["url"], "--limit", "1").out
+    assert "more; --limit shows up to" in orbit("actors", "-e", node["url"], "--limit", "1").out
 
 
 def test_without_actors_the_output_says_so(orbit: Orbit, node: dict[str, Any]) -> None:
