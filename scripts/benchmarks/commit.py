@@ -28,6 +28,8 @@ from orbit_lite.testing.postgres import LocalPostgres
 
 COMMIT, RELEASE, COST, STAGES = "commit", "release", "cost", "stages"
 KEYS, QUICK_KEYS = 1_000, 50
+#: Seconds of calls in which PyPy compiles the path of a commit.
+COMPILING = 30.0
 #: Case: nodes, calls in flight, and the least and the wanted ratio to PostgreSQL.
 CALLS = {
     "one node, 1 in flight": (1, 1, 0.55, 1),
@@ -124,6 +126,8 @@ class Sides:
         if (side := self._sides.get(key)) is None:
             start = Database if contender.kind == POSTGRES else partial(Nodes, contender, size)
             side = self._sides[key] = start(keys, self._ending)
+            if contender.pypy and not run.quick:
+                side.run(work, IN_FLIGHT, COMPILING)
         if (contender.name, case) not in self._warm:
             self._warm.add((contender.name, case))
             side.run(work, in_flight, run.warm_up(contender))
