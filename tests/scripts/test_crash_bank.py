@@ -8,7 +8,9 @@ from random import Random
 import pytest
 from crash_bank import Round, crash_bank
 
+from orbit_lite import NodeConfig, OrbitNode
 from orbit_lite.testing.postgres import LocalPostgres
+from orbit_lite.testing.simulation.actors import bank
 from orbit_lite.testing.simulation.actors.bank import Book, Operation
 
 CREDIT = Operation(1, "credit", ("ann",), 50, begin=0.0, end=1.0, seen={"ann": 1}, is_done=True)
@@ -62,6 +64,11 @@ def test_a_refused_operation_may_not_be_in_a_book() -> None:
 def test_an_operation_without_an_outcome_may_be_there_or_not() -> None:
     unknown = Operation(3, "credit", ("bob",), 10, begin=5.0)
     assert problems(unknown) == problems(unknown, bob=Book(30, [2, 3])) == ""
+
+
+async def test_a_node_serves_the_module_of_the_bank() -> None:
+    async with OrbitNode(NodeConfig(actor_modules=(bank.__name__,), port=0)) as node:
+        assert await node.actor(bank.BOOK, "ann").invoke("move", 1, 50) == 1
 
 
 @pytest.mark.crash

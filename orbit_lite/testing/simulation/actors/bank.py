@@ -6,16 +6,13 @@ what has happened, how often, and in which order. An answer says how long the bo
 
 from __future__ import annotations
 
-import random
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from random import Random
-from typing import Annotated, Any
+from typing import Any
 
 from orbit_lite.actors import ActorContext, actor
-from orbit_lite.durable._indexes import Indexed, Unique
-from orbit_lite.durable._list import DurableList
 from orbit_lite.errors import InvocationFailed
 
 __all__ = ["ACCOUNTS", "BOOK", "KINDS", "Account", "Book", "Operation", "draw_operation", "length_in"]
@@ -23,7 +20,6 @@ __all__ = ["ACCOUNTS", "BOOK", "KINDS", "Account", "Book", "Operation", "draw_op
 ACCOUNTS = ("ann", "bob", "cat", "dan")
 #: Type of the actors.
 BOOK = "Account"
-_SEATS = 7
 _SHORT = re.compile(r"short of money after (\d+) entries")
 
 
@@ -74,32 +70,6 @@ class Account:
         length = await self.move(number, -cents)
         target = self.context.actor(BOOK, other)
         self.context.later("move", number, cents, to=target, after=number % 5, name=str(number))
-        return length
-
-
-@dataclass
-class IndexedBook(Book):
-    """seat: one of a few, so that accounts often ask for the same."""
-
-    cents: Annotated[int, Indexed] = 0
-    seat: Annotated[int | None, Unique] = None
-
-
-@actor(BOOK)
-class IndexedAccount(Account):
-    """An account with indexes, whose ledger repeats its book. operations: those of the run, by number."""
-
-    state: IndexedBook
-    ledger: DurableList[int]
-
-    def __init__(self, operations: Mapping[int, Operation]) -> None:
-        self._operations = operations
-
-    async def move(self, number: int, cents: int) -> int:
-        length = await super().move(number, cents)
-        self.ledger.append(number)
-        if self._operations[number].kind != "promise" and random.random() < 0.5:  # a promise must be kept
-            self.state.seat = random.randrange(_SEATS)
         return length
 
 

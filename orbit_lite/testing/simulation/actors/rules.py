@@ -11,8 +11,9 @@ from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.durable._prepared import prepared_state
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._rows import ScanIndex
+from orbit_lite.testing.simulation.actors._indexed import IndexedAccount, IndexedBook
 from orbit_lite.testing.simulation.actors._stored import entries_in, values_in
-from orbit_lite.testing.simulation.actors.bank import ACCOUNTS, BOOK, IndexedAccount, IndexedBook, Operation
+from orbit_lite.testing.simulation.actors.bank import ACCOUNTS, BOOK, Operation
 from orbit_lite.testing.simulation.world import Violation, World
 
 __all__ = ["BANK_RULES", "Witness"]

@@ -8,7 +8,8 @@ from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import NodeId
 from orbit_lite.testing.simulation.actors._audience import Audience, LiveAccount
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
-from orbit_lite.testing.simulation.actors.bank import BOOK, Account, IndexedAccount, Operation
+from orbit_lite.testing.simulation.actors._indexed import IndexedAccount
+from orbit_lite.testing.simulation.actors.bank import BOOK, Account, Operation
 from orbit_lite.testing.simulation.actors.customers import TILL, VAULT, Customers
 from orbit_lite.testing.simulation.actors.log import Log
 from orbit_lite.testing.simulation.actors.member import Member
