@@ -50,7 +50,7 @@ LIMIT = 120.0  # seconds for an operation, on a busy machine
 PATIENCE = 240.0  # seconds for all that is left to do when the nodes are left alone
 #: The log is cut so often that a node without its records must get them from the others.
 SETTINGS = {"ORBIT_RAFT_SNAPSHOT_ENTRIES": "300", "ORBIT_RAFT_SNAPSHOT_TRAILING_ENTRIES": "100"}
-KINDS = {**bank.KINDS, "export": 0, "import": 0}  # these need databases and another cluster
+KINDS = {**bank.KINDS, "export": 0, "import": 0, "search": 0}  # these need databases, another cluster, indexes
 
 
 @dataclass
