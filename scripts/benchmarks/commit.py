@@ -10,6 +10,8 @@ Nodes are started by the command line with default settings, and the client is a
 from __future__ import annotations
 
 import json
+import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -66,7 +68,8 @@ class Nodes(Side):
         with ExitStack() as reserved:
             ports = [reserved.enter_context(socket.create_server((HOST, 0))).getsockname()[1] for _ in range(size)]
         urls = [f"http://{HOST}:{port}" for port in ports]
-        command = [contender.python, "-m", "orbit_lite", "serve", "--no-config", "--insecure", "--json", "--bind", HOST]
+        python = os.path.abspath(shutil.which(contender.python) or contender.python)  # the nodes run in another folder
+        command = [python, "-m", "orbit_lite", "serve", "--no-config", "--insecure", "--json", "--bind", HOST]
         command += ["--http-port", "off", "--log-level", "error", "--actors", "benchmarks.commit_side"]
         founders = {}
         if size > 1:
