@@ -51,7 +51,8 @@ class Customer:
 
 
 def files(node: OrbitNode) -> list[Path]:
-    return [file for file in node.config.data_dir.rglob("*") if file.is_file()]
+    """Return the node's files, except those of its name, which it replaces in the background."""
+    return [file for file in node.config.data_dir.rglob("*") if file.is_file() and "identity.json" not in file.name]
 
 
 def holders(node: OrbitNode) -> list[str]:
