@@ -46,7 +46,7 @@ async def closed_loop(callers: Sequence[Call], in_flight: int, seconds: float) -
     async def work(worker: int) -> None:
         mine = turns(callers, in_flight, worker)
         before = now()
-        while before < end:
+        while before < end or not latencies:  # a busy machine may use up all the time before the first call
             await next(mine)()
             after = now()
             done(after - before)
@@ -65,10 +65,10 @@ def threaded_loop(callers: Sequence[Callable[[], object]], in_flight: int, secon
     end = started + seconds
 
     def work(worker: int) -> list[float]:
-        latencies = []
+        latencies: list[float] = []
         mine = turns(callers, in_flight, worker)
         before = now()
-        while before < end:
+        while before < end or not latencies:
             next(mine)()
             after = now()
             latencies.append(after - before)
