@@ -10,15 +10,14 @@ import pytest
 from grpclib.const import Cardinality, Handler
 
 from orbit_lite.errors import Executed, LoadShed
-from orbit_lite.fast import FAST
 from orbit_lite.rpc import ConnectionPool, Server, ServerConfig, TransportConfig, Unavailable
 from orbit_lite.rpc.wire.overload import is_critical
 from orbit_lite.security.permissions import METHODS
 
 WORK, VOTE = "/test.Busy/Work", "/orbit.consensus.RaftConsensus/RequestVote"
 IMPATIENT = ServerConfig(max_queue_time=0.005)
-#: On the plain path a server admits 32 calls at a time, so it needs more of them to see a standing queue.
-CALLS = 96 if FAST else 256
+WAVES, WAVE = 8, 32
+CALLS = WAVES * WAVE
 
 
 class Busy:
@@ -38,7 +37,12 @@ class Busy:
 
 
 async def flood(channels: list[Any], path: str = WORK, **options: Any) -> list[BaseException]:
-    calls = (channels[n % len(channels)].unary_unary(path, b"", bytes, **options) for n in range(CALLS))
+    """Send a wave in each turn of the loop, so that it waits for the one before, however fast the machine is."""
+    calls = []
+    for n in range(CALLS):
+        calls.append(asyncio.ensure_future(channels[n % len(channels)].unary_unary(path, b"", bytes, **options)))
+        if len(calls) % WAVE == 0:
+            await asyncio.sleep(0)
     return [one for one in await asyncio.gather(*calls, return_exceptions=True) if isinstance(one, BaseException)]
 
 
