@@ -16,6 +16,7 @@ import pytest
 
 from benchmarks import (
     commit,
+    data,
     durable,
     durable_side,
     foreign,
@@ -274,6 +275,21 @@ def test_a_quick_run_of_live_updates_measures_all_its_targets() -> None:
         step()
     measured = [each.target.name for each in targets.verdicts(run.results) if each.found is not None]
     assert measured == [live.WAY, *live.DELIVERIES.values()]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)  # it starts about 30 processes, one after the other
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells the peak memory of a process")
+def test_a_quick_run_of_data_measures_each_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(data, "QUICK_MANY", 100)
+    run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True)
+    try:
+        for _, step in data.data(run):
+            step()
+    finally:
+        run.end()
+    measured = [each for each in targets.verdicts(run.results) if each.found is not None]
+    assert len(measured) == len(data.COMMANDS) * len(data.RATIOS)
 
 
 @pytest.mark.slow
