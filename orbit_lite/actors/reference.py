@@ -11,6 +11,7 @@ from orbit_lite import _compat
 from orbit_lite.actors._subscription import Subscription
 from orbit_lite.actors._workflows import requests
 from orbit_lite.actors._workflows.handle import WorkflowRun, run_id
+from orbit_lite.actors._workflows.loop import refuse_in_workflow
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.proxy import Proxy, invoke_once, proxy_to, target_of
 from orbit_lite.actors.registry import ActorRegistry, ActorType, actor_type_of
@@ -333,6 +334,7 @@ class ActorContext(ActorAccess):
 
     def deactivate(self) -> None:
         """Deactivate this actor once the calls in its mailbox have run; the next call reactivates it."""
+        refuse_in_workflow("deactivate its actor")
         self._retire()
 
     def later(

@@ -73,7 +73,7 @@ class Job:
 
 
 class Scripted:
-    Account, Balance, Declined, Job = Account, Balance, Declined, Job
+    Account, Balance, Declined, Job, Notes = Account, Balance, Declined, Job, Notes
 
     def __init__(self, **options):
         super().__init__(actors=[Account], **options)

@@ -292,6 +292,8 @@ async def signals(me):
         (lambda me: me.context.actor("Account", "a").invoke("add", 1), "cannot call actors outside a step"),
         (lambda me: me.context.transact(me.note, "x"), "cannot call actors outside a step"),
         (lambda _: asyncio.to_thread(print), "cannot use the network, threads or processes"),
+        (lambda me: me.context.deactivate(), "cannot deactivate its actor outside a step"),
+        (lambda _: next(asyncio.as_completed([asyncio.Event().wait()])), "give it tasks"),
         (step_in_step, "not inside one of its steps"),
         pytest.param(forgets_await, r"write `await self.context.sleep", marks=AT_ONCE),
         (forgets_last_await, r"step 'last' has done nothing"),

@@ -5,6 +5,7 @@ import threading
 from datetime import date
 from functools import partial
 from itertools import pairwise
+from types import MethodType
 
 import pytest
 
@@ -138,6 +139,37 @@ async def test_an_exception_is_the_same_in_every_replay(node):
         seen == [(node.Declined, "no funds", 5), (node.Declined, "too litt", 500), (ValueError, "invalid ", None)] * 2
     )
     assert await node.cents("a") == 100
+
+
+@virtual_time
+async def test_an_exception_whose_class_cannot_be_rebuilt_keeps_its_text(node):
+    async def refuse():
+        raise ExceptionGroup("two shops", [ValueError(), KeyError()])
+
+    async def flow(me):
+        with pytest.raises(Exception, match=r"ExceptionGroup: two shops \(2 sub"):
+            await me.context.step("fails", refuse)
+
+    await node.run(flow)
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+@virtual_time
+async def test_the_state_shares_no_object_with_a_workflow(node, in_transaction):
+    async def keep(me, given):
+        me.state = given["all"][0]
+        me.state.notes.append("by the step")
+
+    async def flow(me):
+        given = {"all": [node.Notes(["given"])]}
+        work = (me.context.transact, keep, me) if in_transaction else (MethodType(keep, me),)
+        await me.context.step("keep", *work, given)
+        given["all"][0].notes.append("by the workflow")
+        await me.context.step("note", me.note, "later")
+        return given["all"][0].notes
+
+    assert await node.run(flow) == ["given", "by the workflow"]
+    assert await node.job.notes() == ["given", "by the step", "later"]
 
 
 @virtual_time

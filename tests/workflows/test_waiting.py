@@ -2,6 +2,8 @@
 
 import asyncio
 import gc
+import subprocess
+import sys
 import weakref
 from contextlib import suppress
 
@@ -228,3 +230,51 @@ async def test_a_run_that_waits_for_nothing_fails(node):
 
     with pytest.raises(InvocationFailed, match="no step, sleep or signal"):
         await node.run(flow)
+
+
+@virtual_time
+async def test_a_set_of_tasks_has_the_same_order_in_every_replay(node):
+    orders, kept = [], []
+
+    async def flow(me):
+        tasks = [asyncio.create_task(me.context.step("text", str, number)) for number in range(20)]
+        kept.extend(tasks)  # so that those of the next replay have other addresses
+        done, _ = await asyncio.wait(tasks)
+        orders.append([task.result() for task in done])
+        await me.context.sleep("1h")
+
+    await node.run(flow)
+    assert len(orders) == 2
+    assert orders[0] == orders[1]
+
+
+LOOP_THAT_CATCHES_ALL = """
+import asyncio
+from orbit_lite import actor, workflow
+from orbit_lite.testing import MemoryNode, virtual_time
+
+@actor("Stubborn")
+class Stubborn:
+    @workflow
+    async def flow(self):
+        while True:
+            try:
+                return await self.context.wait("answer", timeout="1h") or "none came"
+            except:
+                pass
+
+@virtual_time
+async def main():
+    async with MemoryNode(actors=[Stubborn]) as node:
+        print(await node.actor(Stubborn).flow())
+
+main()
+"""
+
+
+def test_a_loop_that_catches_everything_stops_neither_its_node_nor_the_exit():
+    ended = subprocess.run(
+        [sys.executable, "-c", LOOP_THAT_CATCHES_ALL], capture_output=True, text=True, timeout=120, check=True
+    )
+    assert ended.stdout == "none came\n"
+    assert "write `except Exception:`" in ended.stderr

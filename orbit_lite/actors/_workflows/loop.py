@@ -7,7 +7,11 @@ same order, whichever parts of asyncio they use, and it is known when they all w
 from __future__ import annotations
 
 import asyncio
+import atexit
+import gc
 import inspect
+import logging
+import sys
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
@@ -20,10 +24,15 @@ from orbit_lite.durable._turns import Turns, current_workflow
 
 __all__ = ["Suspended", "WorkflowLoop", "refuse_in_workflow", "running_workflow", "workflow_context"]
 
+_log = logging.getLogger("orbit_lite.actors")
+
 #: Callbacks in a row after which the code is taken to spin.
 _MOST_CALLBACKS = 1_000_000
 #: How often a task may catch `Suspended` and wait again.
 _MOST_THROWS = 100
+
+#: Coroutines that no exception ends. Python would try once more when it frees one, and never return from that.
+_endless: list[object] = []
 
 
 class Suspended(BaseException):
@@ -40,6 +49,17 @@ class Clock(Protocol):
         ...
 
 
+class _Task(asyncio.Task[Any]):
+    """Its hash is not its address, so a set of tasks, such as `asyncio.wait` returns, has one order in all replays."""
+
+    def __init__(self, number: int, coro: Coroutine[Any, Any, Any], **options: Any) -> None:
+        self._number = number
+        super().__init__(coro, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
 class WorkflowLoop(asyncio.AbstractEventLoop):
     """Runs only inside `run_ready`."""
 
@@ -48,6 +68,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         self._ready: deque[asyncio.Handle] = deque()
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._timers: dict[int, asyncio.Future[Any]] = {}  # by the id of their handle
+        self._created = self._refusals = 0
 
     def _running(self, work: Callable[[], bool]) -> bool:
         """Do work as this thread's running loop, instead of the node's."""
@@ -84,6 +105,12 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         self._tasks.clear()
         self._ready.clear()
         self._timers.clear()
+
+    def refuse(self) -> None:
+        """Raise Suspended for a request during `unwind`. If the code asks on and on, let it wait, which stops it."""
+        self._refusals += 1
+        if self._refusals <= _MOST_THROWS:
+            raise Suspended
 
     def _unwind_tasks(self) -> bool:
         for task in list(self._tasks):
@@ -122,7 +149,14 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
 
     def create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:  # type: ignore[override]
         options.pop("eager_start", None)
-        task = asyncio.Task(coro, loop=self, **options)
+        self._created += 1
+        if self._created == 1:  # the workflow's own
+            task = asyncio.Task(coro, loop=self, **options)
+        elif inspect.iscoroutine(coro) and _is_in_as_completed():
+            coro.close()
+            raise Misuse("`asyncio.as_completed` starts coroutines in an order that no replay repeats: give it tasks")
+        else:  # with the time, since asyncio has one set of the tasks of all runs
+            task = _Task((self.clock.now << 16) + self._created, coro, loop=self, **options)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task
@@ -150,6 +184,22 @@ def _unwind(coroutine: Any) -> None:
             coroutine.throw(Suspended())
         except BaseException:  # noqa: BLE001  # whatever it raises, it has ended
             return
+    name = coroutine.__qualname__
+    _log.error("%s cannot leave memory: its loop catches BaseException, so write `except Exception:`", name)
+    if not _endless and hasattr(gc, "freeze"):  # a frozen cycle outlives the interpreter
+        _endless.append(_endless)
+        atexit.register(gc.freeze)
+    _endless.append(coroutine)
+
+
+def _is_in_as_completed() -> bool:
+    """Return whether that function calls `create_task`, by way of `ensure_future`."""
+    frame = sys._getframe(2)
+    while frame.f_back is not None and frame.f_globals is vars(asyncio.tasks):
+        if frame.f_code.co_qualname.startswith(("as_completed", "_AsCompleted")):
+            return True
+        frame = frame.f_back
+    return False
 
 
 def _refuse_io(*_: object, **__: object) -> NoReturn:

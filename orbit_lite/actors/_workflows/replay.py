@@ -16,7 +16,7 @@ from functools import lru_cache, partial
 from heapq import heappop, heappush
 from typing import Any
 
-from orbit_lite.actors._workflows.loop import Suspended, WorkflowLoop
+from orbit_lite.actors._workflows.loop import WorkflowLoop
 from orbit_lite.actors.raised import read_exception
 from orbit_lite.durable._declared import Misuse
 from orbit_lite.durable._runs import RunRow, StepRow
@@ -30,6 +30,7 @@ __all__ = ["Replay", "Request", "StartOver"]
 
 #: Outcomes in a row that `guess` makes up.
 _MOST_GUESSES = 100
+_IF_UNCHANGED = ". If the code is the same, they come from a clock, chance, or an object that a step has changed"
 
 
 class StartOver(BaseException):
@@ -118,7 +119,7 @@ class Replay:
     def make(self, kind: str, name: str) -> Request:
         """Return a request, which takes effect with `submit`. Raises Misuse."""
         if self._is_closed:
-            raise Suspended
+            self._loop.refuse()
         forgotten, self._forgotten = self._forgotten, None
         if forgotten is not None:
             del self._unawaited[forgotten]
@@ -143,11 +144,11 @@ class Replay:
     def submit(self, request: Request) -> asyncio.Future[Any]:
         """Return the future of a request's outcome."""
         if self._is_closed:
-            raise Suspended
+            self._loop.refuse()
         self.withdraw(request)
         row = self._unasked.pop((request.kind, request.name, request.count), None)
         if row is not None and row.digest != request.digest:
-            self.misfit = self.misfit or f"the {request} has other arguments than when it ran"
+            self.misfit = self.misfit or f"the {request} has other arguments than when it ran{_IF_UNCHANGED}"
         elif row is not None and row.is_outcome:
             self.offer(request, row)
         else:
@@ -210,6 +211,8 @@ class Replay:
         if row.status == "failed":
             # Also the first time: the code must not see more of the exception than a replay will.
             error = read_exception(row.error, [Exception]) or Exception(row.problem)
+            if row.problem.partition(":")[0] != type(error).__name__:  # to a base class, the args mean nothing
+                object.__setattr__(error, "args", (row.problem,))
             object.__setattr__(error, "__cause__", request.cause)
             request.future.set_exception(RuntimeError(row.problem) if isinstance(error, StopIteration) else error)
             return

@@ -7,6 +7,7 @@ import enum
 import inspect
 import math
 from collections.abc import Callable, Coroutine, Sequence
+from copy import copy
 from dataclasses import dataclass
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -29,6 +30,7 @@ from orbit_lite.durable._schedule import arguments_for, first_time
 from orbit_lite.errors import ConfigurationError, SerializationError, quote
 from orbit_lite.model._limits import LARGEST_RUN_VALUE, LONGEST_NAME, LONGEST_SHARED_STEP
 from orbit_lite.values._arguments import json_copy, render_json
+from orbit_lite.values._fields import fields_of, is_record
 from orbit_lite.values._forms import Form, form_of
 
 __all__ = [
@@ -206,6 +208,8 @@ def step(
         kind, form = "step", _form_of_step(name, args[0] if place is Place.TRANSACTION and args else function)
         if place is Place.CALL:
             function = _with_time(function)
+        elif place is not Place.OUTSIDE:
+            function = partial(_call_with_copies, function)
         pause = max(0.0, seconds_of(backoff, "backoff"))
         work = Step(place, partial(function, *args, **named), is_async, retries, pause, timeout)
     request = replay.make(kind, name)
@@ -239,6 +243,28 @@ def _with_time(method: Any) -> Any:
         return partial(method, timeout=2 * LONGEST_SHARED_STEP)
     limit = proxy._timeout or 2 * LONGEST_SHARED_STEP
     return getattr(type(proxy)(proxy._caller, proxy._reference, limit), method.__name__)
+
+
+def _call_with_copies(function: Any, /, *args: Any, **named: Any) -> Any:
+    """A step may put an argument into the state. The workflow must neither change that nor see it change."""
+    return function(*_copy(args, {}), **_copy(named, {}))
+
+
+def _copy(value: Any, copies: dict[int, Any]) -> Any:
+    """Return a deep copy of collections and records. Other objects, such as proxies and clients, stay themselves."""
+    if type(value) is tuple:
+        return tuple(_copy(item, copies) for item in value)
+    if type(value) in _SCALARS or not (isinstance(value, list | dict | set) or is_record(type(value))):
+        return value
+    if id(value) not in copies:
+        own = copies[id(value)] = copy(value)
+        if isinstance(own, list | dict):
+            for key in list(own) if isinstance(own, dict) else range(len(own)):
+                own[key] = _copy(own[key], copies)
+        elif not isinstance(own, set):
+            for name in list(getattr(own, "__dict__", ())) or [field.name for field in fields_of(type(own))]:
+                object.__setattr__(own, name, _copy(getattr(own, name, None), copies))
+    return copies[id(value)]
 
 
 def _plain(value: object, depth: int) -> object:
