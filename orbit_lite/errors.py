@@ -227,6 +227,14 @@ class OrbitError(Exception):
         ]
         return f"{self.message} ({', '.join(places)})" if places else self.message
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Process pools and task queues pickle errors. That must not call `__init__`, whose arguments differ."""
+        return _blank, (type(self),), {**vars(self), "args": self.args}
+
+
+def _blank(kind: type[OrbitError]) -> OrbitError:
+    return kind.__new__(kind)
+
 
 _KINDS_BY_CODE[OrbitError.orb_code] = OrbitError
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import pickle
 
 import pytest
 
@@ -170,3 +171,17 @@ def test_the_text_is_one_safe_line_and_the_message_is_exact() -> None:
 def test_ok_is_no_error() -> None:
     with pytest.raises(KeyError):
         rpc_error(Status.OK, "")
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        ConversionError("id", "is missing"),
+        TimeoutError("too late", executed=Executed.NO),
+        rpc_error(Status.NOT_FOUND, "no run", metadata={"orbit-code": InvocationFailed.orb_code}, peer="there"),
+    ],
+)
+def test_an_error_can_be_sent_to_another_process(error: OrbitError) -> None:
+    """Process pools and task queues pickle what their functions raise."""
+    sent = pickle.loads(pickle.dumps(error))  # noqa: S301  # its own bytes
+    assert (type(sent), sent.args, vars(sent)) == (type(error), error.args, vars(error))
