@@ -8,6 +8,7 @@ goes the other way: its function comes back to the waiting thread, and runs ther
 from __future__ import annotations
 
 import asyncio
+import builtins
 import concurrent.futures
 import inspect
 import os
@@ -26,7 +27,7 @@ from orbit_lite.actors.proxy import Proxy
 from orbit_lite.background import in_forked_child
 from orbit_lite.client._client import OrbitClient
 from orbit_lite.config import Duration, seconds_of
-from orbit_lite.errors import ConnectionLost, Executed
+from orbit_lite.errors import ConnectionLost, Executed, TimeoutError
 from orbit_lite.rpc.client._loop_thread import LoopThread, refuse_fork
 from orbit_lite.rpc.client.handover import PATIENCE
 
@@ -195,7 +196,7 @@ class _BlockingIterator(_Blocking):
         if inspect.isasyncgen(self._inner):
             raise TypeError("a stream has one time limit for all its values: give it to `actor` or `stream`")
         seconds = seconds_of(timeout, "timeout")
-        return self._take(lambda: asyncio.wait_for(anext(self._inner), seconds))
+        return self._take(lambda: _next_within(self._inner, seconds))
 
     def _take(self, begin: Callable[[], Awaitable[Any]]) -> Any:
         try:
@@ -235,6 +236,17 @@ class _BlockingIterator(_Blocking):
 
 async def _awaited(begin: Callable[[], Awaitable[_Result]]) -> _Result:
     return await begin()
+
+
+async def _next_within(values: Any, seconds: float) -> Any:
+    limit = asyncio.timeout(seconds)
+    try:
+        async with limit:
+            return await anext(values)
+    except builtins.TimeoutError:
+        if not limit.expired():
+            raise
+        raise TimeoutError(f"nothing came in {seconds:g} s; the subscription goes on", executed=Executed.NO) from None
 
 
 async def _close(values: Any) -> None:

@@ -116,5 +116,5 @@ def node():
 
 
 @pytest.fixture
-def make_cluster():
-    return Cluster
+def cluster():
+    return Cluster()

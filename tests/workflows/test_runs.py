@@ -25,6 +25,18 @@ async def note_once(me):
 
 
 @virtual_time
+async def test_a_result_without_time_to_wait_is_given_if_the_run_has_ended(cluster):
+    async def flow(me):
+        return await me.context.wait("go")
+
+    run = await cluster.start(flow)
+    with pytest.raises(orbit_lite.TimeoutError, match="goes on"):
+        await run.result(timeout=0)
+    await cluster.job.tell("go", 5)
+    assert await run.result() == await run.result(timeout=0) == 5
+
+
+@virtual_time
 async def test_an_id_gives_the_same_run_until_it_expires(node):
     async def flow(me):
         await me.context.step("unread", me.tell, "signal")

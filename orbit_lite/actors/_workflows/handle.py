@@ -133,7 +133,12 @@ class WorkflowRun(Generic[_Result]):
 
         Raises what a call of the method would, WorkflowCancelled, or TimeoutError, after which the run goes on.
         """
-        return await self._result(limit_of(timeout), spent=0)
+        seconds = limit_of(timeout)
+        if seconds is not None and seconds <= 0:  # the caller only looks
+            view = await self._target.ask("status", self.id)
+            if view["status"] in ENDED:
+                return cast(_Result, self._target.result_of(view))
+        return await self._result(seconds, spent=0)
 
     async def _result(self, seconds: float | None, *, spent: float) -> _Result:
         limit = asyncio.timeout(None if seconds is None else seconds - spent)

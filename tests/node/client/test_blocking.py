@@ -194,8 +194,9 @@ def test_subscriptions_are_iterators_whose_cursor_follows_the_program(orbit, til
     till = tills[0]
     with orbit.watch(till.balance) as values:
         assert next(values) == 0
-        with pytest.raises(TimeoutError):
+        with pytest.raises(OrbitError, match=r"nothing came in 0\.01 s") as caught:
             values.next(timeout=0.01)
+        assert isinstance(caught.value, TimeoutError)
         till.add(Decimal(1))
         assert values.next(timeout=PATIENCE) == 1
     assert list(values) == []
