@@ -62,7 +62,7 @@ _WRONG_PATHS = {errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.EACCES, errno.E
 #: Methods that only nodes with Raft serve.
 _RAFT_METHODS = "/orbit.lite.Raft"
 #: Methods that change saved data. Their plain ClusterErrors say what to do, and are not about a cluster's setup.
-_DATA_METHODS = ("/orbit.lite.Data/", "/orbit.lite.Repair/")
+_DATA_METHODS = ("/orbit.lite.Data/", "/orbit.lite.Repair/", "/orbit.lite.Runs/")
 
 
 def _hint(error: OrbitError) -> str:

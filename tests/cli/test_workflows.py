@@ -111,7 +111,9 @@ async def test_an_operator_finds_paused_runs_after_a_restart_and_resumes_or_canc
             await node.get_run(parcel.send, "b").result()
         assert "paused" not in (await ask("doctor")).out
         assert "is completed, so it cannot be cancelled" in (await ask("workflows", "cancel", "Parcel", "p", "a")).err
-        assert "has no run 'c'" in (await ask("workflows", "resume", "Parcel", "q", "c")).err
+        refusal = (await ask("workflows", "resume", "Parcel", "q", "c")).err
+        assert "has no run 'c'" in refusal
+        assert "--cluster-id" not in refusal
     audit = [line.partition(" asks to ")[2] for line in caplog.messages if line.startswith("operator at ")]
     assert audit == ["resume run 'a' of Parcel:p", "cancel run 'b' of Parcel:p"]
 
