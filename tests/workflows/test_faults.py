@@ -59,6 +59,24 @@ async def test_the_program_runs(shop, store, state, tmp_path):
         await check(shop, client, tmp_path / "charges")
 
 
+async def test_a_node_that_forwards_the_wait_for_a_run_drains_without_it(shop, tmp_path):
+    async with (
+        OrbitNode(port=0, data_dir=tmp_path / "1", new_cluster=True, secure=False, actors=[shop.Order]) as home,
+        OrbitNode(port=0, data_dir=tmp_path / "2", join=[home.url]) as front,
+        OrbitClient(front.url) as client,
+    ):
+        home.register(shop.Till)
+        await front.wait_for_members(2, PATIENCE)
+        await home.launch(home.actor(shop.Order, "a").fulfil, str(tmp_path / "charges"), id="run")
+        result = asyncio.create_task(client.get_run(client.actor(shop.Order, "a").fulfil, "run").result())
+        while not home.actors._workflows.waits:
+            assert not result.done(), result
+            await asyncio.sleep(0.005)
+        assert (await front.drain(10)).cancelled_calls == 0
+        result.cancel()
+        await asyncio.wait([result])
+
+
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
 def test_each_step_takes_effect_once_while_simulated_nodes_fail(shop, seed, tmp_path):
     cluster, dice = MemoryCluster(actors=[shop.Order, shop.Till], seed=seed), random.Random(seed)

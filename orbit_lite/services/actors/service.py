@@ -81,6 +81,7 @@ class ActorsService(lite.ActorsBase):
                     self._allow(reference.addressable_type, method)
                 if (result := self._handler.run_at_once(reference, method, arguments)) is not None:
                     return write_result(result)
+                _note_wait(method)
                 if not forwards:
                     forward = partial(self._pass_on, data)
                     answer = self._handler.pass_on_at_once(reference, method, call_id, timeout, forward)
@@ -89,6 +90,7 @@ class ActorsService(lite.ActorsBase):
                 request = InvocationRequest(reference, method, arguments, call_id=call_id)
             else:
                 request, forwards = self._read(data)
+                _note_wait(request.method)
             pass_on = partial(self._fetch, data)
             value = await self._handler.handle(
                 request, source=self._source(), attempts=forwards, timeout=timeout, pass_on=pass_on
@@ -150,6 +152,12 @@ def for_caller(error: OrbitError) -> OrbitError:
     error.peer = None
     error.metadata = ((EXECUTED_METADATA, error.executed.value),)
     return error
+
+
+def _note_wait(method: str) -> None:
+    """Let no drain wait for a caller that waits for a run, perhaps on another node. The caller asks again."""
+    if method.endswith("$wait") and (call := current_call()) is not None:
+        cast("ServerCall[bytes, bytes]", call._answering())._is_standing = True
 
 
 def _time_left() -> float | None:
