@@ -22,7 +22,7 @@ from orbit_lite.durable._find import IndexStatus, ListIndexes, Query, Search
 from orbit_lite.durable._indexes import Indexes
 from orbit_lite.durable._publishing import draft, publish
 from orbit_lite.durable._schedule import arguments_for, check_name, first_time, rule_of
-from orbit_lite.durable._turns import Turns, current_turn
+from orbit_lite.durable._turns import Turns
 from orbit_lite.errors import ConfigurationError, InvalidQuery, InvocationFailed, ParseError, quote
 from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId, Outcome, RecordedCall
 from orbit_lite.model._limits import LONGEST_ID
@@ -217,10 +217,9 @@ class ActorAccess:
         actor's own method, or in a transaction, the run is saved with their changes or not at all.
         """
         target, name = target_of(workflow), None if id is None else run_id(id)
-        arguments, turn = arguments_for(target.method, args), current_turn.get()
-        context = None if turn is None or turn.instance is None else turn.instance.context
-        if context is not None and context.reference == target.reference and context._way() is target.caller:
-            return WorkflowRun(target, (await context._runs().start(target.method.name, name, arguments)).id)
+        arguments = arguments_for(target.method, args)
+        if (runs := target.own_runs()) is not None:
+            return WorkflowRun(target, (await runs.start(target.method.name, name, arguments)).id)
         return WorkflowRun(target, (await target.start(name, arguments))["id"])
 
     def get_run(self, workflow: Callable[..., Awaitable[_Result]], /, id: str | UUID | int) -> WorkflowRun[_Result]:

@@ -37,6 +37,57 @@ async def test_a_result_without_time_to_wait_is_given_if_the_run_has_ended(clust
 
 
 @virtual_time
+async def test_a_caller_waits_for_a_result_however_long_the_actor_is_busy(node):
+    async def busy(_):
+        await asyncio.sleep(200)
+
+    async def flow(me):
+        await me.context.sleep(5)
+        await me.context.step("busy", me.call, node.script(busy))
+        return "done"
+
+    assert await node.run(flow) == "done"
+
+
+@virtual_time
+async def test_an_actors_method_looks_at_its_own_run_and_cancels_it_with_its_changes(node):
+    async def flow(me):
+        await me.context.wait("never")
+
+    async def cancel(me):
+        own = me.context.get_run(me.flow, "run")
+        with pytest.raises(InvocationFailed, match="has no run 'other'"):
+            await me.context.get_run(me.flow, "other").cancel()
+        await own.cancel()
+        return str(await own.status())
+
+    async def cancel_and_fail(me):
+        raise node.Declined(await cancel(me))
+
+    run = await node.start(flow, id="run")
+    await asyncio.sleep(60)
+    with pytest.raises(node.Declined):
+        await node.call(cancel_and_fail)
+    await asyncio.sleep(60)
+    assert await node.call(cancel) == "waiting"
+    with pytest.raises(WorkflowCancelled):
+        await run.result()
+
+
+@virtual_time
+async def test_a_pause_names_what_the_new_code_raises(node):
+    async def flow(me):
+        await note_once(me)
+        await me.context.sleep("1h")
+
+    run = await node.start(flow)
+    await asyncio.sleep(60)
+    node.scripts["flow"] = lambda me: me.typo
+    await asyncio.sleep(3600)
+    assert "but the code raises AttributeError instead" in (await run.status()).problem
+
+
+@virtual_time
 async def test_an_id_gives_the_same_run_until_it_expires(node):
     async def flow(me):
         await me.context.step("unread", me.tell, "signal")

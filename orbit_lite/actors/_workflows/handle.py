@@ -15,6 +15,7 @@ from orbit_lite.actors.raised import read_exception
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.durable._runs import ENDED
 from orbit_lite.durable._schedule import arguments_for
+from orbit_lite.durable._turns import current_turn
 from orbit_lite.errors import Executed, InvocationFailed, ParseError, TimeoutError, WorkflowCancelled, quote
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._idempotency import keyed_id
@@ -75,6 +76,14 @@ class Target:
     timeout: float | None = None
     key: str = ""
 
+    def own_runs(self) -> Any:
+        """Return the actor's `Runs` if the caller is in one of its turns, where a call would wait for itself."""
+        turn = current_turn.get()
+        context = None if turn is None or turn.instance is None else turn.instance.context
+        if context is not None and context.reference == self.reference and context._way() is self.caller:
+            return context._runs()
+        return None
+
     async def start(self, id: str | None, arguments: str, call_id: str = "", *, waits: bool = False) -> dict[str, Any]:
         """Start a run, unless there is one of this id, and return `RunRow.view`.
 
@@ -89,6 +98,8 @@ class Target:
 
     async def ask(self, operation: str, id: str, *, timeout: float | None = None) -> dict[str, Any]:
         """Make one of the workflow's calls, and return `RunRow.view`."""
+        if operation != "wait" and (runs := self.own_runs()) is not None:
+            return cast("dict[str, Any]", await runs.serve_caller(operation, self.method.name, id))
         name = f"{self.method.name}${operation}"
         view = await self.caller.invoke(self.reference, name, (id,), timeout=timeout or self.timeout)
         return cast("dict[str, Any]", view)
@@ -110,10 +121,16 @@ class Target:
 
     async def end_of(self, id: str) -> dict[str, Any]:
         """Wait until a run has ended, and return `RunRow.view`."""
-        limit = _FIRST_WAIT
-        while (view := await self.ask("wait", id, timeout=limit))["status"] not in ENDED:
+        limit, clock = _FIRST_WAIT, asyncio.get_running_loop().time
+        while True:
+            began = clock()
+            try:
+                if (view := await self.ask("wait", id, timeout=limit))["status"] in ENDED:
+                    return view
+            except TimeoutError:  # the call needs a turn, and a step may keep the actor busy for longer
+                if clock() - began < 0.9 * limit:  # an outer limit has ended it
+                    raise
             limit = min(2 * limit, _LONGEST_WAIT)
-        return view
 
 
 class WorkflowRun(Generic[_Result]):

@@ -257,6 +257,8 @@ class Replay:
         """Set `misfit` if the code has not asked for all that is saved."""
         if not self.misfit and (row := self.unasked()) is not None:
             instead = f"asks for the {next(iter(self.pending))}" if self.pending else "ends"
+            if self.main.done() and not self.main.cancelled() and isinstance(error := self.main.exception(), Exception):
+                instead = f"raises {type(error).__name__}"
             self.misfit = (
                 f"the run has saved the {_named(row.kind, row.name, row.count)}, but the code {instead} instead"
             )
