@@ -42,6 +42,10 @@ def test_no_rule_is_broken_again(seed: int) -> None:
     assert not report.problem, f"orbit-lite sim --seeds 1 --first-seed {seed}: {report.rule}: {report.problem}"
 
 
+def test_the_only_node_that_can_win_campaigns_soon_after_a_stall_of_its_disk() -> None:
+    assert not run_seed(6112, 3).problem
+
+
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 def test_one_seed_is_one_run(nodes: int) -> None:
     first, second, other = run_seed(7, nodes), run_seed(7, nodes), run_seed(8, nodes)

@@ -243,12 +243,13 @@ class RaftState:
         """Set the deadline for the leader's next message or, without a leader, for the end of an election.
 
         An election takes up to four writes, one after the other: two here and two at the voters, whose disks we assume
-        to be as slow as ours. The other nodes must wait that long, and not all equally long.
+        to be as slow as ours. The other nodes must wait that long, and not all equally long. A write counts as one
+        timeout at most: it may have been a single stall, and this node may be the only one that can win.
         """
         config = self.config
         spread = config.election_timeout_max - config.election_timeout_min
         is_electing = self.leader is None and self.now < self._write_known_until
-        slowness = self._write_seconds if is_electing else 0.0
+        slowness = min(self._write_seconds, config.election_timeout_max) if is_electing else 0.0
         timeout = config.election_timeout_min + 4 * slowness + (spread + 8 * slowness) * self._draw
         self.next_deadline = self.now + timeout * (_RELUCTANCE if self.is_reluctant else 1)
 

@@ -144,6 +144,15 @@ def test_timeouts_are_drawn_anew_from_the_interval_for_each_wait_and_campaign(
     assert node.core.next_deadline - node.now == pytest.approx(1.4)
 
 
+@pytest.mark.parametrize("stall", [3.0, 60.0])
+def test_one_stall_of_the_disk_delays_the_next_campaign_by_a_bounded_time(solo: MakeSolo, stall: float) -> None:
+    node = solo(config=NO_PRE_VOTE)
+    node.core.random = lambda: 1.0
+    node.core.handle_timer(began := node.core.next_deadline)
+    node.core.persisted(node.core.ready(), began + stall)
+    assert node.core.next_deadline - (began + stall) == pytest.approx(13 * NO_PRE_VOTE.election_timeout_max)
+
+
 @pytest.mark.parametrize("answer_term", [3, 9])
 def test_a_later_term_in_an_answer_ends_a_candidacy(solo: MakeSolo, answer_term: int) -> None:
     node = solo(2)
