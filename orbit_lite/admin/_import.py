@@ -16,6 +16,7 @@ from typing import Final, cast
 from orbit_lite.admin._editor import Edit, Editor, Session
 from orbit_lite.admin._import_checks import Checks
 from orbit_lite.admin._records import OWN_TYPES
+from orbit_lite.converters.json_text import load_json_strictly
 from orbit_lite.converters.records import actor_to_text, pack_index_keys, unpack_index_keys
 from orbit_lite.durable._dump import Part
 from orbit_lite.durable._lines import END, START, read_line
@@ -109,6 +110,7 @@ class Import:
                 raise ParseError("ends an export whose beginning is missing; remove the line if that is intended")
             self._start, self._has_export = self._line if part == START else 0, True
             return ""
+        load_json_strictly("", line.decode())  # else the last of two fields with one name would count
         if part.actor.addressable_type in OWN_TYPES:
             raise ParseError("nodes keep actors of this type for themselves")
         keys, actor = self._checks.check(part), actor_to_text(part.actor) if part.number == 1 else None

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Sequence
+from typing import Final
 
 from orbit_lite.admin._editor import Editor
 from orbit_lite.durable._declared import Declared, position_of_key, positions_in
 from orbit_lite.durable._declaring import Declarable
 from orbit_lite.durable._dump import Part
 from orbit_lite.durable._prepared import PREPARED
+from orbit_lite.durable._runs import INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
 from orbit_lite.errors import OrbitError, ParseError, quote
 from orbit_lite.model import Change
 from orbit_lite.model._limits import LARGEST_STATE, change_problem, schedule_problem
 from orbit_lite.model._rows import IndexKey, SpaceChange
 
 __all__ = ["Checks"]
+
+_RUN_ROWS: Final = {RUNS: RunRow.read, STEPS: StepRow.read, INBOX: Signal.read, SIGNALS: Signal.read}
 
 
 class Checks:
@@ -39,6 +43,8 @@ class Checks:
             _check_limits(part, has_state=first.state is not None)
         for name, space in part.spaces.items():
             self._check_positions(name, space)
+            if name in _RUN_ROWS:
+                _check_run_rows(name, space)
         self._first, self._number = (first, part.number + 1) if part.has_more else (None, 1)
         if not part.has_more and self._lists:
             for name, lacking in self._lists.items():
@@ -50,7 +56,8 @@ class Checks:
         except OrbitError as error:
             if self._is_forced:
                 return ()
-            raise ParseError(f"{quote(str(part.actor))}: {error.message} (--force imports it anyway)") from error
+            problem = f"{error.message} (`actors import --force` imports it anyway)"
+            raise ParseError(f"{quote(str(part.actor))}: {problem}") from error
         return [IndexKey(key.name, key.key) for key in keys] if self._is_forced else keys
 
     def check_end(self) -> None:
@@ -101,6 +108,16 @@ def _check_limits(part: Part, *, has_state: bool) -> None:
         len(part.calls), sum([len(call.arguments.encode()) for call in part.calls])
     ):
         raise ParseError(problem)
+
+
+def _check_run_rows(name: str, space: SpaceChange) -> None:
+    """Refuse what would break every listing of runs."""
+    for key, value in space.rows.items():
+        try:
+            if isinstance(row := _RUN_ROWS[name](value or b""), RunRow):
+                bytes.fromhex(row.uid)
+        except (ValueError, TypeError, RecursionError) as error:
+            raise ParseError(f"collection {name!r} has a damaged row at {key.hex()}: {quote(str(error))}") from None
 
 
 def _check_collection(declared: Declared, space: SpaceChange) -> None:

@@ -320,6 +320,11 @@ LIST = {"history": {"header": ["list", 0, 2], "rows": [{"position": 0, "value": 
 NOTES = {"notes": {"header": ["dict", "str", "20"], "rows": [{"key": "a", "value": "no number"}]}}
 
 
+def with_row(space, text):
+    rows = [{"key_hex": "72", "data_text": text}]
+    return {**line("c"), "collections": {f"workflow {space}": {"header_text": "1", "rows": rows}}}
+
+
 async def test_a_bad_line_is_named_and_nothing_is_imported(start, imported, monkeypatch):
     monkeypatch.setattr(_import, "_BATCH", 1)
     [node] = await start("memory")
@@ -329,6 +334,7 @@ async def test_a_bad_line_is_named_and_nothing_is_imported(start, imported, monk
         ([b'{"type": "Saver",\n'], "3: is not one whole JSON value"),
         ([b"[]\n"], "3: is no JSON object"),
         ([b'{"type": "\xff"}\n'], "3: is not UTF-8"),
+        ([b'{"type": "Saver", "key": "c", "state": {"cents": 5, "cents": 0}}\n'], "3: .*'cents' appears twice"),
         ([{"type": "Saver", "key": "c"}], '3: "state" is missing'),
         ([{**line("c"), "call": []}], '3: an actor has no field "call".*calls'),
         ([line(1.5)], '3: "key" must be'),
@@ -338,6 +344,10 @@ async def test_a_bad_line_is_named_and_nothing_is_imported(start, imported, monk
         ([line("c", mail="ann@x")], "3: mail is unique, and Saver:ann has the same"),
         ([{**line("c"), "collections": LIST}], "3: list 'history' lacks position 1"),
         ([{**line("c"), "collections": NOTES}], "3: Saver:c: self.notes.'a'."),
+        ([with_row("runs", '[1,{"id":r}]\n[]\n')], "3: collection 'workflow runs' has a damaged row"),
+        ([with_row("runs", '[1,{"id":"r","method":"m","uid":"x"}]\n[]\n')], "3: .* has a damaged row"),
+        ([with_row("steps", '[1,{"kind":"step","nam":"a","count":1}]\n')], "3: .* has a damaged row"),
+        ([with_row("signals", '[1,{"name":"go"}]')], "3: .* has a damaged row"),
         ([{**line("c"), "more": True}], "3: part 2 of Saver:c is missing"),
         ([{**line("c"), "type": "$audit"}], "3: nodes keep actors of this type"),
         ([START, line("c")], "4: the export is cut off"),
