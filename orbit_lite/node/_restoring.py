@@ -25,6 +25,7 @@ from orbit_lite.raft import Configuration, Member, SnapshotMeta, StateMachine, f
 from orbit_lite.raft.machines import _Bytes, _pieces
 from orbit_lite.security._keys import AUTHORITY_FILE, Keys
 from orbit_lite.security._origin import ORIGIN_FILE, Origin
+from orbit_lite.security.authority import Authority
 from orbit_lite.security.entries import _Bar, _BarName, _Refound, encode
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
@@ -116,7 +117,7 @@ def restore(
     store = raft_directory(data_dir)
     if exists(store):
         raise ConfigurationError(f"{store}: there is a store already, which nothing may replace: name another folder")
-    if keys is not None and (data_dir / AUTHORITY_FILE).exists():
+    if keys is not None and (data_dir / AUTHORITY_FILE).exists() and not _was_killed(data_dir, keys):
         raise ConfigurationError(f"{data_dir} has keys already, which nothing may replace: name another folder")
     files = [data_dir / name for name in (ORIGIN_FILE, NAME_FILE, AUTHORITY_FILE) if not (data_dir / name).exists()]
     folders = [folder for folder in (store, data_dir) if not folder.exists()]
@@ -131,6 +132,11 @@ def restore(
             _remove([*files, *(store.glob("*") if store in folders else ())], folders)
         raise
     return beginning
+
+
+def _was_killed(data_dir: Path, keys: Keys) -> bool:
+    """Return whether the folder's keys are only what a killed restore has left: the same ones, which no node used."""
+    return not (data_dir / CLUSTER_FILE).exists() and Authority.read(data_dir / AUTHORITY_FILE) == keys.authority
 
 
 def _remove(files: Iterable[Path], folders: Iterable[Path]) -> None:

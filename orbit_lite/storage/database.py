@@ -150,7 +150,7 @@ def create_files(folder: Path, store_id: bytes, fill: Callable[[Transaction], No
     """
     path, draft = folder / DATABASE, folder / f"{DATABASE}.new"
     try:
-        for leftover in (*folder.glob(f"{draft.name}*"), *folder.glob(STATES)):
+        for leftover in (*folder.glob(f"{draft.name}*"), *folder.glob(f"{STATES}*")):
             leftover.unlink()
         Mark.create(folder / MARK, store_id)
         connection = _connect(draft)

@@ -451,7 +451,7 @@ CODES: dict[str, Explanation] = {
         "StoreCorrupt",
         "The files of a node do not hold what was written to them: a broken disk, an old copy, or another program.",
         "`orbit-lite raft inspect --data-dir DIR` says what is damaged.",
-        "Remove the node and let it join with an empty directory: "
+        "For a backup, use another one. For a node's store, remove the node and let it join with an empty directory: "
         "[Nodes or disks are lost](guides/recover.md#the-disk-of-a-node-is-lost-or-damaged).",
     ),
     "ORB-3009": Explanation(

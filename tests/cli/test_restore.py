@@ -294,6 +294,32 @@ async def test_wrong_keys_and_damage_are_found_and_leave_nothing(command, monkey
         await command("restore", "backup", "--passphrase-file", "passphrase", status=1)
     assert not Path("one.orbit").exists()
     assert not (await command("restore", "backup", "--without-keys", "--json")).document["has_keys"]
+    assert "hint: for a backup, use another one" in (await command("restore", "damaged", status=1)).err
+
+
+async def test_a_restore_that_was_killed_can_be_run_again(command, monkeypatch):
+    async with founder() as old:
+        await old.actor(Account, "ann").credit(7)
+        await command("raft", "snapshot", at=old)
+        await command("backup", "backup", "--keys", "backup.keys", at=old)
+    async with founder("other"):
+        pass
+
+    def keep_what_a_kill_leaves(_, doing, *__):
+        if doing == "copying" and not Path("killed").exists():
+            shutil.copytree("whole", "killed")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Meter, "__call__", keep_what_a_kill_leaves)
+        await command("restore", "backup", "--data-dir", "whole")
+    assert [*Path("killed").rglob("*.new")]
+    shutil.copytree("killed", "foreign")
+    shutil.copy("other/authority.pem", "foreign")
+    assert "has keys already" in (await command("restore", "backup", "--data-dir", "foreign", status=1)).err
+    await command("restore", "backup", "--data-dir", "killed")
+    assert not [*Path("killed").rglob("*.new")]
+    async with node("killed") as new:
+        assert await new.actor(Account, "ann").credit(0) == 7
 
 
 # ---------------------------------------------------------------- old nodes
