@@ -23,6 +23,8 @@ __all__ = ["Moment", "Until", "find_moment", "verify_archive"]
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _MS = timedelta(milliseconds=1)
+#: `fromisoformat` takes more, and reads 13:59.30 as 13:59:00.30.
+_TIME = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d([.,]\d+)?)?\s*(UTC|Z|[+-]\d\d(:?\d\d)?)?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +38,7 @@ class Until:
     def parse(cls, text: str) -> Until:
         """Read ISO 8601; without a zone, this machine's. Raises ParseError, also if that zone has it twice or never."""
         try:
-            if not re.match(r"\s*\d{4}-\d\d-\d\d[T ]\d\d:\d\d", text):
+            if not _TIME.fullmatch(text.strip()):
                 raise ValueError(text)
             written = datetime.fromisoformat(re.sub(r"\s*(UTC|Z)$", "+00:00", re.sub(r"\s+(?=[+-])", "", text.strip())))
             earlier, later = (written.replace(fold=fold).astimezone() for fold in (0, 1))
