@@ -19,7 +19,7 @@ from orbit_lite.converters.json_text import load_json_strictly
 from orbit_lite.converters.records import change_to_proto
 from orbit_lite.durable._prepared import committed_state
 from orbit_lite.durable._state import StateType, show_state
-from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, quote
+from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, Status, quote
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.services.callers import refuse_remote
 from orbit_proto.orbit import lite
@@ -104,8 +104,10 @@ class RepairService(lite.RepairBase):
                     await session.commit([Edit(actor, None, is_whole=True) for actor in found[start : start + _BATCH]])
                 count_into(done, parts)
                 yield replace(done)
+        if last is None and actors:
+            raise ClusterError(f"nothing is saved of {quote(name)}", code=Status.NOT_FOUND)
         if last is None:
-            raise ClusterError(f"nothing is saved of {quote(str([*actors, *types][0]))}")
+            raise ClusterError(f"nothing is saved of {quote(types[0])}")
 
     async def rename_type(self, rename_type_request: lite.RenameTypeRequest) -> AsyncIterator[lite.RepairProgress]:
         self._check_caller("change saved data")

@@ -7,22 +7,28 @@ import tempfile
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from orbit_lite.cli._meter import Meter
 from orbit_lite.cli._moments import Moment
 from orbit_lite.cli._restore import IN_DATABASE, time_of, warn
-from orbit_lite.cli._transfer import import_file
-from orbit_lite.cli.options import run
+from orbit_lite.cli._transfer import _download, absent_in, import_file, warn_unchecked
+from orbit_lite.cli.options import ended_by_sigterm, run
 from orbit_lite.cli.output import is_terminal, print_json, print_pairs
 from orbit_lite.cli.places import place_of
-from orbit_lite.cli.problems import Problem
+from orbit_lite.cli.problems import KEY_HINT, Problem
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError
+
+if TYPE_CHECKING:
+    from orbit_lite.model import AddressableReference
+    from orbit_proto.orbit import lite
 
 __all__ = ["take_actors"]
 
 
+@ended_by_sigterm()
 def take_actors(
     source: Moment | Path,
     types: Sequence[str],
@@ -34,15 +40,20 @@ def take_actors(
     as_json: bool,
 ) -> int:
     """Say what would change, and change it once that is confirmed. Return the exit status. Raises OrbitError."""
+    from orbit_lite.model._actor_text import actor_to_text
+
     try:
         with tempfile.TemporaryDirectory(prefix="orbit-restore-") as folder:
             lines = Path(folder, "actors.jsonl")
             with Meter(as_json=as_json) as meter:
                 time, absent = _export(source, types, actors, lines, meter)
+            if absent:
+                run(_download((), [*map(actor_to_text, absent)], endpoint, timeout, _refuse_absent))
             name = f"the backup of {time.partition(' (')[0]}"
             plan = run(import_file(lines, endpoint, timeout, replace=True, dry_run=True, is_quiet=as_json, source=name))
             warn(source.warnings if isinstance(source, Moment) else ())
             if not as_json:
+                warn_unchecked(plan)
                 pairs = [
                     ("time", time),
                     ("into", f"the cluster of {place_of(endpoint).url}"),
@@ -62,17 +73,22 @@ def take_actors(
     except OSError as error:
         raise IoError(f"{tempfile.gettempdir()}: {error.strerror or error}. TMPDIR names another folder") from error
     if as_json:
-        print_json(
-            {"time": time, "actors": plan.actors, "existing": plan.existing, "absent": absent, "imported": imported}
-        )
+        counts = {"actors": plan.actors, "existing": plan.existing}
+        print_json({"time": time, **counts, "absent": [*map(str, absent)], "imported": imported})
     elif is_confirmed:
         print(f"\nrestored {imported:,} of {plan.actors:,}")
     return 0 if is_confirmed else Problem("nothing was changed", hint="--yes does it").show(as_json=as_json)
 
 
+def _refuse_absent(chunk: lite.ExportChunk) -> None:
+    """Raise if the cluster lacks an actor that the backup lacks, too: its name must be wrong."""
+    if absent := absent_in(chunk):
+        raise ConfigurationError(f"neither the backup nor the cluster has {absent[0]}; {KEY_HINT}. Nothing was changed")
+
+
 def _export(
     source: Moment | Path, types: Sequence[str], actors: Sequence[str], out: Path, meter: Meter
-) -> tuple[str, list[str]]:
+) -> tuple[str, list[AddressableReference]]:
     """Write the actors as JSON Lines. Return the time of the source, and the named actors that it does not have."""
     from orbit_lite.admin._export import chunks_of
     from orbit_lite.durable._dump import parts_of
@@ -109,4 +125,4 @@ def _export(
             for chunk in chunks:
                 file.write(chunk.data)
                 meter("exporting", file.tell())
-    return time, [str(part.actor) for part in firsts if part.state is None and not part.calls]
+    return time, [part.actor for part in firsts if part.state is None and not part.calls]

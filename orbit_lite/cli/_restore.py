@@ -15,6 +15,7 @@ import click
 
 from orbit_lite._text import decode, trim
 from orbit_lite.cli._meter import Meter
+from orbit_lite.cli.options import ended_by_sigterm
 from orbit_lite.cli.output import is_terminal, moment, print_json, print_pairs
 from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.model import Identity, Json, NodeId
@@ -67,6 +68,7 @@ class Wishes:
     paused: bool = False
 
 
+@ended_by_sigterm()
 def restore_file(file: Path, wishes: Wishes, *, at: Moment | None = None, as_json: bool) -> None:
     """Create a data directory from a backup, and print the result. Raises OrbitError.
 

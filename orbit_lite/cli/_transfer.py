@@ -19,6 +19,7 @@ from orbit_lite.cli.options import (
     WholeNumber,
     actor_of,
     connected,
+    ended_by_sigterm,
     endpoint_option,
     json_option,
     key_kind_option,
@@ -26,13 +27,15 @@ from orbit_lite.cli.options import (
     timeout_option,
 )
 from orbit_lite.cli.output import is_terminal, moment, print_json, print_table, unescaped
+from orbit_lite.cli.problems import KEY_HINT
 from orbit_lite.errors import ConfigurationError, IoError, NetworkError, OrbitError, ParseError, TimeoutError, quote
 
 if TYPE_CHECKING:
     from orbit_lite.durable._dump import Snapshot
+    from orbit_lite.model import AddressableReference
     from orbit_proto.orbit import lite
 
-__all__ = ["audit", "chosen_actors", "export", "import_", "import_file"]
+__all__ = ["absent_in", "audit", "chosen_actors", "export", "import_", "import_file", "warn_unchecked"]
 
 #: Seconds for a whole export or import.
 _LONGEST = 86_400.0
@@ -89,12 +92,14 @@ def export(
         raise click.UsageError("give either --data-dir or --state", click.get_current_context())
     names = chosen_actors(types, actors, key_kind)
     count = 0
-    with _output(file) as write, Meter(as_json=as_json) as progress:
+    with ended_by_sigterm(), _output(file) as write, Meter(as_json=as_json) as progress:
 
         def take(chunk: lite.ExportChunk) -> None:
             nonlocal count
             write(chunk.data)
             count = chunk.actors
+            for actor in absent_in(chunk) if names else ():
+                print(f"warning: nothing is saved of {actor}, so its line deletes it; {KEY_HINT}", file=sys.stderr)
             progress(f"exported {_count(count)} so far")
 
         if data_dir is None and state is None:
@@ -122,6 +127,14 @@ def chosen_actors(types: Sequence[str], actors: Sequence[str], key_kind: str) ->
     if any(":" in name or not name for name in types) or any(":" not in actor for actor in actors):
         raise click.UsageError("write --type TYPE, or --actor TYPE:KEY", click.get_current_context())
     return [actor_to_text(actor_of(name, key, key_kind)) for name, key in (one.split(":", 1) for one in actors)]
+
+
+def absent_in(chunk: lite.ExportChunk) -> list[AddressableReference]:
+    """Return the actors that were named for an export, and have nothing saved."""
+    from orbit_lite.durable._lines import read_line
+
+    parts = [read_line(line) for line in chunk.data.split(b"\n") if line.endswith(b',"state":null}')]
+    return [part.actor for part in parts if not isinstance(part, str)]
 
 
 @contextmanager
@@ -237,13 +250,18 @@ def import_(
         counts = {"actors": done.actors, "existing": done.existing, "imported": done.imported}
         print_json({**counts, "unchecked": list(done.unchecked)})
         return
-    for name in done.unchecked:
-        print(f"warning: the node has no durable type {quote(name)}, so its states are not checked", file=sys.stderr)
+    warn_unchecked(done)
     if dry_run:
         needs = " (that needs --replace)" if done.existing and not replace else ""
         print(f"would import {_count(done.actors)}, and replace {done.existing:,} of them{needs}; nothing has changed")
     else:
         print(f"imported {_count(done.imported)}" + (f", {done.existing:,} of them replaced" if done.existing else ""))
+
+
+def warn_unchecked(done: lite.ImportProgress) -> None:
+    """Name the types of an import for which the node has no class."""
+    for name in done.unchecked:
+        print(f"warning: the node has no durable type {quote(name)}, so its states are not checked", file=sys.stderr)
 
 
 async def import_file(

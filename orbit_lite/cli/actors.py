@@ -21,7 +21,7 @@ from orbit_lite.cli.options import (
     timeout_option,
 )
 from orbit_lite.cli.output import duration, json_text, moment, print_json, print_pairs, print_table
-from orbit_lite.cli.problems import Problem
+from orbit_lite.cli.problems import KEY_HINT, Problem
 from orbit_lite.errors import ClusterError, quote
 
 if TYPE_CHECKING:
@@ -315,7 +315,7 @@ def show(*, actor_type: str, key: str, key_kind: str, endpoint: str, timeout: fl
     report = run(_report(actor, endpoint, timeout))
     if report.view is None and not (report.version or report.calls or report.in_doubt or report.silent):
         error = ClusterError(f"{actor} is not active, and has no state")
-        hint = f"`orbit-lite actors list --saved --type {actor_type}` lists those that have one"
+        hint = f"`orbit-lite actors list --saved --type {actor_type}` lists those that have one; {KEY_HINT}"
         return Problem.of(error, hint=hint).show(as_json=as_json)
     if as_json:
         print_json(_report_document(actor, report))

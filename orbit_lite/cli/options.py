@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
@@ -22,6 +22,7 @@ __all__ = [
     "WholeNumber",
     "actor_of",
     "connected",
+    "ended_by_sigterm",
     "endpoint_option",
     "json_option",
     "key_kind_option",
@@ -110,6 +111,20 @@ def run(work: Coroutine[Any, Any, _T]) -> _T:
     import asyncio
 
     return asyncio.run(work)
+
+
+@contextmanager
+def ended_by_sigterm() -> Iterator[None]:
+    """Let SIGTERM raise SystemExit, so that this process first ends its helpers and removes its unfinished files."""
+    import signal
+
+    def end(number: int, _: object) -> None:
+        raise SystemExit(128 + number)
+
+    with ExitStack() as stack:
+        with suppress(ValueError):  # only the main thread can handle signals
+            stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, end))
+        yield
 
 
 @asynccontextmanager

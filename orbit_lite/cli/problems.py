@@ -31,7 +31,7 @@ from orbit_lite.errors import (
     TimeoutError,
 )
 
-__all__ = ["FAILED", "INTERRUPTED", "TERMINATED", "USED_WRONGLY", "Problem", "show_verbs"]
+__all__ = ["FAILED", "INTERRUPTED", "KEY_HINT", "TERMINATED", "USED_WRONGLY", "Problem", "show_verbs"]
 
 FAILED = 1
 USED_WRONGLY = 2
@@ -61,8 +61,10 @@ _WRONG_PATHS = {errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.EACCES, errno.E
 
 #: Methods that only nodes with Raft serve.
 _RAFT_METHODS = "/orbit.lite.Raft"
-#: Methods that change saved data. Their plain ClusterErrors say what to do, and are not about a cluster's setup.
-_DATA_METHODS = ("/orbit.lite.Data/", "/orbit.lite.Repair/", "/orbit.lite.Runs/")
+#: Methods for saved data. Their plain ClusterErrors say what to do, and are not about a cluster's setup.
+_DATA_METHODS = ("/orbit.lite.Data/", "/orbit.lite.Repair/", "/orbit.lite.Runs/", "/orbit.lite.NodeAdmin/ChangeCall")
+#: For an actor that is not found: listings show the number 7 and the text "7" alike.
+KEY_HINT = "a key that is no text needs --key-kind"
 
 
 def _hint(error: OrbitError) -> str:
@@ -82,7 +84,7 @@ def _hint(error: OrbitError) -> str:
         if isinstance(error, kind):
             return _NOT_EXECUTED if error.executed is Executed.NO else text
     if error.orb_code == ClusterError.orb_code and (error.method or "").startswith(_DATA_METHODS):
-        return ""
+        return KEY_HINT if error.code is Status.NOT_FOUND else ""
     return "" if isinstance(error, _CLEAR) else _explained(error.orb_code)
 
 

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 import os
-import signal
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager
-from types import FrameType
+from collections.abc import Callable, Mapping
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 import click
 
-from orbit_lite.cli.options import WholeNumber, json_option
+from orbit_lite.cli.options import WholeNumber, ended_by_sigterm, json_option
 from orbit_lite.cli.output import is_terminal, print_json, print_pairs, print_table, unescaped
 from orbit_lite.cli.problems import FAILED
 
@@ -95,7 +93,7 @@ def sim(
     failed = None
     jobs = min(seeds, jobs or os.cpu_count() or 1)
     batch = run_seeds(range(first_seed, first_seed + seeds), jobs=jobs, run=run, nodes=nodes, config=config)
-    with _ended_by_sigterm(), closing(batch):
+    with ended_by_sigterm(), closing(batch):
         for report in batch:
             summary.add(report)
             if not report.ok:
@@ -146,20 +144,6 @@ def _measure(nodes: int, seed: int, *, as_json: bool) -> int:
     )
     print("\nNo actor ran on two nodes. leases: until all nodes agree. placements, MiB: on the fullest node.")
     return 0
-
-
-@contextmanager
-def _ended_by_sigterm() -> Iterator[None]:
-    """Let SIGTERM raise SystemExit, so that this process ends its helpers first."""
-
-    def end(number: int, _: FrameType | None) -> None:
-        raise SystemExit(128 + number)
-
-    before = signal.signal(signal.SIGTERM, end)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, before)
 
 
 def _document(summary: Summary, elapsed: float, failed: Report | None) -> Json:

@@ -28,7 +28,7 @@ from orbit_lite.cli._restore import (
     warnings_about,
 )
 from orbit_lite.cli._taking import KeyPlace, Taken, copy_store, download
-from orbit_lite.cli.options import connected, json_option, run
+from orbit_lite.cli.options import connected, ended_by_sigterm, json_option, run
 from orbit_lite.cli.output import is_terminal, print_json, print_pairs, print_table
 from orbit_lite.cli.problems import FAILED, Problem
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError, Status
@@ -190,6 +190,7 @@ def backup(data_dir: Path, file: Path, *, everything: bool, as_json: bool) -> in
     )
 
 
+@ended_by_sigterm()
 def _take(
     file: Path,
     place: KeyPlace,

@@ -79,7 +79,7 @@ def parts_of(snapshot: Snapshot, types: Collection[str] = (), actors: Collection
     An actor that is named but has nothing saved gets an empty part. A prepared one is as before its transaction.
     """
     choices = [Choice(f"{name}:") for name in sorted({*types})]
-    choices += [Choice(actor, True) for actor in sorted({*actors}) if actor.partition(":")[0] not in types]
+    choices += [Choice(actor, True) for actor in sorted({*actors})]
     for choice in choices or [Choice("")]:
         found: Iterable[StoredActor | StoredCall] = merge(
             snapshot.actors(choice), snapshot.scheduled(choice), key=lambda item: snapshot.order(item[0])
@@ -87,7 +87,8 @@ def parts_of(snapshot: Snapshot, types: Collection[str] = (), actors: Collection
         is_absent = choice.is_one
         for actor, items in groupby(found, itemgetter(0)):
             is_absent = False
-            yield from _parts(snapshot, actor_from_text(actor), items)
+            if not choice.is_one or actor.partition(":")[0] not in types:  # else it came with its type
+                yield from _parts(snapshot, actor_from_text(actor), items)
         if is_absent:
             yield Part(actor_from_text(choice.text))
 

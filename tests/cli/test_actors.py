@@ -113,7 +113,8 @@ def test_an_unknown_actor_and_an_unknown_transaction_are_errors_with_a_hint(orbi
     assert told.status == 1
     assert told.err.splitlines() == [
         "error: SavedAccount:alicx is not active, and has no state (ORB-1300)",
-        "hint: `orbit-lite actors list --saved --type SavedAccount` lists those that have one",
+        "hint: `orbit-lite actors list --saved --type SavedAccount` lists those that have one; "
+        "a key that is no text needs --key-kind",
     ]
     told = orbit("tx", "show", "order-77", "-e", bank)
     assert (told.status, "nothing is known of a transaction 'order-77'" in told.err) == (1, True)

@@ -61,6 +61,7 @@ def test_a_time_says_which_zone_was_assumed(in_berlin, text, utc, shown):
             (text, "write a date and a time")
             for text in ("13:59", "2026-12-26", "2026-13-01 10:00", "2026-12-26 13:59 CET")
         ),
+        *((f"2026-12-26 {text}", "write a date and a time") for text in ("13:59.30", "01:59P+01:00", "13:59:30:5")),
     ],
 )
 def test_a_time_that_is_unclear_is_refused(in_berlin, text, problem):
@@ -215,9 +216,7 @@ def test_a_destroyed_bank_comes_back_as_it_was_at_chosen_moments(start, orbit, r
     ((since_ms, _),) = (span.values() for span in bank.wait_for_backup(now_ms()))
     chosen = ("restore", bank.archive, "--until", text(moments[2][0]), "--actor", "Account:ann", *operator, *at["n2"])
     spoiled = {name: cents + 777 for name, cents in bank.balances.items()}
-    told = orbit(*chosen, "--actor", "Account:eve")
-    assert "deletes   Account:eve, which did not exist then" in told.out
-    assert "--yes does it" in told.err
+    assert "--yes does it" in orbit(*chosen).err
     assert asyncio.run(bank.call_all("balance")) == spoiled
     assert bank.ask(*chosen, "--yes")["imported"] == 1
     assert asyncio.run(bank.call_all("balance")) == spoiled | {"ann": bank.balances["ann"]}

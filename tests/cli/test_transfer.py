@@ -7,6 +7,7 @@ import codecs
 import io
 import json
 import os
+import signal
 import sys
 import threading
 from contextlib import contextmanager
@@ -87,6 +88,57 @@ def test_a_mistake_early_in_a_long_file_is_named(orbit, file, monkeypatch):
         file.write_bytes(LINES.encode("utf-16")[:-1])
         assert "is not UTF-16 throughout, or is cut off" in orbit("actors", "import", file, endpoint).err
         assert orbit("actors", "audit", endpoint).out == "no operator has changed anything\n"
+
+
+def test_an_actor_that_is_named_wrongly_does_not_count_as_restored_or_exported(orbit, file, tmp_path):
+    with running(data_dir=tmp_path / "node") as endpoint:
+        orbit("actors", "import", file, endpoint)
+        orbit("backup", backup := tmp_path / "backup", endpoint)
+        file.write_text('{"type":"Note","key":"new","state":{}}')
+        orbit("actors", "import", file, endpoint)
+        for name in ("Note:7", "Noet:new"):
+            told = orbit("restore", backup, "--actor", name, "--actor", "Note:new", "--yes", endpoint)
+            assert told.status == 1
+            assert f"neither the backup nor the cluster has {name}" in told.err
+            assert "--key-kind" in told.err
+            assert f"warning: nothing is saved of {name}" in orbit("actors", "export", "--actor", name, endpoint).err
+        for words in ("actors show Note 7", "actors delete Note 7", "workflows show Note 7 run"):
+            assert "--key-kind" in orbit(*words.split(), endpoint).err
+        assert "hint" not in orbit("actors", "cancel", "Note", "7", "call", endpoint).err
+        both = ("--type", "Note", "--actor", "Note:é 🦊")
+        told = orbit("restore", backup, *both, "--actor", "Note:new", "--yes", endpoint)
+        assert "deletes   Note:new, which did not exist then\n\nrestored 3 of 3" in told.out
+        assert "no durable type Note" in told.err
+        assert actors_in(orbit("actors", "export", "--actor", "Note:new", endpoint).out)[0]["state"] is None
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "backup out --data-dir node",
+        "actors export out --data-dir node",
+        "restore backup --data-dir out",
+        "restore backup --type Note",
+    ],
+)
+def test_sigterm_leaves_no_half_file_behind(orbit, file, tmp_path, monkeypatch, command):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    with running(data_dir=tmp_path / "node") as endpoint:
+        orbit("actors", "import", file, endpoint)
+        orbit("raft", "snapshot", endpoint)  # so that a restore has records to copy
+    orbit("backup", "backup", "--data-dir", "node")
+    before = {*tmp_path.iterdir()}
+
+    def terminate(*_):
+        if {*tmp_path.iterdir()} != before:
+            assert callable(signal.getsignal(signal.SIGTERM)), "it would end the process at once"
+            signal.raise_signal(signal.SIGTERM)
+
+    monkeypatch.setattr("orbit_lite.cli._meter.Meter.__call__", terminate)
+    with pytest.raises(SystemExit, match="143"):
+        orbit(*command.split())
+    assert {*tmp_path.iterdir()} == before
 
 
 def test_a_stopped_node_exports_what_it_did_while_it_ran(orbit, file, tmp_path):
