@@ -183,8 +183,13 @@ def actor(
     """
     config = ActorConfig(**cast(Any, options))
     read = ActorOptions(**{option: getattr(config, option) for option in options})  # type: ignore[typeddict-item]
-    if not name or ":" in name:
-        raise ConfigurationError(f"actor type {name!r}: must be a name without ':'")
+    if callable(name) or not name or ":" in name:
+        raise ConfigurationError(f"actor type {name!r}: must be a name without ':', as in @actor(\"Account\")")
+
+    if not isinstance(key, KeyKind | None):
+        raise ConfigurationError(
+            f"actor type {name!r}: key={key!r} must be a KeyKind, such as KeyKind.INT64 or .STRING"
+        )
 
     if len({kind.__name__ for kind in errors}) < len(errors):
         raise ConfigurationError(f"actor type {name!r}: two of its errors have the same name")

@@ -170,6 +170,17 @@ def test_hooks_must_be_asynchronous(hook: str) -> None:
         actor("Plain")(type("Plain", (), {hook: lambda self: None}))
 
 
+def test_the_decorator_without_a_name_says_how_to_give_one() -> None:
+    with pytest.raises(ConfigurationError, match=r'as in @actor\("Account"\)'):
+        actor(type("Plain", (), {}))
+
+
+@pytest.mark.parametrize("key", [int, str, "int64"])
+def test_a_key_that_is_no_kind_is_refused_at_once(key: object) -> None:
+    with pytest.raises(ConfigurationError, match="must be a KeyKind"):
+        actor("Plain", key=key)
+
+
 def test_the_name_context_is_taken() -> None:
     class Taken:
         async def context(self) -> Json:
