@@ -229,11 +229,13 @@ class OrbitError(Exception):
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Process pools and task queues pickle errors. That must not call `__init__`, whose arguments differ."""
-        return _blank, (type(self),), {**vars(self), "args": self.args}
+        return _blank, (type(self), self.args), vars(self)
 
 
-def _blank(kind: type[OrbitError]) -> OrbitError:
-    return kind.__new__(kind)
+def _blank(kind: type[OrbitError], args: tuple[object, ...]) -> OrbitError:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
 
 
 _KINDS_BY_CODE[OrbitError.orb_code] = OrbitError

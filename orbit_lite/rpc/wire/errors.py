@@ -292,14 +292,16 @@ def _both(raised: type[OrbitError], by_status: type[RpcError]) -> type[RpcError]
     if both is None:
         # Some classes take other arguments, but the peer sent only a message.
         members = {"__init__": OrbitError.__init__, "__str__": OrbitError.__str__, "__module__": raised.__module__}
-        members["__reduce__"] = lambda error: (_blank, (raised, by_status), OrbitError.__reduce__(error)[2])
+        members["__reduce__"] = lambda error: (_blank, (raised, by_status, error.args), vars(error))
         both = _COMBINED[raised, by_status] = type(raised.__name__, (raised, by_status), members)
     return both
 
 
-def _blank(raised: type[OrbitError], by_status: type[RpcError]) -> RpcError:
+def _blank(raised: type[OrbitError], by_status: type[RpcError], args: tuple[object, ...]) -> RpcError:
     """Return an error for `pickle` to fill, which cannot find such a class by its name."""
-    return _both(raised, by_status)("")
+    error = _both(raised, by_status)("")
+    error.args = args
+    return error
 
 
 def told_to_caller(error: OrbitError) -> tuple[tuple[str, Value], ...]:
