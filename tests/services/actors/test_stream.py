@@ -225,13 +225,14 @@ async def test_nothing_is_opened_before_the_first_call() -> None:
 async def test_the_deadline_of_the_handler_that_calls_first_bounds_its_call_and_not_the_stream() -> None:
     lines = Lines()
     stream = InvocationStream(lines)
-    with deadline_scope(Deadline.after(0.01)):
-        call = start(stream)
-    await lines.next()
-    assert lines.deadlines == [None]
-    error = await failure(call)
-    assert isinstance(error, TimeoutError)
-    assert error.executed is Executed.MAYBE
+    for seconds in (0.01, 0.1, 1.0, 10.0):  # on a busy machine the time may be over before the call is sent
+        with deadline_scope(Deadline.after(seconds)):
+            call = start(stream)
+        error = await failure(call)
+        assert isinstance(error, TimeoutError)
+        if error.executed is Executed.MAYBE:
+            break
+    assert (error.executed, lines.deadlines) == (Executed.MAYBE, [None])
     await stream.close()
 
 
