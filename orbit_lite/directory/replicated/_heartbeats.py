@@ -259,6 +259,8 @@ class Heartbeats:
             return
         if not await self._is_over(known):
             return
+        if (record := self._machine.nodes.get(node_id)) is not None and _leases.is_expiry(record.register):
+            return  # another leader was quicker; its expiry has emptied the homes, so a second one would hold no actor
         homes, stuck = self._machine.actors, self._stuck.actors(node_id, self._now())
         held = [actor for actor in stuck if actor in homes and homes[actor].node_id == node_id]
         if await self._commit(_leases.expiry(known, held)):
