@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from time import monotonic
 from typing import Any, TypeVar
 
+from orbit_lite.actors.transactions.coordinator import CANCELLED, _is_abandoned
 from orbit_lite.background import Tasks
 from orbit_lite.converters.actors import write_call
 from orbit_lite.converters.participation import OutcomeConverter
@@ -169,6 +170,7 @@ class ClientRun:
         self._id = transaction or secrets.token_hex(12)
         self._deadline = deadline
         self._flaw = ""
+        self._has_abandoned = False  # a call
         self._node: CoordinatingNode | None = None  # from the beginning until it has confirmed the end
         self._number = 0
         self._is_over = False
@@ -224,7 +226,11 @@ class ClientRun:
         if (node := self._node) is None or self._is_over:
             raise _ended()
         call.client, call.number = node.client, self._number
-        reply = await node.stub.invoke(call, timeout=timeout)
+        try:
+            reply = await node.stub.invoke(call, timeout=timeout)
+        except BaseException as error:
+            self._has_abandoned |= _is_abandoned(error)
+            raise
         if learn_home is not None and is_present(reply, "home"):
             learn_home(reply.home.node_id, reply.home.url)
         return parse_result(reply.value, method=method)
@@ -249,6 +255,8 @@ class ClientRun:
         self._is_over = True
         if self._flaw:
             raise TransactionAborted(self._flaw, retryable=False)
+        if self._has_abandoned:
+            raise TransactionAborted(CANCELLED, retryable=True)
         if (node := self._node) is None:
             return Outcome(is_committed=True, result=result)
         if not node.may_roll_back_late:

@@ -12,7 +12,7 @@ import enum
 from collections import Counter
 from dataclasses import replace
 
-from orbit_lite.errors import InternalError, TransactionAborted, quote
+from orbit_lite.errors import Executed, InternalError, TimeoutError, TransactionAborted, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Held, NodeId, Outcome, TransactionContext
 from orbit_lite.model._limits import transaction_problem
 from orbit_lite.model.records import NestedTransaction
@@ -21,6 +21,16 @@ __all__ = ["CANCELLED", "Coordinator", "Signal", "State"]
 
 #: The flaw of an attempt whose own code has cancelled a call. Unlike other flaws, it casts no doubt on what was read.
 CANCELLED = "a call of it was cancelled"
+
+
+def _is_abandoned(error: BaseException) -> bool:
+    """Return whether a call through the coordinator has ended on the caller's side, so that the attempt is CANCELLED.
+
+    The caller must say so, because the coordinator may have seen the call succeed. Its own errors come with metadata.
+    """
+    if isinstance(error, TimeoutError):
+        return error.executed is not Executed.NO and not error.metadata
+    return not isinstance(error, Exception)
 
 
 class State(enum.Enum):
@@ -123,7 +133,9 @@ class Coordinator:
         """Note what the attempt holds at an actor."""
         if self.homes.setdefault(held.home, held.lock) != held.lock:
             self._note(f"node {held.home} lost its locks")
-        if held.flaw:
+        if held.flaw == CANCELLED:
+            self._note(CANCELLED)
+        elif held.flaw:
             self.spoil(held.flaw)
         change = held.change
         if change is None:

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from orbit_lite.actors.calls import ActorCall, current_call
-from orbit_lite.actors.transactions.coordinator import CANCELLED, Coordinator, State
+from orbit_lite.actors.transactions.coordinator import CANCELLED, Coordinator, State, _is_abandoned
 from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.actors.transactions.ports import Enlisted, OtherCoordinators
 from orbit_lite.actors.transactions.running import Run, run_transaction
@@ -205,6 +205,8 @@ class Transactions:
                 )
             raise
         if isinstance(run, RemoteRun) and run.flaw:
+            if run.flaw == CANCELLED and isinstance(result, Tentative):
+                return Tentative.of(result, replace(result.held, flaw=CANCELLED))
             raise TransactionAborted(run.flaw, retryable=False)
         return result
 
@@ -550,7 +552,13 @@ class RemoteRun:
     ) -> Json:
         """See `Joined.invoke`."""
         request = InvocationRequest(reference, method, render_arguments(args), transaction=self._attempt)
-        return parse_result(await self._others.join(request, timeout=timeout), method=method)
+        try:
+            result = await self._others.join(request, timeout=timeout)
+        except BaseException as error:
+            if _is_abandoned(error):
+                self.flaw = self.flaw or CANCELLED
+            raise
+        return parse_result(result, method=method)
 
     async def nest(self, transaction: str, result: str | None) -> Outcome:
         """See `Joined.nest`."""
@@ -558,4 +566,5 @@ class RemoteRun:
 
     def spoil(self, flaw: str) -> None:
         """See `Joined.spoil`. The coordinator learns it with the method's result or error."""
-        self.flaw = self.flaw or flaw
+        if self.flaw in ("", CANCELLED):
+            self.flaw = flaw

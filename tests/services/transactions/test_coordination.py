@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
@@ -61,6 +62,30 @@ class Account:
     async def pay(self, target: str, cents: int) -> int:
         self.state.cents -= cents
         return await self.context.actor(Account, target).add(cents)
+
+    async def add_at_the_last_moment(self) -> None:
+        self.state.cents += 1
+        if UPSETS:
+            UPSETS.pop()()
+
+    async def try_to_add(self, how: str) -> bool:
+        return await try_to_add(self.context, how)
+
+
+#: What happens just before the reply leaves, and the ways to give up that have been used.
+UPSETS: list[Any] = []
+GIVEN_UP: set[str] = set()
+
+
+async def try_to_add(caller: Any, how: str) -> bool:
+    """Add a cent to alice's, and return whether the call succeeded. The first one is given up when it is too late."""
+    is_first = how not in GIVEN_UP
+    GIVEN_UP.add(how)
+    timeout = 0.05 if is_first and how == "timeout" else 30
+    call = asyncio.ensure_future(caller.actor(Account, "1 alice", timeout=timeout).add_at_the_last_moment())
+    UPSETS[:] = [call.cancel if how == "cancel" else lambda: time.sleep(timeout)] * is_first
+    await asyncio.wait([call])
+    return not call.cancelled() and call.exception() is None
 
 
 @actor("Diary")
@@ -175,6 +200,21 @@ async def test_a_client_commits_over_two_nodes_once_for_each_id(bank: Bank) -> N
     assert await bank.balances() == [6, 4]
     outcome = await bank.client.outcome("order-77")
     assert (outcome.is_committed, outcome.result) == (True, '"done"')
+
+
+@pytest.mark.parametrize("how", ["cancel", "timeout"])
+@pytest.mark.parametrize("caller", ["client", "method on another node"])
+async def test_a_call_that_its_caller_gave_up_too_late_does_not_commit(bank: Bank, caller: str, how: str) -> None:
+    GIVEN_UP.clear()
+
+    async def work() -> bool:
+        await bank.client.actor(Account, "1 alice").add(0)
+        if caller == "client":
+            return await try_to_add(bank.client, how)
+        return await bank.client.actor(Account, "2 bob").try_to_add(how)
+
+    assert await bank.client.transact(work)
+    assert await bank.balances() == [11, 0]
 
 
 async def test_rows_commit_through_another_node_unless_its_release_would_drop_them(
