@@ -536,7 +536,7 @@ class Cell:
         if self.durable is None or self._is_dropped or not self.durable.turns.is_alive or not self.may_run():
             raise Moved(f"{quote(str(self.reference))} has left meanwhile")
         turns = self.durable.turns
-        turns.feed = turns.feed or Feed(turns.activation, turns.records, turns.last_commit)
+        turns.feed = turns.feed or Feed(turns.activation, turns.records, turns.last_commit, turns.lose)
         return turns.feed
 
     @property

@@ -109,14 +109,17 @@ def _copy_of(error: BaseException) -> BaseException:
 class Feed:
     """The subscribers of an activation. commit: its last one, unless that is durable.
 
-    on_change: called for each change, before it is durable, and at the end.
+    lose: ends the activation, for a reason. on_change: called for each change, before it is durable, and at the end.
     """
 
-    def __init__(self, activation: Activation, records: Records, commit: asyncio.Future[None] | None) -> None:
+    def __init__(
+        self, activation: Activation, records: Records, commit: asyncio.Future[None] | None, lose: Callable[[str], None]
+    ) -> None:
         self.is_closed = False
         self.on_change: dict[Callable[[], object], None] = {}
         self._activation = activation
         self._records = records
+        self._lose = lose
         self._subscribers: dict[Inbox, None] = {}
         #: Those whose earlier commits are durable, and whether each takes drafts.
         self._inboxes: dict[Inbox, bool] = {}
@@ -250,7 +253,11 @@ class Feed:
             raise deleted(cursor)
         scan = ScanRows(self._activation.actor, self._activation.epoch, EVENTS, key_after(number), key_after(last))
         await asyncio.sleep(0)  # a store in memory never waits
-        (page,) = await self._records.read([scan])
+        try:
+            (page,) = await self._records.read([scan])
+        except CommitRefused as error:  # without calls, nothing else would show that a late claim has outdated it
+            self._lose(f"its events cannot be read: {error}")
+            raise
         events = [Event.of(row) for _, row in cast(RowPage, page).rows]
         if not cursor and not events:
             raise self.refusal()  # all that the head knows is gone by now
