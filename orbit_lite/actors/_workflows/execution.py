@@ -396,13 +396,13 @@ class Execution:
             if one.kind in ("wait", "child"):
                 waiting.setdefault(self._signal_of(one), one)
         first: tuple[Request | None, bytes, Signal] | None = None
-        for name in sorted(self._unread, key=lambda name: name != CANCEL):
+        for name in sorted(self._unread, key=lambda name: (name != CANCEL, name.startswith(CHILD))):
             if name not in waiting or (found := await self.activation.rows.first_signal(self.run, name)) is None:
                 del self._unread[name]
                 continue
             if first is None or found[1].at < first[2].at:
                 first = waiting[name], *found
-            if name.startswith("\0"):  # thousands of children may have ended
+            if name.startswith("\0"):  # thousands of children may have ended, so they come last
                 break
         return first
 
