@@ -7,9 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.actors.transactions.coordinator import Coordinator, State
-from orbit_lite.errors import InternalError, TransactionAborted
+from orbit_lite.actors.transactions.coordinator import Coordinator, State, _is_abandoned
+from orbit_lite.errors import Executed, InternalError, Status, TransactionAborted
 from orbit_lite.model import AddressableReference, Change, Held, NodeId, TransactionContext
+from orbit_lite.rpc import DeadlineExceeded, rpc_error
 
 HERE, THERE = NodeId("node-1"), NodeId("node-2")
 
@@ -119,3 +120,16 @@ def test_any_order_of_events_ends_in_one_way_only(events: list[str]) -> None:
                     attempt.decide(is_committed=event == "commit")
         ends |= {attempt.state} & {State.COMMITTED, State.ABORTED}
     assert len(ends) <= 1
+
+
+@pytest.mark.parametrize(
+    ("error", "is_abandoned"),
+    [
+        (DeadlineExceeded("the call's deadline passed"), True),
+        (DeadlineExceeded("no connection in time", executed=Executed.NO), False),
+        (rpc_error(Status.DEADLINE_EXCEEDED, "the method is late", metadata={"orbit-code": "ORB-2004"}), False),
+        (TransactionAborted("it was wounded"), False),
+    ],
+)
+def test_a_call_is_abandoned_if_it_may_have_run_and_its_caller_has_no_answer(error, is_abandoned) -> None:
+    assert _is_abandoned(error) is is_abandoned

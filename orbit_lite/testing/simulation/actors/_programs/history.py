@@ -29,7 +29,7 @@ class Transact:
 
     outer: the function that it is nested in. keys: the actors that it may lock. barred: the ids of which `outcome` has
     said meanwhile that they have not committed. end: when it returned or raised. has_yielded: it raised, and its method
-    may run again.
+    may run again. may_go_on: it was cancelled, perhaps during its commit, for which its method's call then waits.
     """
 
     step: Step
@@ -41,6 +41,7 @@ class Transact:
     barred: set[str] = field(default_factory=set)
     end: float | None = None
     has_yielded: bool = False
+    may_go_on: bool = False
 
 
 @dataclass(eq=False, slots=True)
@@ -291,7 +292,8 @@ class History:
             return Change(number, [run.unit], [run.unit])
         if turn.is_over:
             unit = self._unit(f"task that outlived {turn.unit}", veto=place.transaction()[1])
-            unit.is_confirmed = self.is_calm and not turn.is_transacting
+            may_fail = turn.is_transacting or any(transact.may_go_on for transact in turn.transacts)
+            unit.is_confirmed = self.is_calm and not may_fail
             if (
                 "slug" in turn.edits and turn.call.run is None
             ):  # its turn may still wait for the slug, and be rolled back
@@ -325,6 +327,8 @@ class History:
         except BaseException as error:
             self._note(_name_of(place), f"gets {type(error).__name__} from transact: {error}")
             transact.has_yielded = outer is None and isinstance(error, TransactionAborted) and error.retryable
+            has_returned = any(not run.unit.veto for run in transact.runs)
+            transact.may_go_on = outer is None and has_returned and isinstance(error, asyncio.CancelledError)
             if outer is not None and not veto and not outer.attempt.is_over:
                 outer.attempt.unit.forbid("a nested transaction raised")
             if outer is not None or not isinstance(error, asyncio.CancelledError | TransactionInDoubt):
