@@ -69,6 +69,7 @@ class Call:
     run: Run | None = None
     veto: str = ""
     turns: list[Turn] = field(default_factory=list)
+    is_cancelled: bool = False
 
 
 @dataclass(eq=False, slots=True)
@@ -113,7 +114,10 @@ class Place:
                 run = run.attempt
         if run is None:
             return None, ""
-        return run, "it began after its function had ended" if run.is_over or run.attempt.is_over else ""
+        # A call that a method has not awaited may still end before the commit reaches the coordinator.
+        is_carried = turn is not None and turn.call.run is not None and not (turn.is_over or turn.call.is_cancelled)
+        has_ended = (run is self.function and run.is_over) or (run.attempt.is_over and not is_carried)
+        return run, "it began after its function had ended" if has_ended else ""
 
 
 class History:
@@ -173,6 +177,7 @@ class History:
                 yield call
         except BaseException as error:
             self._note(f"call #{call.number}", f"raises {type(error).__name__}: {error}")
+            call.is_cancelled = isinstance(error, asyncio.CancelledError)
             if isinstance(error, InvocationFailed) and call.turns:
                 self._failed(call.turns[-1], error)
             if isinstance(error, UniqueViolation) and call.turns:
