@@ -182,7 +182,8 @@ class History:
                 self._failed(call.turns[-1], error)
             if isinstance(error, UniqueViolation) and call.turns:
                 self._violated(call.turns[-1], error)
-            is_free = self.is_calm and run is None and not (place.turn and place.turn.is_tainted)
+            may_have_failed = place.turn is not None and (place.turn.is_tainted or "erase" in place.turn.edits)
+            is_free = self.is_calm and run is None and not may_have_failed
             if isinstance(error, TransactionAborted) and is_free and not call.turns:
                 self.fail("ownership", f"call #{call.number} belongs to no transaction, and was refused: {error}")
             raise
