@@ -220,7 +220,9 @@ async def test_a_leader_sends_no_more_entries_to_a_revoked_node(founder: OrbitNo
 
 
 @signs
-async def test_calls_end_well_when_the_old_authority_goes(founder: OrbitNode, tmp_path: Path) -> None:
+async def test_calls_end_well_when_the_old_authority_goes(
+    founder: OrbitNode, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     operator = await credentials(founder, tmp_path / "ann.pem", "operator")
     await credentials(founder, tmp_path / "web.pem", "client")
     async with ConnectionPool(ssl=operator) as pool, OrbitClient(cluster_file=tmp_path / "web.pem") as web:
@@ -236,8 +238,9 @@ async def test_calls_end_well_when_the_old_authority_goes(founder: OrbitNode, tm
         await founder.protection.look()
         GO_ON.set()
         assert await call == "well slept"
-        with pytest.raises(ConnectError, match="not trusted here"):
+        with pytest.raises((ConnectError, TimeoutError)) as caught:  # the deadline may cut the last handshake short
             await web.actor(Sleeper, "a").sleep()
+        assert "not trusted here" in f"{caught.value} {caplog.text}"
 
 
 @signs
