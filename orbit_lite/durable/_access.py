@@ -119,30 +119,44 @@ class Access:
     async def scan(
         self, start: bytes, end: bytes | None, *, is_reversed: bool = False, limit: int | None = None
     ) -> AsyncGenerator[tuple[bytes, bytes], None]:
-        """Yield the keys and bytes of the rows with start <= key < end, each as it is at that moment."""
+        """Yield the keys and bytes of the rows with start <= key < end, each the next one at that moment."""
         page: RowPage | None = None
         stored: list[tuple[bytes, bytes | None]] = []  # the rest of the page, the next row last
-        size = limit or _FIRST_PAGE
+        size, floor = limit or _FIRST_PAGE, b""
+        # What is passed as deleted may be back after an `await`, so only a row that is yielded moves `start` and `end`.
+        low, high, deleted = start, end, dict[bytes, bool]()
         while limit != 0:
             with self._buffer.lock:
                 view = self._view()
-                start = max(start, view.floor)
-                if end is not None and start >= end:
+                if view.floor < floor or (page is not None and not self._buffer.covers(self._space, page)):
+                    page, size, low, high, deleted = None, _FIRST_PAGE, start, end, {}
+                low = max(low, floor := view.floor)
+                if high is not None and low >= high:
                     return
-                while stored and (stored[-1][0] < start or (end is not None and stored[-1][0] >= end)):
+                while stored and (stored[-1][0] < low or (high is not None and stored[-1][0] >= high)):
                     stored.pop()
-                if page is not None and not self._buffer.covers(self._space, page):
-                    page, size = None, _FIRST_PAGE
                 if has_page := view.hides_store or (page is not None and (bool(stored) or not page.has_more)):
-                    if (row := _next_row(view, stored, start, end, is_reversed=is_reversed)) is None:
+                    if (row := _next_row(view, stored, low, high, is_reversed=is_reversed)) is None:
                         return
-                    start, end = (start, row[0]) if is_reversed else (row[0] + b"\0", end)
+                    low, high = (low, row[0]) if is_reversed else (row[0] + b"\0", high)
             if not has_page:
-                page = await self._read(ScanRows, start, end, min(size, PAGE_ITEMS), is_reversed)
+                earlier, page = page, await self._read(ScanRows, low, high, min(size, PAGE_ITEMS), is_reversed)
                 stored, size = list(reversed(page.rows)), 4 * min(size, PAGE_ITEMS)
+                passed = (high or b"", end) if is_reversed else (max(start, floor), low)
+                if deleted and not self._is_gap(earlier, deleted, *passed):
+                    page, low, high, deleted = None, start, end, {}
             elif row is not None and row[1] is not None:
-                limit = limit and limit - 1
+                start, end = (start, high) if is_reversed else (low, end)
+                limit, deleted = limit and limit - 1, {}
                 yield row[0], row[1]
+            elif row is not None:
+                deleted[row[0]] = False
+
+    def _is_gap(self, page: RowPage | None, deleted: Mapping[bytes, bool], start: bytes, end: bytes | None) -> bool:
+        """Return whether a range, in which a page and the buffer had only these deleted rows, is still empty."""
+        with self._buffer.lock:
+            is_known = page is not None and self._buffer.covers(self._space, page)
+            return is_known and self._view().changed(start, end) == deleted
 
     async def count(self) -> int:
         """Return the number of rows."""

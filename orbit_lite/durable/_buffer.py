@@ -113,9 +113,14 @@ class View:
                 found.append(order[high - 1 if is_reversed else low])
         return (max if is_reversed else min)(found, default=None)
 
-    def changed(self) -> dict[bytes, bool]:
-        """Return for each key that was written or deleted whether its row exists."""
-        return {key: value is not None for layer in reversed(self._layers) for key, value in layer.rows.items()}
+    def changed(self, start: bytes = b"", end: bytes | None = None) -> dict[bytes, bool]:
+        """Return for each key with start <= key < end that was written or deleted whether its row exists."""
+        return {
+            key: value is not None
+            for layer in reversed(self._layers)
+            for key, value in layer.rows.items()
+            if start <= key and (end is None or key < end)
+        }
 
 
 @dataclass(slots=True)

@@ -339,6 +339,48 @@ async def test_a_scan_skips_the_items_that_are_dropped_meanwhile(chat):
     assert await chat.run(script) == ["a", "c", "e"]
 
 
+@pytest.mark.parametrize("is_reversed", [False, True])
+@pytest.mark.parametrize("page", [1, 2])
+@virtual_time
+async def test_a_scan_finds_a_deleted_row_that_is_back_when_its_next_page_comes(chat, is_reversed, page):
+    read, pages = chat.records.read, []
+
+    async def script(me):
+        async def read_and_put(questions):
+            pages.append(questions)
+            if len(pages) == page + 1:
+                me.posts[first] = 2
+            return await read(questions)
+
+        first, last = ("0999", "0000") if is_reversed else ("0000", "0999")
+        for key in await me.posts.keys():
+            if key != last:
+                del me.posts[key]
+        chat.records.read = read_and_put
+        return await me.posts.items(reverse=is_reversed) == [(first, 2), (last, 1)]
+
+    await chat.run(lambda me: me.posts.update({f"{number:04}": 1 for number in range(1000)}))
+    assert await chat.run(script)
+
+
+@virtual_time
+async def test_a_scan_finds_the_items_that_a_rollback_has_brought_back(chat):
+    async def script(me):
+        async def drop():
+            me.messages.drop_oldest(3)
+            assert (await anext(newest_first)).text == "d"
+            raise KeyError
+
+        newest_first = aiter(reversed(me.messages))
+        assert (await anext(newest_first)).text == "e"
+        with suppress(KeyError):
+            await me.context.transact(drop)
+        return [message.text async for message in newest_first]
+
+    await chat.run(lambda me: me.messages.extend(map(chat.Message, "abcde")))
+    assert await chat.run(script) == ["c", "b", "a"]
+
+
 @virtual_time
 async def test_calls_wait_while_too_many_rows_are_in_flight(chat):
     ran = []
