@@ -40,7 +40,7 @@ from orbit_lite.rpc.context import call_scope
 from orbit_lite.services.callers import AllowCall, caller_metadata, check_invocation
 from orbit_proto.orbit import lite
 
-__all__ = ["SubscriptionsService", "subscribe_at"]
+__all__ = ["SubscriptionsService", "for_subscriber", "subscribe_at"]
 
 _WATCH: Final = "/orbit.lite.Subscriptions/Watch"
 _EVENTS: Final = "/orbit.lite.Subscriptions/Events"
@@ -99,8 +99,7 @@ class SubscriptionsService(lite.SubscriptionsBase):
                         else:
                             await _send_slowly(call, wire)
         except OrbitError as error:
-            error.peer, error.metadata = None, ()
-            error.retryable |= isinstance(error, DrainingError)
+            for_subscriber(error)
             raise
         finally:
             del self._calls[call]
@@ -127,6 +126,12 @@ class SubscriptionsService(lite.SubscriptionsBase):
             self._timer.cancel()
         for call in self._calls:
             _end(call, _draining())
+
+
+def for_subscriber(error: OrbitError) -> None:
+    """Make an error this node's own, so that the subscriber gets its class and whether to try again."""
+    error.peer, error.metadata = None, ()
+    error.retryable |= isinstance(error, DrainingError)
 
 
 def _draining() -> DrainingError:

@@ -39,6 +39,7 @@ from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.node.hosting import Hosting
 from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import ConnectionPool
+from orbit_lite.services._subscriptions import for_subscriber
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.testing.simulation.actors.log import Log, Replica
 from orbit_lite.testing.simulation.actors.network import Carried, Host, Network
@@ -98,9 +99,14 @@ async def _subscribe_at(
 
     async def serve(member: Member, send: Callable[[Sequence[Update]], Awaitable[None]]) -> None:
         subscribe = partial(member.system._subscribers.subscribe, forwards=forwards)
-        async with aclosing(subscribe(topic) if forwards else follow(subscribe, topic, is_patient=False)) as batches:
-            async for updates in batches:
-                await send(updates)
+        batches = subscribe(topic) if forwards else follow(subscribe, topic, is_patient=False)
+        try:
+            async with aclosing(batches):
+                async for updates in batches:
+                    await send(updates)
+        except OrbitError as error:
+            for_subscriber(error)
+            raise
 
     async with aclosing(network.stream(source, node_id, serve, timeout=_NO_LIMIT)) as batches:
         async for updates in batches:
