@@ -138,6 +138,7 @@ class History:
         self._units: dict[int, Unit] = {}
         self._changes: list[Change] = []
         self._runs: list[Run] = []
+        self._at_risk: list[tuple[Unit, Call]] = []  # the changes of tasks that the cancelling of a call may undo
         self._running: dict[str, list[Turn]] = {key: [] for key in KEYS}
 
     def _note(self, who: object, what: str) -> None:
@@ -300,10 +301,9 @@ class History:
             unit = self._unit(f"task that outlived {turn.unit}", veto=place.transaction()[1])
             may_fail = turn.is_transacting or any(transact.may_go_on for transact in turn.transacts)
             unit.is_confirmed = self.is_calm and not may_fail
-            if (
-                "slug" in turn.edits and turn.call.run is None
-            ):  # its turn may still wait for the slug, and be rolled back
+            if "slug" in turn.edits and turn.call.run is None:  # its turn may still wait for the slug, and fail
                 unit.parent = turn.unit
+                self._at_risk.append((unit, turn.call))
             self._world.coverage["change after its method"] += 1
             return Change(number, [unit], [unit])
         change = Change(number, [turn.unit], [turn.unit, *filter(None, [turn.leaving])])
@@ -420,6 +420,8 @@ class History:
                 run.unit.forbid(_DENIED)
             if not run.is_over:
                 run.unit.forbid("it never returned")
+        for unit, call in self._at_risk:
+            unit.is_confirmed &= not call.is_cancelled
         for rule, problem in broken_rules(self._units.values(), self._changes, self.saved):
             self.fail(rule, problem)
 
