@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import sys
+import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, aclosing, closing, contextmanager, suppress
 from pathlib import Path
@@ -31,6 +32,8 @@ from orbit_lite.cli.problems import KEY_HINT
 from orbit_lite.errors import ConfigurationError, IoError, NetworkError, OrbitError, ParseError, TimeoutError, quote
 
 if TYPE_CHECKING:
+    from concurrent.futures import Future
+
     from orbit_lite.durable._dump import Snapshot
     from orbit_lite.model import AddressableReference
     from orbit_proto.orbit import lite
@@ -291,7 +294,7 @@ async def import_file(
         nonlocal is_sent
         yield options
         try:
-            while (piece := await asyncio.to_thread(next, pieces, None)) is not None:
+            while (piece := await asyncio.wrap_future(_next_of(pieces))) is not None:
                 yield lite.ImportRequest(piece)
         except (OSError, ValueError) as error:
             unreadable.append(ParseError(f"{source} {error}. Nothing was imported"))
@@ -324,7 +327,8 @@ def _opened(file: Path) -> IO[bytes]:
     if file == _STANDARD and is_terminal(sys.stdin):
         raise ParseError("stdin is a terminal: name a file, or pipe one in")
     try:
-        return sys.stdin.buffer if file == _STANDARD else file.open("rb")
+        # Without a buffer, whose lock a thread that waits for a silent pipe would keep.
+        return getattr(sys.stdin.buffer, "raw", sys.stdin.buffer) if file == _STANDARD else file.open("rb", 0)
     except OSError as error:
         raise IoError(f"cannot read {file}: {error.strerror}") from error
 
@@ -332,7 +336,30 @@ def _opened(file: Path) -> IO[bytes]:
 def _pieces(source: IO[bytes]) -> Iterator[bytes]:
     from orbit_lite._text import as_utf8
 
-    return as_utf8(iter(lambda: source.read(_PIECE), b""))
+    def read() -> bytes:
+        piece = bytearray()
+        while len(piece) < _PIECE and (more := source.read(_PIECE - len(piece))):
+            piece += more
+        return bytes(piece)
+
+    return as_utf8(iter(read, b""))
+
+
+def _next_of(pieces: Iterator[bytes]) -> Future[bytes | None]:
+    """Read on a thread for which the command's end does not wait, unlike for that of `asyncio.to_thread`."""
+    from concurrent.futures import Future
+
+    piece = Future[bytes | None]()
+
+    def read() -> None:
+        try:
+            piece.set_result(next(pieces, None))
+        except Exception as error:  # noqa: BLE001  # who awaits the piece raises it
+            piece.set_exception(error)
+
+    piece.set_running_or_notify_cancel()
+    threading.Thread(target=read, name="read the import", daemon=True).start()
+    return piece
 
 
 # ---------------------------------------------------------------- audit

@@ -90,6 +90,16 @@ def test_a_mistake_early_in_a_long_file_is_named(orbit, file, monkeypatch):
         assert orbit("actors", "audit", endpoint).out == "no operator has changed anything\n"
 
 
+def test_an_import_ends_on_ctrl_c_while_its_pipe_is_silent(start):
+    with running() as endpoint:
+        process = start("actors", "import", "-", endpoint)
+        process.stdin.write(" " * 200_000)  # more than a pipe holds, and less than a piece: the command waits for more
+        process.stdin.flush()
+        process.send_signal(signal.SIGINT)
+        assert process.wait(30) == 130
+        assert "Traceback" not in process.stderr.read()
+
+
 def test_an_actor_that_is_named_wrongly_does_not_count_as_restored_or_exported(orbit, file, tmp_path):
     with running(data_dir=tmp_path / "node") as endpoint:
         orbit("actors", "import", file, endpoint)
