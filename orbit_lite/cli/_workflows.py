@@ -128,7 +128,7 @@ def list_(
 
 def _why(one: dict[str, Any]) -> str:
     """Return what a run waits for, or what is wrong with it."""
-    if one["status"] != "waiting":
+    if one["status"] != "waiting" or one["problem"]:
         return one["problem"] or ""
     signals = f"for {', '.join(one['signals'])}" if one["signals"] else ""
     return f"{signals} until {moment(one['due_ms'])}".lstrip() if one["due_ms"] else signals

@@ -83,9 +83,11 @@ async def test_retries_pause_longer_each_time_and_survive_a_restart(node):
 
     run = await node.start(flow)
     await asyncio.sleep(150)
-    assert await run.status() == "waiting"
+    status = await run.status()
+    assert (status, status.problem) == ("waiting", "the step 'flaky' is tried again: ConnectionError: down")
     await node.restart()
     await run.result()
+    assert not (await run.status()).problem
     assert [round((later - earlier) / 100 / 2**n) for n, (earlier, later) in enumerate(pairwise(times))] == [1] * 3
     assert len(keys) == 1
 

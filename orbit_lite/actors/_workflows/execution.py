@@ -456,7 +456,9 @@ class Execution:
             for request in self._replay.pending:
                 if request.row is None:
                     self._save_progress(request, "started")
-            run.status, run.due, run.problem = "waiting", due, ""
+            failed = (one for one in self._replay.pending if one.row is not None and one.row.status == "retrying")
+            problems = (f"the {one} is tried again: {cast(StepRow, one.row).problem}" for one in failed)
+            run.status, run.due, run.problem = "waiting", due, next(problems, "")
             run.waits = sorted({one.name for one in self._replay.pending if one.kind == "wait"})[:MOST_WAITS]
             self.activation.rows.save(run)
             self.activation.schedule_run("wake", run.id, due)

@@ -57,7 +57,7 @@ def failure_of(view: Mapping[str, Any], errors: Sequence[type[Exception]]) -> Ba
 class RunStatus(str):
     """One of "running", "waiting", "paused", "completed", "failed" and "cancelled".
 
-    problem: why the run is paused or has failed.
+    problem: why the run is paused, has failed, or waits to try a step again.
     """
 
     __slots__ = ("problem",)
