@@ -101,15 +101,13 @@ class DurableTurn:
             finally:
                 current_turn.reset(token)  # before the commit, whose callbacks would keep the turn alive
             self._keep(turn, call, result)
-            if has_waited := turns.undecided is not None:
+            if turns.undecided is not None:
                 await self._decision(turn)
         except BaseException as error:
             if (aborted := self._fail(turn, error)) is not error:
                 raise aborted from error
             raise
         turns.end(turn, has_failed=False)
-        if has_waited:
-            turns.save()  # what the method's tasks have done meanwhile
         if self._state.rows is not None and turns.is_congested:
             await turns.make_room()  # the next call waits
         return result
@@ -192,6 +190,8 @@ class DurableTurn:
         try:
             if self.turns.undecided is not None:
                 await asyncio.shield(self.turns.undecided)
+                if turn.has_returned:
+                    self.turns.save()  # what its tasks have done meanwhile, while it still tracks their values
         except OrbitError as error:
             if isinstance(error, IndexNotReady):
                 error.executed = Executed.YES

@@ -24,6 +24,7 @@ class Room:
 class Chat:
     state: Room
     slugs: DurableList[str]
+    pages: DurableList[list[str]]
 
     def __init__(self, tasks):
         self.tasks = tasks
@@ -60,6 +61,22 @@ class Chat:
             await self.open(slug)
 
         self.tasks.append(asyncio.create_task(soon()))
+
+    async def open_and_edit(self) -> None:
+        async def edit():
+            await asyncio.sleep(1)
+            self.pages.append([])
+            (await self.pages[0]).append("late")
+
+        self.state.slug = "free"
+        self.tasks.append(asyncio.create_task(edit()))
+
+    async def stream_and_edit(self) -> AsyncIterator[int]:
+        yield 1
+        await self.open_and_edit()
+
+    async def read(self) -> list[list[str]]:
+        return await self.pages[:]
 
     async def say(self) -> list:
         self.state.posts += 1
@@ -111,6 +128,18 @@ async def test_a_transaction_of_a_streams_task_begins_after_the_decision():
         assert [value async for value in node.chat.open_and_pay()] == [1]
         await node.restart()
         assert await node.chat.say() == [11, "free"]
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+@virtual_time
+async def test_a_value_that_a_task_changes_in_place_during_the_decision_is_saved(is_stream):
+    async with Chats() as node:
+        if is_stream:
+            assert [value async for value in node.chat.stream_and_edit()] == [1]
+        else:
+            await node.chat.open_and_edit()
+        await node.restart()
+        assert await node.chat.read() == [["late"]]
 
 
 @virtual_time
