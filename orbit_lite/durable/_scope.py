@@ -52,22 +52,22 @@ class Scope:
     """Code inside one attempt. id: that of the transaction whose function it is, if that has one.
 
     parent: the scope in which a nested transaction began. calls, nested: how many of those that began here are open.
-    has_nested: whether any nested transaction began here.
+    has_nested: whether any nested transaction began here. is_released: it is a method's, which has returned.
     """
 
-    __slots__ = ("_ending", "_is_released", "_loop", "_outer", "calls", "has_nested", "id", "nested", "parent", "run")
+    __slots__ = ("_ending", "_loop", "_outer", "calls", "has_nested", "id", "is_released", "nested", "parent", "run")
 
     def __init__(self, run: Joined, id: str | None = None, parent: Scope | None = None) -> None:
         self.run = run
         self.id = id
         self.parent = parent
         self.calls = self.nested = 0
-        self.has_nested = self._is_released = False
+        self.has_nested = self.is_released = False
         self._ending = ""
         self._loop: asyncio.AbstractEventLoop = asyncio.get_running_loop() if parent is None else parent._loop
         outer = current_scope.get()
         #: The scope around this one, which may belong to another node or client.
-        self._outer: Scope | None = None if outer is None or outer._is_released else outer
+        self._outer: Scope | None = None if outer is None or outer.is_released else outer
 
     @property
     def has_ended(self) -> bool:
@@ -86,9 +86,9 @@ class Scope:
 
     def end_method(self, *, has_returned: bool) -> None:
         """Note the end of a method that the transaction has called. A second call has no effect."""
-        if self._is_released or self._ending:
+        if self.is_released or self._ending:
             return
-        self._is_released, self._ending = has_returned, "" if has_returned else "failed"
+        self.is_released, self._ending = has_returned, "" if has_returned else "failed"
         if self.nested:
             self.run.spoil("a method ended before its nested transaction had: await it")
         elif self.has_nested and not has_returned:  # its actor is rolled back, and the others of that one are not
@@ -130,7 +130,7 @@ current_scope: contextvars.ContextVar[Scope | None] = contextvars.ContextVar("or
 def scope_of(owner: object) -> Scope | None:
     """Return the scope of the running code's calls through this node or client; None: they are ordinary."""
     scope = current_scope.get()
-    while scope is not None and not scope._is_released:
+    while scope is not None and not scope.is_released:
         if scope.run.owner is owner:
             return scope
         scope = scope._outer

@@ -24,6 +24,7 @@ from orbit_lite.errors import (
     ConfigurationError,
     Executed,
     InternalError,
+    InvocationFailed,
     OrbitError,
     StateUnknown,
     TransactionAborted,
@@ -199,6 +200,10 @@ class Transactions:
                 self.locks.ask_now(attempt)
             raise
         except OrbitError as error:
+            if scope.is_released and not isinstance(error, InvocationFailed):
+                # The method has returned, so its actor is not rolled back. Without `Held` the attempt cannot commit.
+                error.details = tuple(detail for detail in error.details if not isinstance(detail, Held))
+                error.executed = Executed.MAYBE
             if isinstance(run, RemoteRun) and run.flaw:
                 error.details = tuple(
                     replace(held, flaw=run.flaw) if isinstance(held, Held) else held for held in error.details

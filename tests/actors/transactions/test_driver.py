@@ -18,7 +18,7 @@ from orbit_lite.actors import ActorContext, ActorSystem, actor
 from orbit_lite.actors.proxy import proxy_to
 from orbit_lite.actors.transactions.driver import LocalRun
 from orbit_lite.backoff import FAILOVER, Backoff
-from orbit_lite.errors import ConnectError, DrainingError, InvocationFailed, StateUnavailable
+from orbit_lite.errors import ConnectError, DrainingError, InvocationFailed, LeaseExpired, StateUnavailable
 from orbit_lite.model import AddressableReference, InvocationRequest, Json
 
 if TYPE_CHECKING:
@@ -373,6 +373,29 @@ async def test_a_function_runs_again_if_another_node_may_have_run_what_it_read(c
 
     assert await client.run_transaction(look, []) == 0
     assert len(attempts) > 1
+
+
+@pytest.mark.parametrize("method", ["send", "pay"])
+async def test_a_function_runs_again_if_a_call_fails_after_its_method_has_returned(cluster, method):
+    """Else the credit would commit without the debit, because the function catches the error."""
+    world = cluster(Account, nodes=2)
+    client, home = world.systems[world.client], world.home_of("Account", "alice")
+    bob = next(key for key in "bcdefgh" if world.home_of("Account", key) is not home)
+    alice, homes, errors = client.ref("Account", "alice"), world.homes[home.node_id], []
+    await alice.invoke("add", 10)
+    locks = world.home_of("Account", bob).transactions.locks
+    locks.on_first_lock = lambda _: setattr(homes, "lease", 1 if errors else None)
+
+    async def transfer() -> None:
+        try:
+            await alice.invoke(method, bob, 4)
+        except LeaseExpired as error:
+            errors.append(error)
+            homes.lease = 1
+
+    await client.run_transaction(transfer, [])
+    assert len(errors) == 1
+    assert [await client.ref("Account", key).invoke("get") for key in ("alice", bob)] == [6, 4]
 
 
 Work = Callable[[ActorSystem, int, str, str], Awaitable[None]]
