@@ -290,11 +290,11 @@ async def import_file(
         options.user = getpass.getuser()
     last, unreadable, is_sent = lite.ImportProgress(), list[OrbitError](), False
 
-    async def requests(pieces: Iterator[bytes]) -> AsyncIterator[lite.ImportRequest]:
+    async def requests(reader: _Reader) -> AsyncIterator[lite.ImportRequest]:
         nonlocal is_sent
         yield options
         try:
-            while (piece := await asyncio.wrap_future(_next_of(pieces))) is not None:
+            while (piece := await asyncio.wrap_future(reader.next_piece())) is not None:
                 yield lite.ImportRequest(piece)
         except (OSError, ValueError) as error:
             unreadable.append(ParseError(f"{source} {error}. Nothing was imported"))
@@ -303,10 +303,10 @@ async def import_file(
             yield lite.ImportRequest(is_last=True)
 
     with ExitStack() as stack:
-        pieces = _pieces(stack.enter_context(_opened(file)))
+        reader = stack.enter_context(closing(_Reader(_opened(file))))
         progress = stack.enter_context(Meter(as_json=is_quiet))
         async with connected(endpoint, timeout) as channel:
-            answers: Any = lite.DataStub(channel).import_(requests(pieces), timeout=_LONGEST)
+            answers: Any = lite.DataStub(channel).import_(requests(reader), timeout=_LONGEST)
             try:
                 with _needs_release():
                     async with aclosing(answers):
@@ -333,33 +333,44 @@ def _opened(file: Path) -> IO[bytes]:
         raise IoError(f"cannot read {file}: {error.strerror}") from error
 
 
-def _pieces(source: IO[bytes]) -> Iterator[bytes]:
-    from orbit_lite._text import as_utf8
+class _Reader:
+    """Reads a file on threads for which the command's end does not wait, unlike for those of `asyncio.to_thread`."""
 
-    def read() -> bytes:
+    def __init__(self, source: IO[bytes]) -> None:
+        from orbit_lite._text import as_utf8
+
+        self._source = source
+        self._pieces = as_utf8(iter(self._read, b""))
+        self._last: Future[bytes | None] | None = None
+
+    def _read(self) -> bytes:
         piece = bytearray()
-        while len(piece) < _PIECE and (more := source.read(_PIECE - len(piece))):
+        while len(piece) < _PIECE and (more := self._source.read(_PIECE - len(piece))):
             piece += more
         return bytes(piece)
 
-    return as_utf8(iter(read, b""))
+    def next_piece(self) -> Future[bytes | None]:
+        """Begin to read the next piece; None is the end. Call this only when the last one is done."""
+        from concurrent.futures import Future
 
+        piece = self._last = Future[bytes | None]()
 
-def _next_of(pieces: Iterator[bytes]) -> Future[bytes | None]:
-    """Read on a thread for which the command's end does not wait, unlike for that of `asyncio.to_thread`."""
-    from concurrent.futures import Future
+        def read() -> None:
+            try:
+                piece.set_result(next(self._pieces, None))
+            except Exception as error:  # noqa: BLE001  # who awaits the piece raises it
+                piece.set_exception(error)
 
-    piece = Future[bytes | None]()
+        piece.set_running_or_notify_cancel()
+        threading.Thread(target=read, name="read the import", daemon=True).start()
+        return piece
 
-    def read() -> None:
-        try:
-            piece.set_result(next(pieces, None))
-        except Exception as error:  # noqa: BLE001  # who awaits the piece raises it
-            piece.set_exception(error)
-
-    piece.set_running_or_notify_cancel()
-    threading.Thread(target=read, name="read the import", daemon=True).start()
-    return piece
+    def close(self) -> None:
+        """Close the file once no thread reads it: that one could read the next file that gets the descriptor."""
+        if self._last is None:
+            self._source.close()
+        else:
+            self._last.add_done_callback(lambda _: self._source.close())
 
 
 # ---------------------------------------------------------------- audit

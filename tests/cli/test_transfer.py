@@ -15,6 +15,7 @@ from contextlib import contextmanager
 import pytest
 
 from orbit_lite import OrbitNode
+from orbit_lite.cli import _transfer
 
 LINES = (
     '{"type":"Note","key":"é 🦊","version":3,"state":{"text":"a\u2028b"}}\n'
@@ -98,6 +99,32 @@ def test_an_import_ends_on_ctrl_c_while_its_pipe_is_silent(start):
         process.send_signal(signal.SIGINT)
         assert process.wait(30) == 130
         assert "Traceback" not in process.stderr.read()
+
+
+async def test_the_late_read_of_an_import_that_has_ended_takes_nothing_from_another_file(file, monkeypatch):
+    is_reading, may_read, is_closed = threading.Event(), threading.Event(), threading.Event()
+
+    class Paused(io.FileIO):
+        def read(self, size):
+            descriptor = self.fileno()
+            is_reading.set()
+            may_read.wait(30)  # as when the system pauses the thread just before its call
+            return os.read(descriptor, size)
+
+        def close(self):
+            super().close()
+            is_closed.set()
+
+    monkeypatch.setattr(_transfer, "_opened", Paused)
+    async with OrbitNode(port=0) as node:
+        importing = asyncio.ensure_future(_transfer.import_file(file, node.url, is_quiet=True))
+        await asyncio.to_thread(is_reading.wait, 30)
+        importing.cancel()
+        await asyncio.wait([importing])
+        was_closed = is_closed.is_set()  # then the next file or socket gets its descriptor
+        may_read.set()
+        assert not was_closed
+        assert await asyncio.to_thread(is_closed.wait, 30)
 
 
 def test_an_actor_that_is_named_wrongly_does_not_count_as_restored_or_exported(orbit, file, tmp_path):
