@@ -236,6 +236,10 @@ class Heartbeats:
                 elif 3 * self._machine.age_of(record) > known.lease_ms:  # or the directory would forget the node
                     self._begin(("judge", node_id), self._keep, known)
             return math.inf
+        if _leases.length_of(known) == math.inf:
+            if self._stuck.actors(node_id, now) and _leases.is_replaceable(node_id, self._voters):
+                self._begin(("outwait", node_id), self._outwait, known)
+            return math.inf
         left = _leases.length_of(known) - self._witness.silence(known, now)
         if node_id == self._log.node_id or (left > 0 and not _leases.is_suspected(known)):
             return max(left, _MOMENT) if left > 0 else math.inf
@@ -246,26 +250,38 @@ class Heartbeats:
         await self._commit(entry)
 
     async def _commit(self, entry: Register) -> bool:
+        timeout = min(_leases.length_of(entry), entry.lease_ms / 1000)
         try:
-            return isinstance(await self._ask(entry, timeout=_leases.length_of(entry)), Registered)
+            return isinstance(await self._ask(entry, timeout=timeout), Registered)
         except OrbitError as error:
             _log.debug("a decision about %s is made again: %s", entry.info.id, error)
             return False
 
     async def _end(self, known: Register) -> None:
         """Suspect a life, and end it if the witnesses agree."""
-        node_id = known.info.id
         if not _leases.is_suspected(known) and not await self._commit(known := _leases.suspicion(known)):
             return
-        if not await self._is_over(known):
-            return
+        if await self._is_over(known):
+            await self._expire(known, _leases.length_of(known))
+
+    async def _outwait(self, known: Register) -> None:
+        """Suspect a stuck life that has only the lease in the log, and end it after that lease."""
+        suspected, length = known if _leases.is_suspected(known) else _leases.suspicion(known), known.lease_ms / 1000
+        for _ in range(3):
+            if not await self._commit(suspected):  # again and again, or the log's clock would free all its actors
+                return
+            await asyncio.sleep(length / 3)
+        await self._expire(suspected, length)
+
+    async def _expire(self, known: Register, length: float) -> None:
+        node_id = known.info.id
         if (record := self._machine.nodes.get(node_id)) is not None and _leases.is_expiry(record.register):
             return  # another leader was quicker; its expiry has emptied the homes, so a second one would hold no actor
         homes, stuck = self._machine.actors, self._stuck.actors(node_id, self._now())
         held = [actor for actor in stuck if actor in homes and homes[actor].node_id == node_id]
         if await self._commit(_leases.expiry(known, held)):
             kept = f", except for {', '.join(map(str, sorted(held)))}, in which it is stuck" if held else ""
-            _log.warning("%s sent no heartbeat for %g s: its actors move%s", node_id, _leases.length_of(known), kept)
+            _log.warning("%s sent no heartbeat for %g s: its actors move%s", node_id, length, kept)
 
     async def _is_over(self, suspected: Register) -> bool:
         """Ask all witnesses, and return as soon as enough of them have answered."""

@@ -33,7 +33,8 @@ paused; they need not show the same time. A life whose support has had a gap nev
   of them votes, nodes register without heartbeats, and only the lease in the log counts.
 
 **A stuck node** reports from a thread which actors block its loop. The expiry names them, and no node runs them until
-the reports end or the node begins a new life.
+the reports end or the node begins a new life. If it has only the lease in the log, as in its first moments, no witness
+can testify. But the log refuses its renewals after a suspicion, so the leader then waits for that whole lease.
 """
 
 from __future__ import annotations

@@ -207,7 +207,7 @@ class Registration:
                 _log.info("the lease of %s follows the delays that it sees, and is now %.1f s", info.id, length)
             self._proposed = length
             self._revise()
-        elif length < math.inf and not self.has_lease:
+        elif not self.has_lease:
             self._revise()  # the log may have forgotten this life, and would take a late verdict on its last revision
         self._logged_until = min(self._logged_until, now + usable(self._logged_length, self._grace))
         register = Register(

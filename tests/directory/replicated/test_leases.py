@@ -285,10 +285,14 @@ async def test_an_upgrade_and_a_roll_back_cost_no_lease_and_the_lease_in_the_log
         assert not town.lost
 
 
+@pytest.mark.parametrize("has_heartbeats", [True, False])
 @pytest.mark.parametrize("leads", [False, True])
 @virtual_time
-async def test_a_stuck_node_holds_the_actors_that_it_reports_and_no_others(leads: bool) -> None:
+async def test_a_stuck_node_holds_the_actors_that_it_reports_and_no_others(leads: bool, has_heartbeats: bool) -> None:
     async with running() as town:
+        if not has_heartbeats:  # so each node has only the lease in the log, as in its first moments
+            town.old = set(NAMES)
+            await asyncio.sleep(2.0)
         victim = town.node(leads=leads)
         stuck, other = town.actors_of(victim)[:2]
 
@@ -298,9 +302,11 @@ async def test_a_stuck_node_holds_the_actors_that_it_reports_and_no_others(leads
                     directory._note_stuck(victim, [stuck])
                 await asyncio.sleep(0.5)
 
+        ends, now = town.directories[victim]._registration.lease.ends, asyncio.get_running_loop().time
         await town.kill(victim)
         reporting, moving = asyncio.create_task(report()), asyncio.create_task(town.moved(stuck))
-        assert await town.moved(other) < FAILOVER + 0.3
+        assert await town.moved(other) < (FAILOVER + 0.3 if has_heartbeats else LEASE + 2.0)
+        assert now() > ends
         await town.consensus[town.node(leads=True)].transfer_leadership()
         await asyncio.sleep(3 * LEASE)
         assert not moving.done()

@@ -116,9 +116,11 @@ async def test_a_registration_of_the_life_before_gives_no_lease():
     assert (node.registration.has_lease, node.registration.incarnation) == (False, 2)
 
 
+@pytest.mark.parametrize("length", [FAILOVER, inf])
 @virtual_time
-async def test_a_late_expiry_does_not_fit_the_registration_that_gives_a_lease():
+async def test_a_late_expiry_does_not_fit_the_registration_that_gives_a_lease(length):
     node = Node()
+    node.registration.want(length)
     await node.register_in_vain()
     late = expiry(suspicion(node.entry))
     while A in node.machine.nodes:
