@@ -11,15 +11,19 @@ from typing import TYPE_CHECKING
 __version__ = "0.2.0.dev0"
 
 if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
+    from orbit_lite._actors.collections.dict import DurableDict as DurableDict
+    from orbit_lite._actors.collections.list import DurableList as DurableList
+    from orbit_lite._actors.queries.indexes import Indexed as Indexed
+    from orbit_lite._actors.queries.indexes import Unique as Unique
+    from orbit_lite._actors.workflows.attempts import step_key as step_key
+    from orbit_lite._actors.workflows.declaring import workflow as workflow
+    from orbit_lite._actors.workflows.handle import WorkflowRun as WorkflowRun
+    from orbit_lite._client.blocking import BlockingClient as BlockingClient
     from orbit_lite.actors import ActorContext as ActorContext
     from orbit_lite.actors import ActorRef as ActorRef
     from orbit_lite.actors import actor as actor
     from orbit_lite.actors import blocking as blocking
     from orbit_lite.actors import read_only as read_only
-    from orbit_lite.actors._workflows.attempts import step_key as step_key
-    from orbit_lite.actors._workflows.declaring import workflow as workflow
-    from orbit_lite.actors._workflows.handle import WorkflowRun as WorkflowRun
-    from orbit_lite.client._blocking import BlockingClient as BlockingClient
     from orbit_lite.converters import AddressableLeaseConverter as AddressableLeaseConverter
     from orbit_lite.converters import AddressableReferenceConverter as AddressableReferenceConverter
     from orbit_lite.converters import AppendEntriesRequestConverter as AppendEntriesRequestConverter
@@ -50,10 +54,6 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.converters import VoteRequestConverter as VoteRequestConverter
     from orbit_lite.converters import VoteResponseConverter as VoteResponseConverter
     from orbit_lite.directory.resolver import members_of as members_of
-    from orbit_lite.durable._dict import DurableDict as DurableDict
-    from orbit_lite.durable._indexes import Indexed as Indexed
-    from orbit_lite.durable._indexes import Unique as Unique
-    from orbit_lite.durable._list import DurableList as DurableList
     from orbit_lite.errors import AddressableNotFound as AddressableNotFound
     from orbit_lite.errors import AuthenticationError as AuthenticationError
     from orbit_lite.errors import BreakerOpen as BreakerOpen
@@ -119,10 +119,10 @@ _HOMES = {
         "blocking",
         "read_only",
     ),
-    "orbit_lite.client._blocking": ("BlockingClient",),
-    "orbit_lite.actors._workflows.attempts": ("step_key",),
-    "orbit_lite.actors._workflows.declaring": ("workflow",),
-    "orbit_lite.actors._workflows.handle": ("WorkflowRun",),
+    "orbit_lite._client.blocking": ("BlockingClient",),
+    "orbit_lite._actors.workflows.attempts": ("step_key",),
+    "orbit_lite._actors.workflows.declaring": ("workflow",),
+    "orbit_lite._actors.workflows.handle": ("WorkflowRun",),
     "orbit_lite.converters": (
         "AddressableLeaseConverter",
         "AddressableReferenceConverter",
@@ -155,9 +155,9 @@ _HOMES = {
         "VoteResponseConverter",
     ),
     "orbit_lite.directory.resolver": ("members_of",),
-    "orbit_lite.durable._dict": ("DurableDict",),
-    "orbit_lite.durable._list": ("DurableList",),
-    "orbit_lite.durable._indexes": ("Indexed", "Unique"),
+    "orbit_lite._actors.collections.dict": ("DurableDict",),
+    "orbit_lite._actors.collections.list": ("DurableList",),
+    "orbit_lite._actors.queries.indexes": ("Indexed", "Unique"),
     "orbit_lite.errors": (
         "AddressableNotFound",
         "AuthenticationError",

@@ -130,8 +130,12 @@ class _Modules:
             vars(module)["__all__"] = sys.modules[name.rpartition(".")[0]].__all__
             self._forward(module)
             return
-        warn(f"the module {name}", f"its code is in {path}, which is private: import public names from orbit_lite")
         new = importlib.import_module(path)
+        if name in self._gone:  # an earlier release had other names there
+            vars(module).update({key: value for key, value in vars(new).items() if key[0] != "_" or key == "__all__"})
+            self._forward(module)
+            return
+        warn(f"the module {name}", f"its code is in {path}, which is private: import public names from orbit_lite")
         if hasattr(new, "__path__"):  # in a real package Python would find the files, and run them a second time
             vars(module)["__getattr__"] = functools.partial(getattr, new)
         else:

@@ -10,12 +10,12 @@ from typing import Any, Protocol
 
 from orbit_lite._compat import warn, warn_about
 from orbit_lite._compat.results import give_values
+from orbit_lite._values.arguments import render_json
 from orbit_lite.actors import ActorConfig, ActorRegistry, ActorSystem, parse_arguments, render_arguments
 from orbit_lite.config import YEAR
 from orbit_lite.directory.placement import Placement
 from orbit_lite.errors import AddressableNotFound, ConfigurationError
 from orbit_lite.model import AddressableReference, InvocationReason, InvocationRequest, JsonText, NodeId
-from orbit_lite.values._arguments import render_json
 
 __all__ = ["Homes", "Hosts", "Placement"]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import Any
 
+from orbit_lite._admin.status.service import AdminClient
 from orbit_lite._compat.reports import calls_of
-from orbit_lite.admin._service import AdminClient
 from orbit_lite.errors import OrbitError
 from orbit_lite.services import RaftAdminClient
 

@@ -6,9 +6,9 @@ import inspect
 from typing import Any
 
 from orbit_lite._compat import warn_about
+from orbit_lite._values.arguments import parse_result, render_json
 from orbit_lite.errors import SerializationError
 from orbit_lite.model import Json, JsonText
-from orbit_lite.values._arguments import parse_result, render_json
 
 
 def give_values(instance: Any, method: str) -> None:

@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from orbit_lite._admin.status.reports import NodeReport
 from orbit_lite._compat import warn
 from orbit_lite._compat.reports import EndpointReport, Given, MethodReport, TransportReport, calls_of, transport_of
 from orbit_lite._compat.results import AsText, give_values
 from orbit_lite.actors import ActorConfig, parse_result
-from orbit_lite.admin._reports import NodeReport
 from orbit_lite.config import Config, number, seconds, whole
 from orbit_lite.converters import ConnectionInfoResponseConverter
 from orbit_lite.errors import ConfigurationError

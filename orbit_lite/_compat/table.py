@@ -34,10 +34,11 @@ NAMES = {
 
 #: Names of `services` by the module above it that has their code. They do not warn: they have no other public path.
 ADMIN_NAMES = {
-    "admin._activity": "ActivityClient ActivityService NodeActivity",
-    "admin._diagnosis": "Contact DiagnosisClient DiagnosisService Examination",
-    "admin._reports": "ActorListing ActorReport Announcement DrainSummary NodeReport NodeView TransactionListing",
-    "admin._service": "AdminClient DrainOutcome NodeAdministration NodeAdminService",
+    "_admin.status.activity": "ActivityClient ActivityService NodeActivity",
+    "_admin.status.diagnosis": "Contact DiagnosisClient DiagnosisService Examination",
+    "_admin.status.reports": "ActorListing ActorReport Announcement DrainSummary NodeReport NodeView "
+    "TransactionListing",
+    "_admin.status.service": "AdminClient DrainOutcome NodeAdministration NodeAdminService",
 }
 
 #: Modules that used to have some of their package's names, and are gone or no longer have them.

@@ -1,15 +1,15 @@
 """Actors: their types, their homes, and their calls, which run one at a time."""
 
 from orbit_lite import _compat
-from orbit_lite.actors._blocking import blocking
-from orbit_lite.actors._system import ActorSystem
-from orbit_lite.actors.actor_config import ActorConfig
-from orbit_lite.actors.ports import ActorCaller
-from orbit_lite.actors.reference import ActorAccess, ActorContext, ActorRef
-from orbit_lite.actors.registry import ActorOptions, ActorRegistry, ActorType, actor, actor_type_of
-from orbit_lite.actors.views import ActorsDrained, ActorView
-from orbit_lite.values._arguments import parse_arguments, parse_result, render_arguments
-from orbit_lite.values._methods import read_only
+from orbit_lite._actors.actor_config import ActorConfig
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.reference import ActorAccess, ActorContext, ActorRef
+from orbit_lite._actors.registry import ActorOptions, ActorRegistry, ActorType, actor, actor_type_of
+from orbit_lite._actors.stalls.blocking import blocking
+from orbit_lite._actors.system import ActorSystem
+from orbit_lite._actors.views import ActorsDrained, ActorView
+from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments
+from orbit_lite._values.methods import read_only
 
 __all__ = [
     "ActorAccess",

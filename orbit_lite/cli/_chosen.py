@@ -90,9 +90,9 @@ def _export(
     source: Moment | Path, types: Sequence[str], actors: Sequence[str], out: Path, meter: Meter
 ) -> tuple[str, list[AddressableReference]]:
     """Write the actors as JSON Lines. Return the time of the source, and the named actors that it does not have."""
-    from orbit_lite.admin._export import chunks_of
-    from orbit_lite.durable._dump import parts_of
-    from orbit_lite.durable._machine import ACTORS, RecordsMachine
+    from orbit_lite._admin.data.exporting import chunks_of
+    from orbit_lite._store.dump import parts_of
+    from orbit_lite._store.machine import ACTORS, RecordsMachine
     from orbit_lite.model import LiteCommand
     from orbit_lite.raft.pieces import pieces_in
     from orbit_lite.storage.backup import _Backup

@@ -32,7 +32,7 @@ async def follow_cluster(
     folder: Path, place: KeyPlace, keep: str, endpoint: str, timeout: float, *, as_json: bool
 ) -> None:
     """Follow a cluster until SIGTERM or Ctrl-C. Raises OrbitError."""
-    from orbit_lite.admin._follower import Follower
+    from orbit_lite._backup.follower import Follower
     from orbit_lite.background import spawn
     from orbit_lite.cli.places import place_of
     from orbit_lite.config import seconds_of
@@ -94,7 +94,7 @@ def _check_replaceable(keys: Path, folder: Path) -> None:
 
 async def _keep_renewing(file: Path, tell: Callable[[str, bool], None]) -> None:
     """Renew the operator's cluster file as a client does, so that it outlasts its expiry and a rotation of the CA."""
-    from orbit_lite.client._renewal import _INTERVAL, FileRenewal
+    from orbit_lite._client.renewal import _INTERVAL, FileRenewal
     from orbit_lite.rpc import ConnectionPool
     from orbit_lite.rpc.client.credentials import Credentials
     from orbit_lite.security.clusters import credentials_of

@@ -59,7 +59,7 @@ def takes_majority(
 
 async def _state(node_id: NodeId, url: str) -> str | None:
     """Return why a voter does not count, or an empty text. None: it does not answer this machine."""
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
     from orbit_lite.services import RaftAdminClient
 
     try:
@@ -77,7 +77,7 @@ async def _state(node_id: NodeId, url: str) -> str | None:
 
 async def _reached_by(endpoint: str, timeout: float) -> set[str]:
     """Return the members that answer a node. This machine may reach only that one, for example through a tunnel."""
-    from orbit_lite.admin._diagnosis import DiagnosisClient
+    from orbit_lite._admin.status.diagnosis import DiagnosisClient
 
     try:
         async with connected(endpoint, timeout) as channel:

@@ -33,7 +33,7 @@ from orbit_lite.errors import OrbitError, quote
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 
-    from orbit_lite.admin._checking import Finding
+    from orbit_lite._admin.data.checking import Finding
     from orbit_lite.model import AddressableReference, Change
     from orbit_proto.orbit import lite
 
@@ -144,7 +144,7 @@ def check(
     The code runs in this process, and nothing changes in the cluster. The exit status is 1 if there is a problem;
     warnings do not count. --actors and --type may be repeated.
     """
-    from orbit_lite.admin._checking import Check
+    from orbit_lite._admin.data.checking import Check
     from orbit_lite.node.settings.modules import load_actors
 
     found: dict[bool, list[Finding]] = {False: [], True: []}

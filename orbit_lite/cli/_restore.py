@@ -156,7 +156,7 @@ def _about_state(report: BackupReport, beginning: Beginning) -> Iterator[str]:
         yield "an earlier release took this backup: if the cluster ran with --state, it lacks the actors' state"
     if not report.is_in_database:
         return
-    from orbit_lite.durable._postgres.schema import schema_of
+    from orbit_lite._store.postgres.schema import schema_of
 
     yield f"{IN_DATABASE}. Stop all old nodes, since the database does not refuse them"
     if (first := beginning.origin.former_ids[0]) != beginning.configuration.cluster_id:

@@ -142,7 +142,7 @@ def _metered(pieces: Iterator[bytes], tell: Callable[[], None]) -> Iterator[byte
 @contextmanager
 def _records(data_dir: Path, store: LogStore) -> Iterator[StateMachines]:
     """Open the records of the node's actors, if it has any."""
-    from orbit_lite.durable._machine import ACTORS, RecordsMachine
+    from orbit_lite._store.machine import ACTORS, RecordsMachine
 
     if not (folder := data_dir / ACTORS).is_dir():
         yield {}

@@ -34,7 +34,7 @@ from orbit_lite.errors import ConfigurationError, IoError, NetworkError, OrbitEr
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from orbit_lite.durable._dump import Snapshot
+    from orbit_lite._store.dump import Snapshot
     from orbit_lite.model import AddressableReference
     from orbit_proto.orbit import lite
 
@@ -108,7 +108,7 @@ def export(
         if data_dir is None and state is None:
             run(_download(types, names, endpoint, timeout, take))
         else:
-            from orbit_lite.admin._export import chunks_of
+            from orbit_lite._admin.data.exporting import chunks_of
 
             opening = _database(state or "") if data_dir is None else _stopped(data_dir)
             with closing(chunks_of(opening, types, names)) as chunks:
@@ -134,7 +134,7 @@ def chosen_actors(types: Sequence[str], actors: Sequence[str], key_kind: str) ->
 
 def absent_in(chunk: lite.ExportChunk) -> list[AddressableReference]:
     """Return the actors that were named for an export, and have nothing saved."""
-    from orbit_lite.durable._lines import read_line
+    from orbit_lite._admin.data.lines import read_line
 
     parts = [read_line(line) for line in chunk.data.split(b"\n") if line.endswith(b',"state":null}')]
     return [part.actor for part in parts if not isinstance(part, str)]
@@ -178,7 +178,7 @@ async def _download(
 @contextmanager
 def _stopped(data_dir: Path) -> Iterator[Snapshot]:
     """Yield the records of a node that is not running, after applying the committed entries as its start would."""
-    from orbit_lite.durable._machine import ACTORS, RecordsMachine
+    from orbit_lite._store.machine import ACTORS, RecordsMachine
     from orbit_lite.model import LiteCommand
     from orbit_lite.node.settings.node_config import raft_directory
     from orbit_lite.raft import StoreFailed
@@ -216,10 +216,10 @@ def _database(url: str) -> AbstractContextManager[Snapshot]:
     import os
 
     try:
-        from orbit_lite.durable._postgres.address import Address
-        from orbit_lite.durable._postgres.connection import Connection
-        from orbit_lite.durable._postgres.schema import schema_of
-        from orbit_lite.durable._postgres.snapshot import reading
+        from orbit_lite._store.postgres.address import Address
+        from orbit_lite._store.postgres.connection import Connection
+        from orbit_lite._store.postgres.schema import schema_of
+        from orbit_lite._store.postgres.snapshot import reading
 
         address = Address.parse(url, os.environ)
     except ImportError as error:

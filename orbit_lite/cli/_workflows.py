@@ -94,7 +94,7 @@ def list_(
 
     The node looks at each saved actor, so --type makes it quicker.
     """
-    from orbit_lite.admin._runs import run_document
+    from orbit_lite._admin.data.runs import run_document
     from orbit_proto.orbit import lite
 
     if key is not None and not actor_type:
@@ -144,7 +144,7 @@ def show(
     *, actor_type: str, key: str, id: str, key_kind: str, limit: int, endpoint: str, timeout: float, as_json: bool
 ) -> None:
     """Show the run ID of the actor TYPE:KEY with its steps. A step appears when its first attempt has ended."""
-    from orbit_lite.admin._runs import run_document, step_document
+    from orbit_lite._admin.data.runs import run_document, step_document
     from orbit_proto.orbit import lite
 
     request = lite.GetRunRequest(_reference(actor_type, key, key_kind), id)

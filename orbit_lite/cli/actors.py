@@ -27,9 +27,9 @@ from orbit_lite.errors import ClusterError, quote
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from orbit_lite._actors.queries.query import Condition, Found, IndexStatus, Search
+    from orbit_lite._admin.status.reports import ActorListing, ActorReport
     from orbit_lite.actors import ActorView
-    from orbit_lite.admin._reports import ActorListing, ActorReport
-    from orbit_lite.durable._find import Condition, Found, IndexStatus, Search
     from orbit_lite.model import AddressableReference, Json, RecordedCall
 
 __all__ = ["actors"]
@@ -108,14 +108,14 @@ def list_(
 
 
 async def _list(actor_type: str | None, limit: int | None, endpoint: str, timeout: float) -> ActorListing:
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         return await AdminClient(channel).actors(actor_type, limit=limit, timeout=timeout)
 
 
 async def _parked(limit: int, endpoint: str, timeout: float) -> Sequence[AddressableReference]:
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         return await AdminClient(channel).find(limit=limit, parked=True, timeout=timeout)
@@ -125,7 +125,7 @@ async def _saved(
     actor_type: str, prefix: str, limit: int | None, endpoint: str, timeout: float
 ) -> tuple[Sequence[AddressableReference], str]:
     """Return saved actors, and a note if there are more."""
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     found: list[AddressableReference] = []
     async with connected(endpoint, timeout) as channel:
@@ -204,7 +204,7 @@ def find(
     A CONDITION is a field, one of = < <= > >= ^= (begins with), and a value, such as owner=ann or 'total>=100'. The
     value is text if the field takes text, and else JSON. After := it is always JSON, as in slug:=null.
     """
-    from orbit_lite.durable._find import Search
+    from orbit_lite._actors.queries.query import Search
 
     if descending and not order_by:
         raise click.UsageError("--descending needs --order-by, too", click.get_current_context())
@@ -232,7 +232,7 @@ def find(
 
 
 def _condition(text: str) -> Condition:
-    from orbit_lite.durable._find import Condition
+    from orbit_lite._actors.queries.query import Condition
 
     if (parts := re.fullmatch(r"\s*(\w+)\s*(:=|\^=|<=|>=|<|>|=)(.*)", text, re.DOTALL)) is None:
         problem = f"{quote(text)!r} is no condition: write a field, one of = < <= > >= ^= :=, and a value"
@@ -245,7 +245,7 @@ def _condition(text: str) -> Condition:
 
 
 async def _search(search: Search, endpoint: str, timeout: float) -> list[Found]:
-    from orbit_lite.durable._find import pages_of
+    from orbit_lite._actors.queries.query import pages_of
     from orbit_lite.services._queries import ask_node
 
     async with connected(endpoint, timeout) as channel:
@@ -281,7 +281,7 @@ def _print_indexes(found: Sequence[IndexStatus]) -> None:
 
 
 async def _indexes(actor_type: str, endpoint: str, timeout: float, *, duplicates: bool) -> list[IndexStatus]:
-    from orbit_lite.durable._find import ListIndexes
+    from orbit_lite._actors.queries.query import ListIndexes
     from orbit_lite.services._queries import ask_node
 
     async with connected(endpoint, timeout) as channel:
@@ -339,7 +339,7 @@ def show(*, actor_type: str, key: str, key_kind: str, endpoint: str, timeout: fl
 
 
 async def _report(actor: AddressableReference, endpoint: str, timeout: float) -> ActorReport:
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         return await AdminClient(channel).actor(actor, timeout=timeout)
@@ -439,7 +439,7 @@ def cancel(
 
 
 async def _change(actor: AddressableReference, name: str, endpoint: str, timeout: float, *, cancel: bool) -> None:
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         await AdminClient(channel).change_call(actor, name, cancel=cancel, timeout=timeout)

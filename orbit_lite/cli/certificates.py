@@ -64,7 +64,7 @@ def invite(*, role: str, ttl: float, once: bool, endpoint: str, timeout: float, 
 
 async def _invite(role: str, ttl: float, *, once: bool, endpoint: str, timeout: float) -> tuple[str, str]:
     """Return what to join, as `TOKEN@HOST:PORT`, and the cluster's id."""
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
     from orbit_lite.security.enrolment import EnrolmentClient
     from orbit_lite.security.registrar import INVITED
 

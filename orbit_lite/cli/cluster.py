@@ -21,7 +21,7 @@ from orbit_lite.cli.output import duration, print_json, print_pairs, print_table
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from orbit_lite.admin._reports import DrainSummary, NodeReport, NodeView
+    from orbit_lite._admin.status.reports import DrainSummary, NodeReport, NodeView
     from orbit_lite.model import Json
     from orbit_lite.telemetry import Sample
 
@@ -45,7 +45,7 @@ def status(*, endpoint: str, timeout: float, as_json: bool) -> None:
 
 
 async def _status(endpoint: str, timeout: float) -> NodeReport:
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         return await AdminClient(channel).status(timeout=timeout)
@@ -247,7 +247,7 @@ def nodes(*, endpoint: str, timeout: float, as_json: bool) -> None:
 
 
 async def _nodes(endpoint: str, timeout: float) -> tuple[NodeView, ...]:
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         return await AdminClient(channel).nodes(timeout=timeout)
@@ -294,7 +294,7 @@ def drain(*, stop: bool, force: bool, timeout: float | None, endpoint: str, as_j
 
 
 async def _drain(*, stop: bool, force: bool, limit: float | None, endpoint: str) -> DrainSummary:
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     if not force:
         await keep_majority(endpoint, DEFAULT_TIMEOUT)

@@ -51,7 +51,7 @@ def dump(*, out: Path | None, endpoint: str, timeout: float, as_json: bool) -> N
 
 
 async def _events(endpoint: str, timeout: float) -> tuple[str, Sequence[Event]]:
-    from orbit_lite.admin._diagnosis import DiagnosisClient
+    from orbit_lite._admin.status.diagnosis import DiagnosisClient
 
     async with connected(endpoint, timeout) as channel:
         return await DiagnosisClient(channel).events(timeout=timeout)
@@ -100,7 +100,7 @@ async def _ask_all(endpoint: str, timeout: float) -> tuple[Recordings, dict[str,
     """Return the events of all members, and those that do not answer."""
     import asyncio
 
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         views = await AdminClient(channel).nodes(timeout=timeout)

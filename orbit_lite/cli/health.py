@@ -84,7 +84,7 @@ async def _watch(client: HealthClient, service: str, channel: Channel, timeout: 
 
 async def _problems(channel: Channel, timeout: float) -> tuple[str, ...]:
     """Ask the node why it is not ready, since the health protocol cannot say. Return nothing for other servers."""
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     try:
         return (await AdminClient(channel).status(timeout=timeout)).problems

@@ -15,7 +15,7 @@ from orbit_lite.cli.places import place_of
 from orbit_lite.errors import ConversionError, quote
 
 if TYPE_CHECKING:
-    from orbit_lite.client._client import OrbitClient
+    from orbit_lite._client.client import OrbitClient
     from orbit_lite.model import AddressableReference, Json
 
 __all__ = ["argument", "invoke"]
@@ -98,7 +98,7 @@ def argument(text: str) -> Json:
 
 
 def _client(endpoint: str, timeout: float) -> OrbitClient:
-    from orbit_lite.client._client import OrbitClient
+    from orbit_lite._client.client import OrbitClient
 
     place, limit = place_of(endpoint), min(timeout, 3600.0)
     return OrbitClient((place.url,), cluster_file=place.file, connection_timeout=limit, request_timeout=timeout)

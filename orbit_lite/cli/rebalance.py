@@ -16,7 +16,7 @@ from orbit_lite.cli.output import is_terminal, print_json, print_table, unescape
 from orbit_lite.errors import OrbitError, quote
 
 if TYPE_CHECKING:
-    from orbit_lite.admin._rebalancing import Progress
+    from orbit_lite._admin.rebalance.service import Progress
 
 __all__ = ["rebalance"]
 
@@ -85,7 +85,7 @@ async def _ask_all(
     """Return each node's progress, and why nodes failed."""
     import asyncio
 
-    from orbit_lite.admin._rebalancing import request_rebalance
+    from orbit_lite._admin.rebalance.service import request_rebalance
 
     hosts = await _hosts(endpoint, include, timeout)
     nodes: dict[str, Progress] = {}
@@ -117,7 +117,7 @@ async def _ask_all(
 
 async def _hosts(endpoint: str, include: Sequence[str], timeout: float) -> Mapping[str, str]:
     """Return the addresses of the active nodes that host actors."""
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
     from orbit_lite.config import suggestion
 
     async with connected(endpoint, timeout) as channel:

@@ -72,7 +72,7 @@ async def looks(endpoint: str, timeout: float) -> AsyncGenerator[dict[str, Any],
 
 
 async def _looks_of(endpoint: str, timeout: float) -> AsyncIterator[dict[str, Any]]:
-    from orbit_lite.admin._activity import ActivityClient
+    from orbit_lite._admin.status.activity import ActivityClient
 
     number = 0
     async with connected(endpoint, timeout) as channel:

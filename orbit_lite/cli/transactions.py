@@ -25,7 +25,7 @@ from orbit_lite.errors import ClusterError, quote
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from orbit_lite.admin._reports import TransactionListing
+    from orbit_lite._admin.status.reports import TransactionListing
     from orbit_lite.model import Json, Resolution, TransactionView
 
 __all__ = ["tx"]
@@ -121,7 +121,7 @@ def resolve(*, id: str, outcome: str | None, reason: str, endpoint: str, timeout
 async def _list(
     id: str, limit: int | None, endpoint: str, timeout: float, *, in_doubt: bool = False, resolved: bool = False
 ) -> TransactionListing:
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         client = AdminClient(channel)
@@ -129,7 +129,7 @@ async def _list(
 
 
 async def _resolve(id: str, endpoint: str, timeout: float, *, is_commit: bool, reason: str) -> TransactionView:
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         client = AdminClient(channel)

@@ -16,10 +16,10 @@ from typing import TypeVar
 import betterproto
 
 from orbit_lite.codec import encode
+from orbit_lite.codec._json.common import MAX_DEPTH, Json, JsonError, Types
+from orbit_lite.codec._json.reader import Reader
+from orbit_lite.codec._json.writer import Writer
 from orbit_lite.codec.descriptors import WELL_KNOWN
-from orbit_lite.codec.json_common import MAX_DEPTH, Json, JsonError, Types
-from orbit_lite.codec.json_reader import Reader
-from orbit_lite.codec.json_writer import Writer
 
 __all__ = ["Json", "JsonError", "Types", "from_json", "to_json"]
 

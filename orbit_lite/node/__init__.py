@@ -1,14 +1,14 @@
 """Assembles all parts into a node, with its settings, startup and shutdown, and provides the cluster client."""
 
 from orbit_lite import _compat
-from orbit_lite.client._client import OrbitClient
+from orbit_lite._client.client import OrbitClient
+from orbit_lite._values.messages import message_codecs
 from orbit_lite.converters.protobuf import ProtobufCodec
 from orbit_lite.node.node import OrbitNode
 from orbit_lite.node.parts import DrainReport, StepResult
 from orbit_lite.node.settings.loading import LoadedConfig, Reload, load_config, reloadable
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.state import NodeState
-from orbit_lite.values._messages import message_codecs
 
 #: Lets actors take, return and keep protobuf messages, although they do not know protobuf.
 message_codecs.append(ProtobufCodec())

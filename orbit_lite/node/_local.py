@@ -7,11 +7,11 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from orbit_lite._actors.ports import OtherNodes
+from orbit_lite._actors.scheduled.clock import Clock
+from orbit_lite._admin.status.readiness import NEEDS_RESTART
+from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.actors import ActorRegistry, ActorSystem
-from orbit_lite.actors.ports import OtherNodes
-from orbit_lite.admin._readiness import NEEDS_RESTART
-from orbit_lite.admin._reports import Announcement
-from orbit_lite.durable._clock import Clock
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.model.shards import shard_tags

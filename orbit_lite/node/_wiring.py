@@ -11,11 +11,14 @@ from dataclasses import replace
 from importlib.util import find_spec
 from typing import Generic, TypeVar
 
-from orbit_lite.admin._readiness import ConsensusFacts, Facts
-from orbit_lite.admin._records import RecordsAdministration
+from orbit_lite._actors.scheduled.deliveries import Deliveries
+from orbit_lite._admin.data.records import RecordsAdministration
+from orbit_lite._admin.status.readiness import ConsensusFacts, Facts
+from orbit_lite._store.machine import ACTORS
+from orbit_lite._two_phase.cluster import connect_two_phase
+from orbit_lite._two_phase.driver import TwoPhaseCommit
+from orbit_lite._two_phase.holds import HoldingJournal
 from orbit_lite.directory import ReplicatedDirectory
-from orbit_lite.durable._deliveries import Deliveries
-from orbit_lite.durable._machine import ACTORS
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory, NodeId, TransactionSender
 from orbit_lite.node._local import LocalNode
@@ -29,9 +32,6 @@ from orbit_lite.node.hosting import Hosting
 from orbit_lite.node.parts import Part, Parts
 from orbit_lite.services import GrpcTransactionMessageSender
 from orbit_lite.services._fallback import FallbackService
-from orbit_lite.two_phase._cluster import connect_two_phase
-from orbit_lite.two_phase._driver import TwoPhaseCommit
-from orbit_lite.two_phase._holds import HoldingJournal
 
 __all__ = ["Wiring"]
 

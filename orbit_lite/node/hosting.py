@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
+from orbit_lite._actors.stalls.probation import Probation
+from orbit_lite._actors.tracing import traced
+from orbit_lite._actors.transactions.ports import OtherCoordinators
+from orbit_lite._actors.workflows.telemetry import Telemetry
+from orbit_lite._admin.status.diagnosis import judge_attempt
 from orbit_lite.actors import ActorRegistry, ActorSystem
-from orbit_lite.actors._probation import Probation
-from orbit_lite.actors._tracing import traced
-from orbit_lite.actors._workflows.telemetry import Telemetry
-from orbit_lite.actors.transactions.ports import OtherCoordinators
-from orbit_lite.admin._diagnosis import judge_attempt
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import Homes, NodeId, Records
 from orbit_lite.model._limits import STREAM_GRACE

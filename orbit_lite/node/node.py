@@ -21,24 +21,24 @@ from itertools import chain, filterfalse
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
+from orbit_lite._actors.transactions.driver import LocalRun
+from orbit_lite._actors.turns.scope import scope_of
+from orbit_lite._admin.data.repair import RepairService
+from orbit_lite._admin.data.runs import Runs
+from orbit_lite._admin.data.service import DataService
+from orbit_lite._admin.rebalance.rebalancer import Rebalancer
+from orbit_lite._admin.stalls.containment import Containment
+from orbit_lite._admin.status.administration import Administration
+from orbit_lite._admin.status.diagnosis import DiagnosisService
+from orbit_lite._admin.status.examiner import Examiner
+from orbit_lite._admin.status.health import NodeHealth
+from orbit_lite._admin.status.readiness import Facts, Verdict
+from orbit_lite._admin.status.reports import Announcement
+from orbit_lite._admin.status.service import NodeAdminService
+from orbit_lite._admin.visibility import Visibility
+from orbit_lite._two_phase.driver import TwoPhaseCommit
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
-from orbit_lite.actors.transactions.driver import LocalRun
-from orbit_lite.admin._administration import Administration
-from orbit_lite.admin._containment import Containment
-from orbit_lite.admin._data import DataService
-from orbit_lite.admin._diagnosis import DiagnosisService
-from orbit_lite.admin._examiner import Examiner
-from orbit_lite.admin._health import NodeHealth
-from orbit_lite.admin._readiness import Facts, Verdict
-from orbit_lite.admin._rebalancer import Rebalancer
-from orbit_lite.admin._repair import RepairService
-from orbit_lite.admin._reports import Announcement
-from orbit_lite.admin._runs import Runs
-from orbit_lite.admin._service import NodeAdminService
-from orbit_lite.admin._timekeeper import Timekeeper
-from orbit_lite.admin._visibility import Visibility
 from orbit_lite.config import Duration, limit_of, seconds_of, suggestion
-from orbit_lite.durable._scope import scope_of
 from orbit_lite.errors import ConfigurationError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeId
 from orbit_lite.node._local import LocalNode
@@ -46,6 +46,7 @@ from orbit_lite.node._once import OneStart
 from orbit_lite.node._setup import Setup, names_function
 from orbit_lite.node._wiring import Wiring
 from orbit_lite.node.certificates import Certificates, _as_restored, with_cluster_file
+from orbit_lite.node.cluster._timekeeper import Timekeeper
 from orbit_lite.node.cluster.certification import Certification
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
@@ -76,7 +77,6 @@ from orbit_lite.services import (
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.logs import change_level
 from orbit_lite.telemetry.tracing import untraced
-from orbit_lite.two_phase._driver import TwoPhaseCommit
 
 if TYPE_CHECKING:
     from orbit_lite.node.shards.supervisor import Supervisor

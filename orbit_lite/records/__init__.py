@@ -1,11 +1,11 @@
-"""The public names for the records of durable actors. Their code is in `durable`, `two_phase` and `admin`."""
+"""The public names for the records of durable actors. Their code is in `_store` and its users."""
 
-from orbit_lite.admin._records import RecordsAdministration
-from orbit_lite.durable._deliveries import Deliveries
-from orbit_lite.durable._journal import Journal
-from orbit_lite.durable._lone import LoneLog
-from orbit_lite.durable._machine import ACTORS, RecordsMachine
-from orbit_lite.two_phase._holds import ActorResource, HoldingJournal
+from orbit_lite._actors.scheduled.deliveries import Deliveries
+from orbit_lite._admin.data.records import RecordsAdministration
+from orbit_lite._store.journal import Journal
+from orbit_lite._store.lone import LoneLog
+from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite._two_phase.holds import ActorResource, HoldingJournal
 
 __all__ = [
     "ACTORS",

@@ -20,9 +20,9 @@ from orbit_lite.services.transactions.sender import BroadcastResult, Delivery, G
 from orbit_lite.services.transactions.service import OrbitTransactionService
 
 if TYPE_CHECKING:  # `admin` builds on this package, so these load on first use
-    from orbit_lite.admin._activity import ActivityClient, ActivityService, NodeActivity
-    from orbit_lite.admin._diagnosis import Contact, DiagnosisClient, DiagnosisService, Examination
-    from orbit_lite.admin._reports import (
+    from orbit_lite._admin.status.activity import ActivityClient, ActivityService, NodeActivity
+    from orbit_lite._admin.status.diagnosis import Contact, DiagnosisClient, DiagnosisService, Examination
+    from orbit_lite._admin.status.reports import (
         ActorListing,
         ActorReport,
         Announcement,
@@ -31,7 +31,7 @@ if TYPE_CHECKING:  # `admin` builds on this package, so these load on first use
         NodeView,
         TransactionListing,
     )
-    from orbit_lite.admin._service import AdminClient, DrainOutcome, NodeAdministration, NodeAdminService
+    from orbit_lite._admin.status.service import AdminClient, DrainOutcome, NodeAdministration, NodeAdminService
 
 __all__ = [
     "ActivityClient",

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from time import monotonic
 from typing import Any
 
-from orbit_lite.durable._find import Condition, Finder, Found, IndexStatus, ListIndexes, Match, Search
+from orbit_lite._actors.queries.query import Condition, Finder, Found, IndexStatus, ListIndexes, Match, Search
 from orbit_lite.errors import (
     AddressableNotFound,
     ClusterError,

@@ -10,11 +10,11 @@ from functools import partial
 from typing import Any, Final
 
 from orbit_lite import codec
-from orbit_lite.actors._subscribers import Subscribers
-from orbit_lite.actors._subscription import follow
+from orbit_lite._actors.subscriptions.events import check_cursor
+from orbit_lite._actors.subscriptions.subscribers import Subscribers
+from orbit_lite._actors.subscriptions.subscription import follow
 from orbit_lite.codec.plan import raw_state
 from orbit_lite.converters.actors import read_call, with_forwards, write_call
-from orbit_lite.durable._events import check_cursor
 from orbit_lite.errors import (
     AuthenticationError,
     ClusterError,

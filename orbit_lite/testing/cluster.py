@@ -22,13 +22,14 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar, cast
 
+from orbit_lite._actors.queries.query import ListIndexes, Search
+from orbit_lite._actors.stalls.threads import has_working_threads
+from orbit_lite._actors.subscriptions.relays import Relays
+from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream
+from orbit_lite._client.blocking import BlockingClient, blocking_client
+from orbit_lite._values.arguments import parse_result
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem, render_arguments
-from orbit_lite.actors._relays import Relays
-from orbit_lite.actors._threads import has_working_threads
 from orbit_lite.background import start_thread
-from orbit_lite.client._blocking import BlockingClient, blocking_client
-from orbit_lite.durable._find import ListIndexes, Search
-from orbit_lite.durable._scope import current_scope, refuse_query, refuse_stream
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, Json, NodeId, Outcome
 from orbit_lite.model._updates import Topic, Update
@@ -39,7 +40,6 @@ from orbit_lite.testing.simulation.actors.member import Member, call_actor, subs
 from orbit_lite.testing.simulation.actors.network import Carried, Network
 from orbit_lite.testing.simulation.process import Process, repeatable
 from orbit_lite.testing.simulation.world import World
-from orbit_lite.values._arguments import parse_result
 
 __all__ = ["MemoryCluster"]
 

@@ -21,10 +21,10 @@ from functools import partial, partialmethod
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
+from orbit_lite._actors.subscriptions.subscription import Attempt
+from orbit_lite._client.blocking import BlockingClient, blocking_client
+from orbit_lite._store.machine import RecordsMachine
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
-from orbit_lite.actors._subscription import Attempt
-from orbit_lite.client._blocking import BlockingClient, blocking_client
-from orbit_lite.durable._machine import RecordsMachine
 from orbit_lite.errors import ConfigurationError, DrainingError
 from orbit_lite.model import (
     Json,

@@ -1,9 +1,9 @@
-"""The public names of two-phase commit. Its code is in `orbit_lite.two_phase`."""
+"""The public names of two-phase commit. Its code is in `orbit_lite._two_phase`."""
 
-from orbit_lite.two_phase._conductor import CommitOwn
-from orbit_lite.two_phase._driver import TwoPhaseCommit
-from orbit_lite.two_phase._ledger import DECISIONS
-from orbit_lite.two_phase._machine import DecisionMachine
-from orbit_lite.two_phase._ports import Resource, TransactionLog
+from orbit_lite._two_phase.conductor import CommitOwn
+from orbit_lite._two_phase.driver import TwoPhaseCommit
+from orbit_lite._two_phase.ledger import DECISIONS
+from orbit_lite._two_phase.machine import DecisionMachine
+from orbit_lite._two_phase.ports import Resource, TransactionLog
 
 __all__ = ["DECISIONS", "CommitOwn", "DecisionMachine", "Resource", "TransactionLog", "TwoPhaseCommit"]

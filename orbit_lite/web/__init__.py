@@ -1,6 +1,6 @@
-"""The public names of the admin port. Its code is in `orbit_lite.admin`."""
+"""The public names of the admin port. Its code is in `orbit_lite._admin`."""
 
-from orbit_lite.admin._web.application import Application, Subject
-from orbit_lite.admin._web.port import AdminPort
+from orbit_lite._admin.page.application import Application, Subject
+from orbit_lite._admin.page.port import AdminPort
 
 __all__ = ["AdminPort", "Application", "Subject"]

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_lite._values.arguments import MAX_DEPTH, json_copy, render_json
 from orbit_lite.actors import parse_arguments, parse_result, render_arguments
 from orbit_lite.errors import Executed, SerializationError
 from orbit_lite.model import Json, JsonText
-from orbit_lite.values._arguments import MAX_DEPTH, json_copy, render_json
 
 text = st.text(max_size=10)
 wrapper_like: st.SearchStrategy[Json] = st.fixed_dictionaries({"value": st.integers(), "type_name": text})

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from orbit_lite.actors._claims import Claims
+from orbit_lite._actors.calls.claims import Claims
+from orbit_lite._store.journal import Journal
+from orbit_lite._store.lone import LoneLog
+from orbit_lite._store.machine import RecordsMachine
 from orbit_lite.converters.records import actor_to_text
-from orbit_lite.durable._journal import Journal
-from orbit_lite.durable._lone import LoneLog
-from orbit_lite.durable._machine import RecordsMachine
 from orbit_lite.model import AddressableReference, Change, ChangeSet
 
 ACTOR = AddressableReference.of("Account", "a")

@@ -16,9 +16,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from orbit_lite._values.forms import Form, form_of
 from orbit_lite.errors import ConfigurationError, SerializationError
 from orbit_lite.model import Json
-from orbit_lite.values._forms import Form, form_of
 
 _T = TypeVar("_T")
 

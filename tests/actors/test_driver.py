@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from orbit_lite._actors.calls.routing import refuse_repeat
 from orbit_lite.actors import ActorConfig, ActorsDrained, ActorSystem, actor
-from orbit_lite.actors.routing import refuse_repeat
 from orbit_lite.directory import Placement
 from orbit_lite.errors import (
     AddressableNotFound,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from orbit_lite.durable._activation import Activation
+from orbit_lite._actors.turns.activation import Activation
 from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Change, Life
 
 ALICE = AddressableReference.of("Account", "alice")

@@ -16,11 +16,11 @@ from typing import Any, cast
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from orbit_lite._values.arguments import parse_result
 from orbit_lite.actors import ActorSystem, actor
 from orbit_lite.errors import Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
 from orbit_lite.testing.clock import run
-from orbit_lite.values._arguments import parse_result
 
 LOG = AddressableReference.of("Log", "a")
 

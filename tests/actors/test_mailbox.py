@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from orbit_lite.actors.mailbox import Call, Mailbox, MailboxState
+from orbit_lite._actors.calls.mailbox import Call, Mailbox, MailboxState
 from orbit_lite.errors import Executed, InternalError, OverloadedError
 from orbit_lite.model import AddressableReference, NodeId, TransactionContext
 

@@ -10,8 +10,8 @@ from typing import Any, NewType, get_type_hints
 
 import pytest
 
+from orbit_lite._values.plain import ANYTHING, plain_of, shown
 from orbit_lite.model import Json
-from orbit_lite.values._plain import ANYTHING, plain_of, shown
 
 Cents = NewType("Cents", int)
 

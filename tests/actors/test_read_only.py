@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from orbit_lite._actors.calls.mailbox import Call, Mailbox
 from orbit_lite.actors import ActorSystem, actor, read_only
-from orbit_lite.actors.mailbox import Call, Mailbox
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import AddressableReference
 

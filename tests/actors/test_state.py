@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_lite._actors.turns.state import StateType, Upgrade, state_type
+from orbit_lite._values.messages import message_codecs
 from orbit_lite.actors import ActorSystem, actor
 from orbit_lite.converters.protobuf import ProtobufCodec
-from orbit_lite.durable._state import StateType, Upgrade, state_type
 from orbit_lite.errors import ClusterError, ConfigurationError, Executed, SerializationError
 from orbit_lite.model import AddressableReference
-from orbit_lite.values._messages import message_codecs
 from orbit_proto.orbit.shared import NodeIdProto
 
 if TYPE_CHECKING:
@@ -166,7 +166,7 @@ def test_only_the_annotation_of_the_state_is_read() -> None:
 
 
 def test_a_message_is_a_state_by_the_rules_of_its_schema(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orbit_lite.values._messages.message_codecs", [ProtobufCodec()])
+    monkeypatch.setattr("orbit_lite._values.messages.message_codecs", [ProtobufCodec()])
     assert message_codecs is not None
     kind = state(NodeIdProto)
     message = kind.load(kind.dump(NodeIdProto(key="a")) + b"\xf8\x07\x01")  # a field that the schema does not know

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, TransactionAborted, actor, read_only
-from orbit_lite.durable._frozen import freeze, thaw
+from orbit_lite._actors.turns.frozen import freeze, thaw
 from orbit_lite.errors import CommitRefused
 from orbit_lite.model.messages import PREPARE
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time

@@ -32,7 +32,7 @@ def test_its_layers_are_those_of_the_import_contract() -> None:
 
 def test_its_picture_names_packages_that_exist() -> None:
     picture = PAGE.partition("```text\n")[2].partition("```")[0]
-    named = re.findall(r"(?:^ *(?:│ )?|   )([a-z][a-z0-9/]+)  ", picture, re.MULTILINE)
+    named = re.findall(r"(?:^ *(?:│ )?|   )([a-z_][a-z0-9_/]+)  ", picture, re.MULTILINE)
     assert len(named) > 10
     assert [name for name in named if not exists(name)] == []
 

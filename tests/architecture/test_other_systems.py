@@ -19,7 +19,7 @@ import pytest
 
 import orbit_lite
 from orbit_lite import OrbitNode, actor
-from orbit_lite.durable import _sqlite as tables
+from orbit_lite._store.sqlite import tables
 from orbit_lite.errors import ConfigurationError, ConnectError, IoError
 from orbit_lite.records import RecordsMachine
 from orbit_lite.rpc import Channel, Server

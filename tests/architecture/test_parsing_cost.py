@@ -24,7 +24,9 @@ import pytest
 from hpack import Encoder
 
 from orbit_lite import converters
-from orbit_lite.actors.raised import read_exception
+from orbit_lite._actors.raised import read_exception
+from orbit_lite._values.arguments import parse_arguments
+from orbit_lite._values.forms import form_of
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.codec.json import from_json
@@ -49,8 +51,6 @@ from orbit_lite.rpc.wire.metadata import Metadata, decode_message
 from orbit_lite.rpc.wire.timeouts import decode_timeout
 from orbit_lite.services.reflection import reflection_services
 from orbit_lite.telemetry.logs import redact
-from orbit_lite.values._arguments import parse_arguments
-from orbit_lite.values._forms import form_of
 from orbit_proto.grpc.reflection import v1
 from orbit_proto.orbit import consensus, lite, shared, transactions
 

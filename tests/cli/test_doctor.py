@@ -228,7 +228,7 @@ async def test_a_node_that_cannot_examine_itself_hides_no_other_finding(monkeypa
     async def fail(*_: object, **__: object) -> None:
         raise IoError("the disk is gone")
 
-    monkeypatch.setattr("orbit_lite.admin._examiner.Examiner.examine", fail)
+    monkeypatch.setattr("orbit_lite._admin.status.examiner.Examiner.examine", fail)
     async with OrbitNode(port=0) as node:
         [found] = await see(node.url, 5.0)
     assert (found.name, found.error) == (str(node.node_id), "the disk is gone")

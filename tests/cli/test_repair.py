@@ -11,8 +11,8 @@ from typing import Annotated
 import pytest
 
 from orbit_lite import ActorContext, DurableDict, DurableList, OrbitNode, Unique, actor, workflow
-from orbit_lite.admin import _renaming
-from orbit_lite.admin._editor import Session
+from orbit_lite._admin.data import renaming as _renaming
+from orbit_lite._admin.data.editor import Session
 from orbit_lite.errors import ClusterError, OrbitError
 from orbit_lite.model import Role
 from orbit_lite.security.permissions import METHODS

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, WorkflowCancelled, actor, workflow
-from orbit_lite.admin import _runs
+from orbit_lite._admin.data import runs as _runs
 from orbit_lite.model import Role
 from orbit_lite.rpc import PermissionDenied
 from orbit_lite.security.permissions import METHODS

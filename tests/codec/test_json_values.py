@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.codec import json_values as leaves
+from orbit_lite.codec._json import values as leaves
 
 RANGES = {
     "int32": (-(2**31), 2**31 - 1),

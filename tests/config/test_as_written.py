@@ -11,12 +11,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from orbit_lite import ConfigurationError, OrbitClient, OrbitNode, ParseError
+from orbit_lite._store.postgres.address import Address
+from orbit_lite._store.postgres.credentials import read_password
 from orbit_lite.cli.call import read_data
 from orbit_lite.cli.demo.rows import read_sheet
 from orbit_lite.cli.main import main
 from orbit_lite.config import DURATION, SIZE
-from orbit_lite.durable._postgres._credentials import read_password
-from orbit_lite.durable._postgres.address import Address
 from orbit_lite.etcd import EtcdConfig
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, load_config

@@ -19,7 +19,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from orbit_lite import DurableDict, DurableList, InvocationFailed
-from orbit_lite.durable import _tracking
+from orbit_lite._actors.turns import tracking as _tracking
 from orbit_lite.testing import virtual_time
 
 has_counts = pytest.mark.skipif(not hasattr(sys, "getrefcount"), reason="PyPy has no reference counts")

@@ -8,8 +8,8 @@ from typing import Annotated
 import pytest
 
 from orbit_lite import DurableDict, DurableList, InvocationFailed, Unique, actor, read_only
-from orbit_lite.durable import _access
-from orbit_lite.durable._tracking import Tracked
+from orbit_lite._actors.collections import access as _access
+from orbit_lite._actors.turns.tracking import Tracked
 from orbit_lite.errors import CommitRefused, OverloadedError, StateUnavailable, UniqueViolation
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
 from orbit_lite.testing import MemoryCluster, virtual_time

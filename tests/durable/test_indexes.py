@@ -20,9 +20,10 @@ from orbit_lite import (
     UniqueViolation,
     actor,
 )
+from orbit_lite._actors.queries import filler as _filler
+from orbit_lite._actors.queries import search as _search
+from orbit_lite._store.prepared import PREPARED
 from orbit_lite.actors import ActorRegistry
-from orbit_lite.durable import _filler, _search
-from orbit_lite.durable._prepared import PREPARED
 from orbit_lite.model import TransactionOperation
 from orbit_lite.model._rows import ScanIndex
 from orbit_lite.testing import MemoryCluster, virtual_time

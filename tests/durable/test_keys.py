@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from orbit_lite.durable._keys import after, keys_of
+from orbit_lite._store.keys import after, keys_of
+from orbit_lite._values.plain import Misfit
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.values._plain import Misfit
 
 
 class Colour(Enum):

@@ -15,11 +15,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import InvocationFailed, actor, read_only
-from orbit_lite.durable._state import StateCodec
-from orbit_lite.durable._turns import Turns
+from orbit_lite._actors.turns.state import StateCodec
+from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._values.purity import is_pure
+from orbit_lite._values.snapshot import Snapshot, snapshot_of
 from orbit_lite.testing import MemoryNode, virtual_time
-from orbit_lite.values._purity import is_pure
-from orbit_lite.values._snapshot import Snapshot, snapshot_of
 
 PAGE = 2
 

@@ -8,9 +8,9 @@ from contextlib import suppress
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.durable._dump import Part
-from orbit_lite.durable._keys import _key
-from orbit_lite.durable._lines import _ACTOR, _CALL, _PART, _ROW, _SPACE, line_of, read_line
+from orbit_lite._admin.data.lines import _ACTOR, _CALL, _PART, _ROW, _SPACE, line_of, read_line
+from orbit_lite._store.dump import Part
+from orbit_lite._store.keys import _key
 from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, Int32Key, LaterCall
 from orbit_lite.model._rows import SpaceChange

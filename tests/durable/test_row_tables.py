@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.durable import _machine
-from orbit_lite.durable._layers import SortedKeys
+from orbit_lite._store import machine as _machine
+from orbit_lite._store.layers import SortedKeys
 from orbit_lite.model import AddressableReference, Change, ChangeSet, StringKey
 from orbit_lite.model._rows import GetRows, IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 from orbit_lite.raft import StoreCorrupt

@@ -23,8 +23,8 @@ from orbit_lite import (
     SubscriberTooSlow,
     TransportConfig,
 )
+from orbit_lite._actors.subscriptions.feed import Inbox
 from orbit_lite.cli.demo.cluster import Cluster
-from orbit_lite.durable._feed import Inbox
 from orbit_lite.fast import FAST
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.enrolment import join

@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitClient, OrbitNode, TransactionAborted, actor
-from orbit_lite.actors.transactions import locks
+from orbit_lite._actors.transactions import locks
 from orbit_lite.errors import Executed, ParseError
 
 

@@ -7,10 +7,10 @@ from typing import TypeAlias
 
 import pytest
 
-from orbit_lite.durable._postgres.address import Address
-from orbit_lite.durable._postgres.database import Database
-from orbit_lite.durable._postgres.moving import open_store
-from orbit_lite.durable._postgres.store import PostgresStore
+from orbit_lite._store.postgres.address import Address
+from orbit_lite._store.postgres.database import Database
+from orbit_lite._store.postgres.moving import open_store
+from orbit_lite._store.postgres.store import PostgresStore
 from orbit_lite.records import Journal
 
 Connect: TypeAlias = Callable[..., Awaitable[tuple[Journal, PostgresStore]]]

@@ -21,9 +21,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from orbit_lite import OrbitNode
+from orbit_lite._store.journal import Log
+from orbit_lite._store.ports import Store
 from orbit_lite.converters.records import actor_to_text
-from orbit_lite.durable._journal import Log
-from orbit_lite.durable._store import Store
 from orbit_lite.errors import CommitRefused, TransactionAborted, UniqueViolation
 from orbit_lite.model import (
     AddressableReference,

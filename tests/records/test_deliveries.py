@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite.admin._actions import perform
-from orbit_lite.durable import _deliveries as deliveries_module
+from orbit_lite._actors.scheduled import deliveries as deliveries_module
+from orbit_lite._admin.page.actions import perform
 from orbit_lite.errors import ClusterError, InvocationFailed
 from orbit_lite.model import AddressableReference, Change, ChangeSet, InvocationRequest, LaterCall
 from orbit_lite.model._retries import SCHEDULED_ATTEMPTS as ATTEMPTS

@@ -10,13 +10,13 @@ from typing import Annotated, Any
 import pytest
 
 from orbit_lite import DurableList, Unique, UniqueViolation, read_only
+from orbit_lite._store.rules import SPAN_MS
+from orbit_lite._two_phase.holds import ActorResource, HoldingJournal
 from orbit_lite.actors import ActorAccess, ActorContext, ActorRegistry, ActorSystem, actor
-from orbit_lite.durable._rules import SPAN_MS
 from orbit_lite.errors import InvocationFailed, TimeoutError
 from orbit_lite.model import AddressableReference, Json, NodeId, TransactionOperation
 from orbit_lite.records import LoneLog, RecordsMachine
 from orbit_lite.testing.clock import VirtualTimeLoop
-from orbit_lite.two_phase._holds import ActorResource, HoldingJournal
 
 ALICE = AddressableReference.of("Account", "alice")
 

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.durable import _journal as journal_module
-from orbit_lite.durable._rules import SPAN_MS
+from orbit_lite._store import journal as journal_module
+from orbit_lite._store.rules import SPAN_MS
 from orbit_lite.errors import CommitRefused, DrainingError, ParseError, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Outcome
 from orbit_lite.model._rows import IndexKey, ScanRows, SpaceChange

@@ -117,7 +117,7 @@ async def test_actors_go_on_from_the_backup_and_the_keys_of_a_release(commit, fi
 KILLED = """
 import asyncio, os, sys
 from orbit_lite import OrbitNode
-from orbit_lite.durable._sqlite import SqliteTables
+from orbit_lite._store.sqlite.tables import SqliteTables
 from releases.diary import Diary
 
 def write_head(tables, head, write=SqliteTables._write_head):

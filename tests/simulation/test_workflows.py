@@ -7,7 +7,7 @@ from functools import cache
 
 import pytest
 
-from orbit_lite.actors._workflows.execution import Execution
+from orbit_lite._actors.workflows.execution import Execution
 from orbit_lite.testing.simulation.actors._seeds import run_actors
 from orbit_lite.testing.simulation.actors._workflows.run import WORKFLOW_EFFECTS, run_workflows
 

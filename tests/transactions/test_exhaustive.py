@@ -14,14 +14,13 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from orbit_lite._two_phase import coordinator, participant
+from orbit_lite._two_phase.coordinator import Duty as Task
+from orbit_lite._two_phase.entries import Close
+from orbit_lite._two_phase.machine import DecisionMachine
+from orbit_lite._two_phase.participant import BranchState, Duty, Order
+from orbit_lite._two_phase.participants import Participants
 from orbit_lite.model import StateType, StatusResponse, TransactionState
-from orbit_lite.two_phase import _coordinator as coordinator
-from orbit_lite.two_phase import _participant as participant
-from orbit_lite.two_phase._coordinator import Duty as Task
-from orbit_lite.two_phase._entries import Close
-from orbit_lite.two_phase._machine import DecisionMachine
-from orbit_lite.two_phase._participant import BranchState, Duty, Order
-from orbit_lite.two_phase._participants import Participants
 
 if TYPE_CHECKING:
     from tests.transactions.conftest import Fault, World

@@ -11,6 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_lite._two_phase.entries import Begin, Close, Decide, End, Entry, Hold, Refused, decode, encode
+from orbit_lite._two_phase.machine import DecisionMachine
+from orbit_lite._two_phase.participant import BranchState
 from orbit_lite.errors import ParseError
 from orbit_lite.model import (
     AddressableReference,
@@ -23,9 +26,6 @@ from orbit_lite.model import (
     TransactionOperation,
 )
 from orbit_lite.testing import strategies as orbit
-from orbit_lite.two_phase._entries import Begin, Close, Decide, End, Entry, Hold, Refused, decode, encode
-from orbit_lite.two_phase._machine import DecisionMachine
-from orbit_lite.two_phase._participant import BranchState
 
 HERE, THERE = NodeId("n1"), NodeId("far")
 A, B = AddressableReference("Account", Int64Key(1)), AddressableReference("Ledger", NoKey())

@@ -11,7 +11,7 @@ from urllib.parse import urlencode, urlsplit
 import pytest
 
 from orbit_lite import OrbitNode, actor
-from orbit_lite.admin._audit import audit_page
+from orbit_lite._admin.data.audit import audit_page
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.permissions import Rule
 from orbit_lite.security.security_config import SecurityConfig

@@ -92,7 +92,7 @@ def _open_tabs(url: str, count: int) -> list[int]:
 
 def test_a_list_shows_equal_rows_once_each_however_often_it_is_drawn() -> None:
     """Two calls to one actor may be planned for the same second."""
-    script = (resources.files("orbit_lite.admin._web") / "page" / "view.js").read_text(encoding="utf-8")
+    script = (resources.files("orbit_lite._admin.page") / "page" / "view.js").read_text(encoding="utf-8")
     draw = 'list(rows, ["same", "same"], text => text, () => element("li"), () => {});'
     with browser.Browser() as visitor:
         assert (

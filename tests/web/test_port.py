@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.admin._web import port as module
+from orbit_lite._admin.page import port as module
 from orbit_lite.web import AdminPort
 
 Application = Callable[[Any, Any, Any], Awaitable[None]]

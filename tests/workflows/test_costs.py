@@ -11,10 +11,10 @@ from functools import partial
 import pytest
 
 from orbit_lite import TimeoutError as OrbitTimeout
-from orbit_lite.actors._workflows.requests import running_replay
-from orbit_lite.actors.cell import Cell
-from orbit_lite.durable._journal import Journal
-from orbit_lite.durable._sqlite import SqliteTables
+from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.workflows.requests import running_replay
+from orbit_lite._store.journal import Journal
+from orbit_lite._store.sqlite.tables import SqliteTables
 from orbit_lite.fast import FAST
 from orbit_lite.testing import virtual_time
 

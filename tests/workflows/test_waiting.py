@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from orbit_lite import InvocationFailed, SerializationError, WorkflowCancelled
-from orbit_lite.actors._workflows import service
+from orbit_lite._actors.workflows import service
 from orbit_lite.testing import virtual_time
 
 

@@ -12,8 +12,8 @@ import statistics
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from orbit_lite.admin._diagnosis import Contact, Examination, Stall
-from orbit_lite.admin._readiness import NEEDS_RESTART
+from orbit_lite._admin.status.diagnosis import Contact, Examination, Stall
+from orbit_lite._admin.status.readiness import NEEDS_RESTART
 from orbit_lite.cli.output import duration
 from orbit_lite.services import RaftReport
 

@@ -14,7 +14,7 @@ from orbit_lite.cli.problems import FAILED
 from orbit_lite.errors import OrbitError, quote
 
 if TYPE_CHECKING:
-    from orbit_lite.admin._diagnosis import Examination
+    from orbit_lite._admin.status.diagnosis import Examination
     from orbit_lite.cli.doctor.checks import Finding, Patient
     from orbit_lite.rpc import Channel
 
@@ -60,7 +60,7 @@ def _print(finding: Finding) -> None:
 
 async def see(endpoint: str, timeout: float) -> list[Patient]:
     """Return all members that the node at the endpoint knows, itself first."""
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
 
     async with connected(endpoint, timeout) as channel:
         views = await AdminClient(channel).nodes(timeout=timeout)
@@ -88,7 +88,7 @@ async def _call(name: str, address: str, connection: AbstractAsyncContextManager
 
 async def _visit(channel: Channel, name: str, address: str, timeout: float) -> Patient:
     """Ask one node. name: whom we expect."""
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.service import AdminClient
     from orbit_lite.cli.doctor.checks import Patient
     from orbit_lite.rpc import Unimplemented
     from orbit_lite.services import RaftAdminClient
@@ -124,8 +124,8 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
 
 async def _examine(channel: Channel, timeout: float) -> Examination:
     """Let a node measure itself. An older version only identifies itself."""
-    from orbit_lite.admin._diagnosis import DiagnosisClient, Examination
-    from orbit_lite.admin._service import AdminClient
+    from orbit_lite._admin.status.diagnosis import DiagnosisClient, Examination
+    from orbit_lite._admin.status.service import AdminClient
     from orbit_lite.rpc import Unimplemented
 
     try:

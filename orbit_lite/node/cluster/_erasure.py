@@ -14,10 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite._store.rules import SPAN_MS
 from orbit_lite.background import Tasks
 from orbit_lite.directory.replicated.machine import DirectoryMachine
-from orbit_lite.durable._machine import ACTORS, RecordsMachine
-from orbit_lite.durable._rules import SPAN_MS
 from orbit_lite.errors import OrbitError
 from orbit_lite.node.settings.naming import FILE
 from orbit_lite.raft import RaftConsensus

@@ -19,9 +19,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+from orbit_lite._store.machine import ACTORS
+from orbit_lite._two_phase.holds import HoldingJournal
 from orbit_lite.background import Tasks
 from orbit_lite.directory import ReplicatedDirectory
-from orbit_lite.durable._machine import ACTORS
 from orbit_lite.errors import ClusterError, Executed, OrbitError, StateUnknown
 from orbit_lite.model import AddressableReference, Directory, Life, NodeId, Outcome, RecordedCall
 from orbit_lite.model._rows import Page, Question
@@ -30,7 +31,6 @@ from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.parts import Part
 from orbit_lite.raft import StoreFailed
 from orbit_lite.services._fallback import HealthyMembers
-from orbit_lite.two_phase._holds import HoldingJournal
 from orbit_proto.orbit import lite
 
 __all__ = ["Fallback", "FallbackJournal"]

@@ -12,13 +12,13 @@ import logging
 from collections.abc import Mapping
 from dataclasses import replace
 
-from orbit_lite.admin._announcer import Announcer
-from orbit_lite.admin._readiness import Facts
-from orbit_lite.admin._reports import Announcement
+from orbit_lite._admin.status.readiness import Facts
+from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.background import Tasks
 from orbit_lite.directory import AnnouncedDirectory, Placement
 from orbit_lite.model import NodeId
 from orbit_lite.node._local import LocalNode
+from orbit_lite.node.cluster.announcer import Announcer
 from orbit_lite.node.cluster.ports import Membership
 from orbit_lite.node.parts import Part
 

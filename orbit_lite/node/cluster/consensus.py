@@ -10,21 +10,23 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any
 
-from orbit_lite.admin._readiness import ConsensusFacts
+from orbit_lite._admin.status.readiness import ConsensusFacts
+from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite._two_phase.ledger import DECISIONS
+from orbit_lite._two_phase.machine import DecisionMachine
 from orbit_lite.converters.records import actor_from_text
 from orbit_lite.directory.replicated.machine import DirectoryMachine
-from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
 from orbit_lite.model import Identity, LiteKind, NodeId
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster._erasure import Eraser
 from orbit_lite.node.cluster._restores import PAUSED, RESTORES, RESUME, RestoresMachine
+from orbit_lite.node.cluster.voters import Voters
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.naming import KeptName, check_name, keep_name, kept_name
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.node.settings.values import derived_seed_id
 from orbit_lite.raft import FoundedApart, JoinRefused, RaftConsensus, StateMachines, StoreFailed
-from orbit_lite.raft._voters import Voters
 from orbit_lite.security import SecurityRecord
 from orbit_lite.security.entries import Revoke, encode
 from orbit_lite.security.registrar import INVITED
@@ -36,8 +38,6 @@ from orbit_lite.services.raft.admin import RaftAdminService
 from orbit_lite.services.raft.admission import AdmissionService, JoinHandler
 from orbit_lite.storage import SqliteLogStore, restore_machines
 from orbit_lite.storage._online_backup import backup
-from orbit_lite.two_phase._ledger import DECISIONS
-from orbit_lite.two_phase._machine import DecisionMachine
 
 __all__ = ["NodeConsensus", "ReplicatedState"]
 

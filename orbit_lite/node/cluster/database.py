@@ -6,13 +6,14 @@ import asyncio
 import logging
 import os
 
+from orbit_lite._store.postgres.address import Address
+from orbit_lite._store.postgres.database import Database
+from orbit_lite._store.postgres.moving import move_records, open_store
+from orbit_lite._store.postgres.store import PostgresStore
+from orbit_lite._store.postgres.upkeep import Upkeep
+from orbit_lite._two_phase.holds import HoldingJournal
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
-from orbit_lite.durable._postgres.address import Address
-from orbit_lite.durable._postgres.database import Database
-from orbit_lite.durable._postgres.moving import move_records, open_store
-from orbit_lite.durable._postgres.store import PostgresStore
-from orbit_lite.durable._postgres.upkeep import Upkeep
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
 from orbit_lite.model._limits import LARGEST_ENTRY
 from orbit_lite.node._local import ROWS_TAG, LocalNode
@@ -21,7 +22,6 @@ from orbit_lite.node.cluster.ports import Membership, Storage
 from orbit_lite.node.cluster.schema_lease import SchemaLease
 from orbit_lite.node.parts import Part
 from orbit_lite.raft import MachineMissing
-from orbit_lite.two_phase._holds import HoldingJournal
 
 __all__ = ["PostgresStorage"]
 

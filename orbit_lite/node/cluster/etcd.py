@@ -8,9 +8,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from orbit_lite.admin._diagnosis import Contact
-from orbit_lite.admin._readiness import Facts
-from orbit_lite.admin._reports import Announcement
+from orbit_lite._admin.status.diagnosis import Contact
+from orbit_lite._admin.status.readiness import Facts
+from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.directory import Placement, ReplicatedDirectory
 from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.directory.etcd.service import DirectoryPeerClient, DirectoryPeerService

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from orbit_lite.admin._diagnosis import Contact
-from orbit_lite.admin._readiness import Facts
-from orbit_lite.admin._reports import Announcement
-from orbit_lite.durable._journal import Journal
-from orbit_lite.durable._store import Store
+from orbit_lite._admin.status.diagnosis import Contact
+from orbit_lite._admin.status.readiness import Facts
+from orbit_lite._admin.status.reports import Announcement
+from orbit_lite._store.journal import Journal
+from orbit_lite._store.ports import Store
 from orbit_lite.model import Directory, NodeId
 from orbit_lite.node.parts import Part
 

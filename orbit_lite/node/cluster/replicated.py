@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
-from orbit_lite.admin._readiness import Facts
-from orbit_lite.admin._reports import Announcement
+from orbit_lite._admin.status.readiness import Facts
+from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.directory import DirectoryMachine, NodeChange, Placement, ReplicatedDirectory
 from orbit_lite.directory.replicated._home_watch import HomeWatch
 from orbit_lite.directory.replicated._service import LeasesService, Witnesses

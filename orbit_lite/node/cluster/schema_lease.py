@@ -11,8 +11,8 @@ import random
 from contextlib import suppress
 from typing import Final, NoReturn
 
-from orbit_lite.durable._postgres.database import Database
-from orbit_lite.durable._postgres.schema import NOW_MS
+from orbit_lite._store.postgres.database import Database
+from orbit_lite._store.postgres.schema import NOW_MS
 from orbit_lite.errors import ConfigurationError, OrbitError, StateUnavailable, quote
 from orbit_lite.model import Directory, NodeInfo
 from orbit_lite.node._local import LocalNode

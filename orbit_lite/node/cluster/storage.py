@@ -10,9 +10,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import cast
 
-from orbit_lite.durable._journal import MOVED, Journal
-from orbit_lite.durable._lone import LoneLog
-from orbit_lite.durable._machine import RecordsMachine
+from orbit_lite._store.journal import MOVED, Journal
+from orbit_lite._store.lone import LoneLog
+from orbit_lite._store.machine import RecordsMachine
+from orbit_lite._two_phase.holds import HoldingJournal
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory
 from orbit_lite.model._limits import LARGEST_ENTRY
@@ -22,7 +23,6 @@ from orbit_lite.node.cluster.consensus import NodeConsensus, ReplicatedState
 from orbit_lite.node.cluster.ports import Storage
 from orbit_lite.node.parts import Part
 from orbit_lite.raft.driver import unix_ms
-from orbit_lite.two_phase._holds import HoldingJournal
 
 __all__ = ["NO_STORAGE", "Memory", "MemoryStorage", "RaftStorage"]
 

@@ -179,7 +179,7 @@ def _read_shards(value: object) -> int | str:
 
 
 def _read_database(value: object) -> SecretUrl:
-    from orbit_lite.durable._postgres.address import Address  # noqa: PLC0415  (only for nodes that have one)
+    from orbit_lite._store.postgres.address import Address  # noqa: PLC0415  (only for nodes that have one)
 
     url = SecretUrl(value)
     Address.parse(url, {})

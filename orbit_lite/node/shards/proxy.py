@@ -14,8 +14,8 @@ from dataclasses import replace
 from time import monotonic
 from typing import Final
 
-from orbit_lite.actors._ownership import Ownership
-from orbit_lite.durable._clock import monotonic_ms
+from orbit_lite._actors.calls.ownership import Ownership
+from orbit_lite._actors.scheduled.clock import monotonic_ms
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, Directory, NodeId, Records, TransactionEnd
 from orbit_lite.model.shards import shard_of, split_shard

@@ -18,9 +18,9 @@ from dataclasses import dataclass, field
 from typing import Final, cast
 
 from orbit_lite import __version__
+from orbit_lite._admin.stalls.watchdog import Watchdog
+from orbit_lite._admin.status.diagnosis import send_stall
 from orbit_lite.actors import ActorRegistry
-from orbit_lite.admin._diagnosis import send_stall
-from orbit_lite.admin._watchdog import Watchdog
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId, TransactionView
 from orbit_lite.model.shards import node_of

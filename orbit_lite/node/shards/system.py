@@ -13,10 +13,10 @@ from dataclasses import astuple
 from itertools import chain
 from typing import Any, Final, Protocol, TypeVar
 
+from orbit_lite._actors.calls.call import ActorCall, current_call
+from orbit_lite._actors.calls.dispatch import is_new_work
+from orbit_lite._actors.views import ActorsDrained
 from orbit_lite.actors import ActorSystem
-from orbit_lite.actors._dispatch import is_new_work
-from orbit_lite.actors.calls import ActorCall, current_call
-from orbit_lite.actors.views import ActorsDrained
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import AddressableReference, Json, NodeId
 from orbit_lite.model.shards import node_of, split_shard

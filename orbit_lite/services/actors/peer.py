@@ -12,14 +12,14 @@ from copy import copy
 from dataclasses import replace
 from time import monotonic
 
-from orbit_lite.actors.routing import refuse_key, refuse_repeat
+from orbit_lite._actors.calls.routing import refuse_key, refuse_repeat
+from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite.converters.actors import read_call, write_result
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Attempt, InvocationReason, NodeId
 from orbit_lite.rpc import Cardinality, Channel, Metadata, PooledChannel, Unimplemented
 from orbit_lite.rpc.wire.metadata import NOTHING, as_metadata
 from orbit_lite.services.actors.stream import InvocationStream
-from orbit_lite.values._arguments import parse_arguments, render_arguments
 
 __all__ = ["INVOKE", "STREAM", "ActorPeer"]
 

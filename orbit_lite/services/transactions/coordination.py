@@ -8,7 +8,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
 
-from orbit_lite.actors.transactions.driver import LocalRun, Transactions
+from orbit_lite._actors.transactions.driver import LocalRun, Transactions
 from orbit_lite.converters.actors import read_call
 from orbit_lite.converters.participation import (
     MAX_ID,

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from orbit_lite.actors.transactions._deadlocks import DeadlockDetector
-from orbit_lite.actors.transactions.coordinator import State
-from orbit_lite.actors.transactions.driver import Transactions
+from orbit_lite._actors.transactions.coordinator import State
+from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
+from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite.converters.participation import (
     HeldConverter,
     OutcomeConverter,

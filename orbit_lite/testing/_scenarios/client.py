@@ -11,8 +11,8 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeVar
 
+from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite.backoff import FAILOVER
-from orbit_lite.durable._scope import current_scope
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, Json, NodeId
 from orbit_lite.model._retries import Caller, Retries

@@ -23,9 +23,9 @@ from math import inf
 from typing import Any
 from unittest.mock import patch
 
+from orbit_lite._actors.workflows.runs import ENDED
+from orbit_lite._store.machine import ACTORS
 from orbit_lite.actors import ActorRegistry
-from orbit_lite.durable._machine import ACTORS
-from orbit_lite.durable._runs import ENDED
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.testing._scenarios.client import PatientClient
 from orbit_lite.testing._scenarios.threads import SteppedThreads, sleep

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 
-from orbit_lite.durable._runs import RUNS, STEPS, RunRow, StepRow
+from orbit_lite._actors.workflows.runs import RUNS, STEPS, RunRow, StepRow
 from orbit_lite.model import AddressableReference, Change
 
 __all__ = ["Trace", "name_of", "text_of", "time_of"]

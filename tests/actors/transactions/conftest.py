@@ -12,8 +12,8 @@ from typing import Any, TypeVar
 
 import pytest
 
+from orbit_lite._actors.transactions.coordinator import State
 from orbit_lite.actors import ActorConfig, ActorRegistry, ActorSystem
-from orbit_lite.actors.transactions.coordinator import State
 from orbit_lite.directory import Placement
 from orbit_lite.errors import CommitRefused, ConnectError, OrbitError
 from orbit_lite.model import (

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.actors.transactions.coordinator import Coordinator, State, _is_abandoned
+from orbit_lite._actors.transactions.coordinator import Coordinator, State, _is_abandoned
 from orbit_lite.errors import Executed, InternalError, Status, TransactionAborted
 from orbit_lite.model import AddressableReference, Change, Held, NodeId, TransactionContext
 from orbit_lite.rpc import DeadlineExceeded, rpc_error

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import AddressableReference, OrbitNode, actor
-from orbit_lite.admin._administration import Administration
+from orbit_lite._admin.status.administration import Administration
 from orbit_lite.errors import ClusterError
 
 ALICE = AddressableReference.of("HeldAccount", "alice")

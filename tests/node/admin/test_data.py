@@ -22,10 +22,12 @@ from orbit_lite import (
     read_only,
     workflow,
 )
-from orbit_lite.admin import _export, _fences, _import
-from orbit_lite.admin._editor import Edit, Session
+from orbit_lite._admin.data import exporting as _export
+from orbit_lite._admin.data import fences as _fences
+from orbit_lite._admin.data import importing as _import
+from orbit_lite._admin.data.editor import Edit, Session
+from orbit_lite._store import dump as _dump
 from orbit_lite.cli._transfer import import_file
-from orbit_lite.durable import _dump
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, SerializationError, UniqueViolation
 from orbit_lite.rpc.wire.errors import Unimplemented
 from orbit_proto.orbit import lite

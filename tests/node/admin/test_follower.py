@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite.admin import _follower
-from orbit_lite.admin._follower import Follower
+from orbit_lite._backup import follower as _follower
+from orbit_lite._backup.follower import Follower
 from orbit_lite.cli._chosen import _export
 from orbit_lite.cli._meter import Meter
 from orbit_lite.cli._moments import Until, find_moment

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from orbit_lite.admin._chronicle import Event
-from orbit_lite.admin._overview import ClusterState, WatchedMember, overview
+from orbit_lite._admin.status.chronicle import Event
+from orbit_lite._admin.status.overview import ClusterState, WatchedMember, overview
 from orbit_lite.model import AddressableReference, Key, LaterCall, NodeId, NodeInfo, NodeStatus, NodeView, RecordedCall
 from orbit_lite.services import NodeActivity
 from orbit_lite.telemetry.activity import KEPT_SECONDS, ActiveMethod, ActiveSecond

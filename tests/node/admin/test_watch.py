@@ -9,8 +9,8 @@ from itertools import chain, count
 
 import pytest
 
-from orbit_lite.admin._overview import ClusterState, WatchedMember
-from orbit_lite.admin._watch import ClusterWatch
+from orbit_lite._admin.status.overview import ClusterState, WatchedMember
+from orbit_lite._admin.status.polling import ClusterWatch
 from orbit_lite.directory import AnnouncedDirectory
 from orbit_lite.model import Directory, NodeId, NodeInfo
 from orbit_lite.rpc import ConnectionPool, Server

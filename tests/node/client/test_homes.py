@@ -6,8 +6,8 @@ from math import inf
 
 import pytest
 
-from orbit_lite.client import _homes as client_homes
-from orbit_lite.client._homes import KnownHomes, Way
+from orbit_lite._client import homes as client_homes
+from orbit_lite._client.homes import KnownHomes, Way
 from orbit_lite.directory import Placement
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.rpc import Endpoint

@@ -12,8 +12,8 @@ from typing import Any, Protocol
 
 import pytest
 
+from orbit_lite._admin.status.administration import Administration
 from orbit_lite.actors import actor
-from orbit_lite.admin._administration import Administration
 from orbit_lite.directory import AnnouncedDirectory, Placement
 from orbit_lite.errors import ClusterError, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NodeStatus
@@ -47,7 +47,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("_JOIN", "_MOVE", "_LEAVE"):
         monkeypatch.setattr(f"orbit_lite.node.cluster.announced.{name}", 30.0)
     for name in ("_ANNOUNCEMENT", "_QUESTION"):
-        monkeypatch.setattr(f"orbit_lite.admin._announcer.{name}", 30.0)
+        monkeypatch.setattr(f"orbit_lite.node.cluster.announcer.{name}", 30.0)
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from orbit_lite._admin.status.health import LIVENESS
 from orbit_lite.actors import actor
-from orbit_lite.admin._health import LIVENESS
 from orbit_lite.converters.actors import write_call
 from orbit_lite.directory import ReplicatedDirectory
 from orbit_lite.errors import ConfigurationError, Executed, LeaseExpired, OrbitError

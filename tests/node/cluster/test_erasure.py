@@ -130,8 +130,8 @@ async def test_calls_go_on_during_a_rewrite_which_gives_up_before_it_would_delay
         connection.create_function("begun", 0, has_begun.set)
         connection.execute("WITH RECURSIVE n(x) AS (SELECT begun() UNION ALL SELECT 1 FROM n) SELECT count(*) FROM n")
 
-    monkeypatch.setattr("orbit_lite.durable._sqlite.vacuum", endless)
-    monkeypatch.setattr("orbit_lite.durable._machine._MOST_BYTES", 5 << 20)
+    monkeypatch.setattr("orbit_lite._store.sqlite.tables.vacuum", endless)
+    monkeypatch.setattr("orbit_lite._store.machine._MOST_BYTES", 5 << 20)
     customer = node.actor(Customer, "a")
     await customer.rename("Max")
     erasing = asyncio.create_task(erase(node))

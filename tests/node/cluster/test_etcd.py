@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, actor
+from orbit_lite._store.postgres.address import Address
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.cli.doctor.checks import Verdict, examine
 from orbit_lite.cli.doctor.command import see
@@ -25,7 +26,6 @@ from orbit_lite.directory.etcd.ports import Answer
 from orbit_lite.directory.etcd.service import DirectoryPeerClient
 from orbit_lite.directory.etcd.tables import Table
 from orbit_lite.directory.etcd.view import View
-from orbit_lite.durable._postgres.address import Address
 from orbit_lite.errors import AuthenticationError, ConfigurationError, Executed, OrbitError
 from orbit_lite.etcd import Etcd
 from orbit_lite.model import AddressableReference
@@ -237,7 +237,7 @@ async def test_a_node_cannot_speak_for_another(cluster: Cluster, authority: Any)
 async def test_nodes_on_another_etcd_get_the_database_only_after_the_first_ones_have_stopped(
     cluster: Cluster, database_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from orbit_lite.durable._postgres.database import Database
+    from orbit_lite._store.postgres.database import Database
 
     async def start(name: str, url: str) -> OrbitNode:
         return await cluster.start(name, directory=url, state=database_url, actors=[Account], lease_duration=90)

@@ -15,8 +15,8 @@ from typing import Annotated, Any
 import pytest
 
 from orbit_lite import ActorContext, DurableDict, Indexed, OrbitClient, OrbitNode, actor
+from orbit_lite._store import machine
 from orbit_lite.cli.main import main
-from orbit_lite.durable import _machine as machine
 from orbit_lite.errors import OrbitError
 from orbit_lite.node.cluster import _fallback
 from orbit_lite.raft import RaftConfig, StoreFailed

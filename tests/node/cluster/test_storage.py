@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.durable._clock import Clock
+from orbit_lite._actors.scheduled.clock import Clock
 from orbit_lite.model import ChangeSet
 from orbit_lite.node import NodeConfig
 from orbit_lite.node.cluster.storage import RaftStorage

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from orbit_lite.model import NodeId
+from orbit_lite.node.cluster.voters import next_voter
 from orbit_lite.raft import FollowerStatus
-from orbit_lite.raft._voters import next_voter
 from orbit_lite.raft.core.progress import ProgressState
 
 B, C = NodeId("b"), NodeId("c")

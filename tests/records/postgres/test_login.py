@@ -19,9 +19,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from orbit_lite.durable._postgres._login import Login, Refused
-from orbit_lite.durable._postgres.address import Address
-from orbit_lite.durable._postgres.connection import Connection
+from orbit_lite._store.postgres.address import Address
+from orbit_lite._store.postgres.connection import Connection
+from orbit_lite._store.postgres.login import Login, Refused
 from orbit_lite.errors import ConfigurationError, StateUnavailable
 from orbit_lite.testing.postgres import LocalPostgres
 

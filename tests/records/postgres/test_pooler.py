@@ -18,10 +18,10 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitNode
+from orbit_lite._store.postgres.address import Address
+from orbit_lite._store.postgres.connection import Connection
+from orbit_lite._store.postgres.database import Database
 from orbit_lite.cli.demo.bank import Account, transfer
-from orbit_lite.durable._postgres.address import Address
-from orbit_lite.durable._postgres.connection import Connection
-from orbit_lite.durable._postgres.database import Database
 from orbit_lite.errors import ConfigurationError, StateUnavailable
 from orbit_lite.model import AddressableReference, Change, ChangeSet
 from orbit_lite.model._rows import ScanRows, SpaceChange

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit_lite.durable._postgres.upkeep import Upkeep
-from orbit_lite.durable._store import Counts
+from orbit_lite._store.ports import Counts
+from orbit_lite._store.postgres.upkeep import Upkeep
 from orbit_lite.errors import CommitRefused, ConfigurationError, Executed, StateUnavailable, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, TransactionEnd
 from orbit_lite.records import ACTORS, Journal
@@ -95,7 +95,7 @@ async def test_a_frozen_server_leaves_a_commit_unknown_and_a_dead_one_refuses_th
 ) -> None:
     journal, store = await connect()
     changes = await change(journal)
-    monkeypatch.setattr("orbit_lite.durable._journal._PATIENCE", 0.0)
+    monkeypatch.setattr("orbit_lite._store.journal._PATIENCE", 0.0)
     store.database.writer._driver._usock.settimeout(0.05)
     postgres.pause()
     try:

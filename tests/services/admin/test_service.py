@@ -10,13 +10,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import codec
-from orbit_lite.actors import ActorView
-from orbit_lite.admin._reports import (
+from orbit_lite._admin.status.reports import (
     announcement_from_proto,
     to_ms,
     view_from_proto,
     view_to_proto,
 )
+from orbit_lite.actors import ActorView
 from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.errors import ClusterError, ConversionError
 from orbit_lite.model import (

@@ -7,10 +7,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
 
+from orbit_lite._actors.subscriptions.events import number_of
+from orbit_lite._actors.subscriptions.relays import Relays
+from orbit_lite._actors.subscriptions.subscription import follow, is_passing
 from orbit_lite.actors import actor, read_only
-from orbit_lite.actors._relays import Relays
-from orbit_lite.actors._subscription import follow, is_passing
-from orbit_lite.durable._events import number_of
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model._updates import Kind, Topic, Update

@@ -6,7 +6,8 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 
-from orbit_lite.durable._machine import ACTORS, RecordsMachine
+from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite._two_phase.ledger import DECISIONS
 from orbit_lite.model import LiteKind, NodeId
 from orbit_lite.testing.simulation.actors.log import Log
 from orbit_lite.testing.simulation.actors.member import Member
@@ -15,7 +16,6 @@ from orbit_lite.testing.simulation.faults import Action, duration
 from orbit_lite.testing.simulation.process import quiet, repeatable
 from orbit_lite.testing.simulation.run import Plan, Report, reported
 from orbit_lite.testing.simulation.world import Violation, World
-from orbit_lite.two_phase._ledger import DECISIONS
 
 __all__ = ["FAULTS", "TROUBLE", "Cluster", "ClusterSimulation"]
 

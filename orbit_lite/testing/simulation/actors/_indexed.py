@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Annotated
 
+from orbit_lite._actors.collections.list import DurableList
+from orbit_lite._actors.queries.indexes import Indexed, Unique
 from orbit_lite.actors import actor
-from orbit_lite.durable._indexes import Indexed, Unique
-from orbit_lite.durable._list import DurableList
 from orbit_lite.testing.simulation.actors.bank import BOOK, Account, Book, Operation
 
 __all__ = ["IndexedAccount", "IndexedBook"]

@@ -6,10 +6,10 @@ import json
 from collections.abc import Iterable
 from typing import Any, cast
 
+from orbit_lite._store.machine import RecordsMachine
+from orbit_lite._store.reading import answer
+from orbit_lite._store.rules import RecordsState
 from orbit_lite.converters.records import change_from_proto
-from orbit_lite.durable._machine import RecordsMachine
-from orbit_lite.durable._reading import answer
-from orbit_lite.durable._rules import RecordsState
 from orbit_lite.model import AddressableReference, Change
 from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model._rows import ActorPage, RowPage, ScanActors, ScanIndex, ScanRows

@@ -10,10 +10,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from orbit_lite._actors.queries.query import Condition, Search
+from orbit_lite._actors.transactions.driver import LocalRun
+from orbit_lite._actors.turns.scope import scope_of
 from orbit_lite.actors import ActorSystem
-from orbit_lite.actors.transactions.driver import LocalRun
-from orbit_lite.durable._find import Condition, Search
-from orbit_lite.durable._scope import scope_of
 from orbit_lite.errors import ConnectError, Executed, InvocationFailed, OrbitError, TransactionAborted, UniqueViolation
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId, TransactionOperation
 from orbit_lite.testing.simulation.actors.bank import BOOK, KINDS, Operation, draw_operation

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from math import inf
 from typing import Any, Protocol, TypeVar
 
-from orbit_lite.durable._machine import ACTORS
+from orbit_lite._store.machine import ACTORS
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import NotLeader, ProposalLost

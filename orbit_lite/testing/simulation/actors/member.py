@@ -10,13 +10,15 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar, cast
 
+from orbit_lite._actors.subscriptions.feed import Inbox
+from orbit_lite._actors.subscriptions.relays import Relays
+from orbit_lite._actors.subscriptions.subscription import follow
+from orbit_lite._actors.transactions.coordinator import State
+from orbit_lite._actors.workflows.runs import RunRow
+from orbit_lite._store.machine import RecordsMachine
+from orbit_lite._two_phase.driver import TwoPhaseCommit
+from orbit_lite._two_phase.ports import Resource
 from orbit_lite.actors import ActorRegistry
-from orbit_lite.actors._relays import Relays
-from orbit_lite.actors._subscription import follow
-from orbit_lite.actors.transactions.coordinator import State
-from orbit_lite.durable._feed import Inbox
-from orbit_lite.durable._machine import RecordsMachine
-from orbit_lite.durable._runs import RunRow
 from orbit_lite.errors import OrbitError, from_description
 from orbit_lite.model import (
     AddressableReference,
@@ -44,8 +46,6 @@ from orbit_lite.services.actors.service import for_caller
 from orbit_lite.testing.simulation.actors.log import Log, Replica
 from orbit_lite.testing.simulation.actors.network import Carried, Host, Network
 from orbit_lite.testing.simulation.process import Process
-from orbit_lite.two_phase._driver import TwoPhaseCommit
-from orbit_lite.two_phase._ports import Resource
 
 __all__ = ["Member", "call_actor", "stream_actor", "subscribe_at_any"]
 

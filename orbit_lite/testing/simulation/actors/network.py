@@ -12,7 +12,7 @@ import contextvars
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from typing import Any, Generic, Protocol, TypeVar
 
-from orbit_lite.actors.values import values_of
+from orbit_lite._actors.calls.handoff import values_of
 from orbit_lite.errors import ConnectError, ConnectionLost, Executed, OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.rpc import status_of

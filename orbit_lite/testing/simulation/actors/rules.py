@@ -6,9 +6,9 @@ import json
 from collections.abc import Mapping
 from math import inf
 
-from orbit_lite.actors.reference import _indexes_of
-from orbit_lite.durable._machine import ACTORS, RecordsMachine
-from orbit_lite.durable._prepared import prepared_state
+from orbit_lite._actors.reference import _indexes_of
+from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite._store.prepared import prepared_state
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._rows import ScanIndex
 from orbit_lite.testing.simulation.actors._indexed import IndexedAccount, IndexedBook

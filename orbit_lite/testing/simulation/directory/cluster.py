@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from orbit_lite.actors.routing import MAX_FORWARDS
+from orbit_lite._actors.calls.routing import MAX_FORWARDS
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.testing.simulation.directory.network import Network

@@ -11,11 +11,10 @@ from typing import Any
 from unittest.mock import patch
 from weakref import WeakKeyDictionary
 
-from orbit_lite.actors.calls import call_ids
+from orbit_lite._actors.calls.call import call_ids
+from orbit_lite._client import client, nodes
+from orbit_lite._client import transactions as _transactions
 from orbit_lite.backoff import FAILOVER
-from orbit_lite.client import _client as client
-from orbit_lite.client import _nodes as nodes
-from orbit_lite.client import _transactions
 from orbit_lite.converters.actors import read_call, write_result
 from orbit_lite.model import NodeId
 from orbit_lite.services._queries import QueriesService

@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Annotated, Any, TypeAlias
 
-from orbit_lite.durable._dict import DurableDict
-from orbit_lite.durable._indexes import Indexed, Unique
-from orbit_lite.durable._list import DurableList
+from orbit_lite._actors.collections.dict import DurableDict
+from orbit_lite._actors.collections.list import DurableList
+from orbit_lite._actors.queries.indexes import Indexed, Unique
 from orbit_lite.testing.simulation.actors._programs.model import Model
 
 __all__ = ["Changes", "Contents", "EarlierChanges", "edit", "look"]

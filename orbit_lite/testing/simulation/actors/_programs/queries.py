@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TypeAlias
 
-from orbit_lite.durable._find import Query
+from orbit_lite._actors.queries.query import Query
 from orbit_lite.testing.simulation.actors._programs.contents import Changes
 
 __all__ = ["ask"]

@@ -8,9 +8,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from random import Random
 
+from orbit_lite._actors.reference import _indexes_of
+from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry
-from orbit_lite.actors.reference import _indexes_of
-from orbit_lite.durable._machine import ACTORS, RecordsMachine
 from orbit_lite.model import NodeId
 from orbit_lite.model._rows import Page, Question, RowPage
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation

@@ -6,8 +6,8 @@ import json
 from collections.abc import Sequence
 from functools import partial
 
-from orbit_lite.durable._indexes import Field
-from orbit_lite.durable._machine import RecordsMachine
+from orbit_lite._actors.queries.indexes import Field
+from orbit_lite._store.machine import RecordsMachine
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._rows import ScanActors, ScanIndex
 from orbit_lite.testing.simulation.actors._programs.contents import Changes

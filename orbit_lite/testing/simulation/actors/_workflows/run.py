@@ -11,9 +11,9 @@ from contextvars import Context
 from random import Random
 from typing import TypeVar
 
+from orbit_lite._actors.workflows.runs import ENDED
+from orbit_lite._store.machine import ACTORS
 from orbit_lite.actors import ActorAccess, ActorRegistry
-from orbit_lite.durable._machine import ACTORS
-from orbit_lite.durable._runs import ENDED
 from orbit_lite.errors import InvocationFailed, OrbitError, WorkflowCancelled
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation

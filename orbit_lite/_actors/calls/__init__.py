@@ -1,0 +1,1 @@
+"""The path of a call: from dispatch, through the mailbox of its actor, to the method."""

@@ -1,0 +1,267 @@
+"""A call in an actor system: its stages, and how it is ended early.
+
+A call runs in its caller's task. To end it early, we resolve its future while it waits in a mailbox, and cancel the
+task at any other time. The task undoes our cancellation (`uncancel`) and raises an error that says what happened. A
+cancellation by anybody else propagates.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import enum
+import itertools
+import math
+import secrets
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from hashlib import sha256
+from typing import Any, Final
+from zlib import crc32
+
+from orbit_lite._actors.calls.mailbox import Call
+from orbit_lite._actors.stalls.threads import Job, current_job
+from orbit_lite._actors.turns import host as _host
+from orbit_lite._values.methods import refusal
+from orbit_lite._wakeup import Wakeup
+from orbit_lite.errors import (
+    CommitRefused,
+    DrainingError,
+    Executed,
+    OrbitError,
+    Status,
+    TimeoutError,
+    UniqueViolation,
+    quote,
+)
+from orbit_lite.model import AddressableReference, Attempt, Json, JsonText, NodeId
+from orbit_lite.model._limits import LONGEST_CALL_ID
+from orbit_lite.telemetry.tracing import step
+
+__all__ = ["RUNNING", "SEEKING", "ActorCall", "Stage", "call_ids", "current_call"]
+
+#: The call whose method or hook runs now, also in the tasks that it started.
+current_call: contextvars.ContextVar[ActorCall | None] = _host.current_call
+
+
+def call_ids() -> Iterator[str]:
+    """Return an endless supply of globally unique call ids."""
+    return map(f"{secrets.token_urlsafe(9)}-{{}}".format, itertools.count(1))
+
+
+class Stage(enum.Enum):
+    """Where a call is, in the words of its errors."""
+
+    SEEKING = "while looking for the actor's home"
+    MOVING = "while the actor moved"
+    CROWDED = "while it waited for a place for the actor"
+    WAITING = "in the mailbox, before it ran"
+    RUNNING = "while it ran"
+    SAVING = "while the actor's state was saved"
+    HELD = "while earlier changes of its caller were saved"
+
+
+#: For speed: see `mailbox.IDLE`.
+SEEKING: Final = Stage.SEEKING
+RUNNING: Final = Stage.RUNNING
+_FIRST: Final = Attempt.FIRST
+_BEGUN = (Stage.RUNNING, Stage.SAVING)
+
+
+class ActorCall(Call):
+    """One call. deadline: a loop time. arguments: their text, or immutable values.
+
+    caller: the call whose method makes this one, even if it does not wait for it. id, attempt: see `InvocationRequest`.
+    hold: waits until the state that the method found is durable, before a call by it or its tasks may leave.
+    """
+
+    # Set every attribute in `__init__`. If calls add them in different orders, PyPy's JIT fails, and retries forever.
+    __slots__ = (
+        "_cancels",
+        "_nested",
+        "arguments",
+        "attempt",
+        "away",
+        "begun",
+        "caller",
+        "commit",
+        "deadline",
+        "ending",
+        "has_counted",
+        "hold",
+        "id",
+        "jobs",
+        "loop",
+        "refused",
+        "since",
+        "stage",
+        "task",
+        "turn",
+        "waits_since",
+    )
+
+    def __init__(
+        self, owner: object, reference: AddressableReference, method: str, parent: Call | None = None, size: int = 0
+    ) -> None:
+        Call.__init__(self, owner, reference, method, parent, size)
+        self.stage: Stage = SEEKING
+        #: The running loop, if known: looking it up costs a system call.
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.turn: asyncio.Future[OrbitError | None] | None = None
+        self.task: asyncio.Task[Any] | None = None
+        self.ending: OrbitError | None = None
+        #: The error with which the caller refused a value of the method.
+        self.refused: BaseException | None = None
+        self.caller: ActorCall | None = None
+        self.id = ""
+        self.attempt: Attempt = _FIRST
+        self.hold: Callable[[ActorCall], Awaitable[None]] | None = None
+        #: The commit for which the reply must wait.
+        self.commit: asyncio.Future[None] | None = None
+        #: Whether a transaction of the method has committed.
+        self.has_counted = False
+        #: The start time of the transaction that the method runs.
+        self.since: int | None = None
+        #: By id, the first `begun` of the transactions that made the method run again; see `Records.begin`.
+        self.begun: dict[str, int] | None = None
+        #: The node to which the call was sent.
+        self.away: NodeId | None = None
+        self.waits_since = 0.0
+        self.deadline = math.inf
+        self.arguments: JsonText | tuple[Json, ...] = ()
+        #: The blocking functions that the method has begun, until their threads have left them.
+        self.jobs: tuple[Job, ...] = ()
+        self._nested: Counter[int] | None = None
+        self._cancels = 0
+
+    def identify(self) -> str:
+        """Return the call's id; empty if it has none and nobody can repeat the call that it is part of.
+
+        The id derives from the caller's id, so that a method that runs again makes its calls under the same ids. Calls
+        to the same method of the same actor are counted.
+        """
+        if not self.id and self.caller is not None and (origin := self.caller.identify()):
+            target = crc32(f"{self.reference}.{self.method}".encode())
+            counts = self.caller._nested = self.caller._nested or Counter()
+            counts[target] += 1
+            self.id = f"{origin}.{target:x}-{counts[target]}"
+            if len(self.id) > LONGEST_CALL_ID:  # other nodes would refuse it. `is_scheduled` must hold as before.
+                self.id = f"{origin[0]}#{sha256(self.id.encode()).hexdigest()}"
+            if self.caller.attempt is not Attempt.FIRST:
+                self.attempt = Attempt.AGAIN
+        return self.id
+
+    def rewind(self, arguments: JsonText | tuple[Json, ...]) -> None:
+        """Prepare the call to run again from its beginning. The calls that it makes get the same ids again."""
+        self.arguments = arguments
+        self.refused = self._nested = self.commit = None
+        self.stage, self.turn = Stage.WAITING, None
+        if self.id:
+            self.attempt = max(self.attempt, Attempt.AGAIN)
+
+    def enter(self, stage: Stage) -> None:
+        """Begin a stage in which `cut` cancels the running task. Check `was_cut` when the stage ends."""
+        task = self.task = asyncio.current_task(self.loop)
+        self.stage = stage
+        self._cancels = 0 if task is None else task.cancelling()
+
+    def end(self) -> None:
+        """Mark the call as ended. Tasks that its method left behind do not belong to it any more."""
+        self.is_over = True
+        self.parent = self.caller = self.task = None
+
+    def take_turn(self, refusal: OrbitError | None = None) -> bool:
+        """Give the waiting caller its turn, or the reason why it gets none. Return False if it no longer waits."""
+        if self.turn is None or self.turn.done():
+            return False
+        self.turn.set_result(refusal)
+        return True
+
+    async def wait_for(self, commit: asyncio.Future[None], stage: Stage) -> None:
+        """Hold back the reply (SAVING) or the call itself (HELD) until a commit is durable. Raises OrbitError."""
+        self.enter(stage)
+        done = Wakeup(commit.get_loop())  # cheaper than `shield`, and the call goes on in the commit's own callback
+        commit.add_done_callback(lambda _: done.fire())
+        try:
+            with step("commit"):
+                await done
+                commit.result()
+        except BaseException as error:
+            if self.was_cut() and self.ending is not None:
+                raise self.ending from error
+            if not isinstance(error, OrbitError):
+                raise
+            executed = Executed.MAYBE if stage is Stage.SAVING else Executed.NO
+            problem = f"{quote(self.method)} on {quote(str(self.reference))} depends on a state that was not saved"
+            if isinstance(error, UniqueViolation):  # by a task: this call is not to blame
+                raise CommitRefused(f"{problem}: {error.message}", executed=executed, retryable=True) from error
+            may_repeat = error.retryable or not isinstance(error, CommitRefused)
+            raise type(error)(f"{problem}: {error.message}", executed=executed, retryable=may_repeat) from error
+
+    def refuse_circle(self) -> None:
+        """Raise InvocationFailed (FAILED_PRECONDITION, not executed) if the actor would wait for itself."""
+        if (circle := self.circle()) is not None:
+            reason = f"the actor would wait for itself: {' → '.join(map(str, circle))}"
+            raise refusal(self.method, self.reference.addressable_type, reason, Status.FAILED_PRECONDITION)
+
+    # ------------------------------------------------------------ threads
+
+    def add_job(self, job: Job) -> None:
+        """Note a blocking function that the method has begun."""
+        self.jobs += (job,)
+        job.done.add_done_callback(self._remove_job, context=contextvars.Context())
+
+    def _remove_job(self, done: asyncio.Future[None]) -> None:
+        self.jobs = tuple(job for job in self.jobs if job.done is not done)
+
+    def is_own_thread(self) -> bool:
+        """Return whether the running code works for one of the jobs. Raises CommitRefused if that is abandoned."""
+        if (job := current_job.get()) is None or job not in self.jobs:
+            return False
+        job.check()
+        return True
+
+    # ------------------------------------------------------------ an early end
+
+    def cut(self, reason: str, kind: type[OrbitError] = DrainingError) -> bool:
+        """End the call with an error of this kind, cancelling a running method. Return False if already ending."""
+        return self._end(kind, f"was cut off {self.stage.value}: {reason}")
+
+    def expire(self) -> None:
+        """End the call because its time limit has passed."""
+        self._end(TimeoutError, f"ran out of time {self.stage.value}")
+
+    def _end(self, kind: type[OrbitError], how: str) -> bool:
+        if self.is_over or self.ending is not None:
+            return False
+        executed = Executed.MAYBE if self.stage in _BEGUN else Executed.NO
+        retryable = True if executed is Executed.NO else None  # the actor lives on, here or elsewhere
+        what = f"{quote(self.method)} on {quote(str(self.reference))} {how}"
+        self.ending = kind(what, executed=executed, retryable=retryable)
+        if self.stage is Stage.WAITING:
+            self.take_turn(self.ending)  # a caller that has its turn already checks `ending` next
+        elif self.task is not None:
+            self.task.cancel()
+        return True
+
+    def was_cut(self) -> bool:
+        """Undo our cancellation, and return whether the caller should get `ending`.
+
+        Return False if `cut` and `expire` were not called, or if somebody else cancelled the task, too.
+        """
+        if self.ending is None or self.task is None:
+            return False
+        return self.task.uncancel() <= self._cancels
+
+    def blames(self, error: BaseException) -> bool:
+        """Return whether the actor's code is to blame for an error that it raised.
+
+        It is not to blame for the cancellation of this task, for KeyboardInterrupt, which is for the program, for
+        GeneratorExit, which closes coroutines, or for a caller that refused a value. It is to blame for SystemExit and
+        for a CancelledError that it raised itself.
+        """
+        if error is self.refused or isinstance(error, KeyboardInterrupt | GeneratorExit):
+            return False
+        if isinstance(error, asyncio.CancelledError) and self.task is not None:
+            return self.task.cancelling() <= self._cancels
+        return True

@@ -1,0 +1,574 @@
+"""Takes each call of an actor to where it runs.
+
+A call comes from the node's own program or actors (`invoke`, `stream`), or from a peer or client (`handle`). All take
+one loop, `_dispatch`: find the actor, then run the call in its cell or forward it, and begin again if the actor has
+moved. `run_at_once` and `pass_on_at_once` are fast paths for what `handle` would do.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import logging
+import random
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Coroutine, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import replace
+from functools import cached_property, partial
+from time import monotonic
+from typing import Any, TypeVar
+
+from orbit_lite._actors.calls.at_once import AtOnce
+from orbit_lite._actors.calls.call import ActorCall, Stage, call_ids, current_call
+from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.failures import failure_kind
+from orbit_lite._actors.calls.fairness import Fairness
+from orbit_lite._actors.calls.handoff import values_of
+from orbit_lite._actors.calls.home_loop import HomeLoop
+from orbit_lite._actors.calls.in_flight import Forwarded
+from orbit_lite._actors.calls.locator import Locator
+from orbit_lite._actors.calls.population import Population
+from orbit_lite._actors.calls.routing import Forward, Moved, refuse_key, refuse_repeat
+from orbit_lite._actors.ports import OtherNodes
+from orbit_lite._actors.queries.query import ListIndexes, Search
+from orbit_lite._actors.stalls.probation import Probation
+from orbit_lite._actors.transactions.driver import Transactions
+from orbit_lite._actors.transactions.enlistment import transact_in
+from orbit_lite._actors.transactions.running import run_nested
+from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream, scope_of
+from orbit_lite._actors.turns.writers import current_turn
+from orbit_lite._values.arguments import hold_arguments, json_copy, parse_result, render_arguments, render_json
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import (
+    ConfigurationError,
+    DrainingError,
+    Executed,
+    LeaseExpired,
+    OrbitError,
+    StorageError,
+    TimeoutError,
+    quote,
+)
+from orbit_lite.fast import FAST
+from orbit_lite.model import (
+    AddressableReference,
+    Attempt,
+    InvocationReason,
+    InvocationRequest,
+    Json,
+    JsonText,
+    NodeId,
+    Outcome,
+    PassOn,
+    Sink,
+)
+from orbit_lite.model._retries import Caller, Retries
+from orbit_lite.model.records import delivery_of
+from orbit_lite.telemetry import OTHER_METHOD, CallStats
+
+__all__ = ["Dispatcher", "is_new_work"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+_Result = TypeVar("_Result")
+_AnySink = Callable[[Any], Awaitable[None]]
+
+#: Arguments above this size count twice while the message that brought them is kept, too.
+_LARGE = 4_096
+#: For speed: see `mailbox.IDLE`.
+_IF_DURABLE = Attempt.IF_DURABLE
+
+
+class Dispatcher:
+    """The calls of an `ActorSystem`, which describes the arguments and adds the life cycle.
+
+    A node with shards extends `_call`, `_send` and `_note_forward`.
+    """
+
+    def __init__(
+        self,
+        population: Population,
+        transactions: Transactions | None,
+        invoker: OtherNodes,
+        backoff: Backoff | None,
+        idempotent: Container[str],
+    ) -> None:
+        around = population.around
+        self.node_id, self.registry, self.config = around.node_id, around.registry, around.config
+        #: The calls that were served here, as `Type.method`.
+        self.stats = CallStats()
+        self._cells, self._in_flight, self._ownership = population.cells, around.in_flight, around.ownership
+        self._queries = around.queries
+        self._transactions = transactions
+        self._invoker = invoker
+        self._backoff = backoff
+        self._idempotent = idempotent
+        self._locator = Locator(population)
+        self._ids = call_ids()
+        self._node_gone = asyncio.Event()
+        self._home: HomeLoop | None = None
+        self._is_draining = False
+        self._gate: asyncio.Event | None = None
+        self._fairness = Fairness()
+        self._probation: Probation | None = None  # a node's `Hosting` sets it
+        self._is_cut_off: Callable[[], bool] = lambda: False  # and this, too
+        self._at_once = AtOnce(self, self.stats)
+
+    @cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        """The running loop, cached because each call needs it and a lookup costs a system call."""
+        return asyncio.get_running_loop()
+
+    # ------------------------------------------------------------ the node's own calls
+
+    async def invoke(
+        self,
+        reference: AddressableReference,
+        method: str,
+        args: Sequence[Json],
+        *,
+        timeout: float | None = None,
+        keyed_id: str = "",
+    ) -> Json:
+        """Call an actor, here or on another node. See `ActorCaller`."""
+        if (home := self._home) is not None and home.is_elsewhere():
+            limit = self._time_limit(reference) if timeout is None else timeout
+            return await home.run(
+                partial(self.invoke, reference, method, args, timeout=timeout, keyed_id=keyed_id), limit
+            )
+        if current_scope.get() is not None and (scope := scope_of(self)) is not None:
+            if keyed_id:
+                raise refuse_key(reference, method, is_in_transaction=True)
+            return await self._fairness.after(scope.invoke(reference, method, args, timeout), self._loop)
+        cell = self._cells.get(reference)
+        call = self._call(cell, reference, method, hold_arguments(args), timeout)
+        began, may_yield = monotonic(), True
+        try:
+            if keyed_id:
+                call.id, call.attempt = keyed_id, Attempt.KEYED
+                self._check_repeat(call)
+            result: Json = await self._dispatch(call, cell)
+            if call.away is None:
+                self.stats.method(f"{reference.addressable_type}.{method}").latency.record(monotonic() - began)
+            return result
+        except BaseException as error:
+            may_yield = isinstance(error, Exception)
+            self._count_failure(reference, method, error, began, call)
+            raise
+        finally:
+            self._in_flight.remove(call)
+            if may_yield and self._fairness.is_due(self._loop):
+                await asyncio.sleep(0)
+
+    async def stream(
+        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+    ) -> AsyncGenerator[Json, None]:
+        """Call a method that is an async generator, here or on another node. See `ActorCaller`."""
+        if (home := self._home) is not None and home.is_elsewhere():
+            raise home.refusal("a node streams only to its own event loop")
+        refuse_stream(self, reference, method)
+        call = self._call(self._cells.get(reference), reference, method, hold_arguments(args), timeout)
+
+        async def produce(sink: Callable[[Json], Awaitable[None]]) -> None:
+            try:
+                await self._dispatch(call, None, sink=sink)
+            finally:
+                self._in_flight.remove(call)
+
+        # In a task of its own, so that the time limit ends the method even while nobody asks for the next value.
+        async with aclosing(values_of(produce)) as values:
+            async for value in values:
+                yield value
+
+    # ------------------------------------------------------------ the calls of peers and clients
+
+    async def handle(
+        self,
+        request: InvocationRequest,
+        *,
+        source: NodeId | None,
+        attempts: int = 0,
+        timeout: float | None = None,
+        pass_on: PassOn | None = None,
+        sink: Sink | None = None,
+    ) -> JsonText:
+        """Serve a peer's or client's call: run it, or forward it. See `InvocationHandler`.
+
+        Arguments and results stay text here: the actor's node parses the arguments when the call has its turn.
+        """
+        if self._gate is not None and request.transaction is None:
+            await self._gate.wait()
+        reference, method, call, began = request.reference, request.method, None, monotonic()
+        try:
+            if self._is_draining and request.transaction is None and source is not self.node_id:
+                raise self._draining()
+            cell = self._cells.get(reference)
+            if cell is None and pass_on is not None and request.call_id and self._is_cut_off():
+                # A caller that names its calls also retries them, and another node may serve it at once.
+                raise self._ownership.refusal(reference)
+            call = self._call(cell, reference, method, request.arguments, timeout)
+            call.transaction, call.id, call.attempt = request.transaction, request.call_id, request.attempt
+            if call.attempt >= _IF_DURABLE:
+                self._check_repeat(call)
+            if pass_on is not None and len(request.arguments) > _LARGE:
+                self._in_flight.grow(call, len(request.arguments))
+            result: JsonText = await self._dispatch(call, cell, request, attempts, pass_on, sink=sink)
+            if call.away is None:
+                self.stats.method(f"{reference.addressable_type}.{method}").latency.record(monotonic() - began)
+            return result
+        except BaseException as error:
+            self._count_failure(reference, method, error, began, call)
+            if call is not None and call.has_counted and isinstance(error, OrbitError) and delivery_of(call.id):
+                _log.warning("the recorded call %s has committed a transaction, so it is not retried: %s", call, error)
+                return "null"
+            raise
+        finally:
+            if call is not None:
+                self._in_flight.remove(call)
+
+    def run_at_once(self, reference: AddressableReference, method: str, arguments: JsonText) -> str | None:
+        """Serve a call in one step; see `PassingHandler` and `at_once`. Raises as `handle`."""
+        cell = self._cells.get(reference)
+        if cell is None or cell.actor_type.state is not None or self._is_draining or self._gate is not None:
+            return None
+        return self._at_once.run(cell, method, arguments)
+
+    def pass_on_at_once(
+        self, reference: AddressableReference, method: str, call_id: str, timeout: float | None, pass_on: PassOn
+    ) -> Awaitable[JsonText] | None:
+        """Forward a call whose actor is known to live elsewhere; see `PassingHandler`."""
+        if reference in self._cells or not FAST or self._is_draining or self._gate is not None:
+            return None
+        if current_call.get() is not None or (home := self._locator.other_home(reference)) is None:
+            return None
+        if self._is_cut_off() or (call := self._in_flight.add_forwarded(call_id, home)) is None:
+            return None
+        self._note_forward(reference, method, home)
+        limit = self._time_limit(reference) if timeout is None else timeout
+        return self._forward_at_once(call, reference, method, pass_on, limit)
+
+    async def _forward_at_once(
+        self, call: Forwarded, reference: AddressableReference, method: str, pass_on: PassOn, timeout: float
+    ) -> JsonText:
+        began = monotonic()
+        try:
+            return await pass_on(call.away, 1, timeout)
+        except BaseException as error:
+            self._count_failure(reference, method, error, began, call)
+            raise
+        finally:
+            self._in_flight.remove_forwarded(call)
+
+    def hold(self) -> None:
+        """Block new calls to `handle` until `let_in`. Transactions continue."""
+        self._gate = asyncio.Event()
+
+    def let_in(self) -> None:
+        """Release the blocked calls. A second call has no effect."""
+        gate, self._gate = self._gate, None
+        if gate is not None:
+            gate.set()
+
+    # ------------------------------------------------------------ the loop
+
+    def _call(
+        self,
+        cell: Cell | None,
+        reference: AddressableReference,
+        method: str,
+        arguments: JsonText | tuple[Json, ...],
+        timeout: float | None,
+    ) -> ActorCall:
+        """Create a call and count it; `InFlight.remove` must follow. Its deadline is not later than its caller's."""
+        if timeout is None:
+            timeout = self._time_limit(reference) if cell is None else cell.time_limit
+        loop = self._loop
+        now = loop.time()
+        deadline = now + timeout
+        caller = parent = current_call.get()
+        if parent is not None:
+            if parent.task is not asyncio.current_task(loop) and not parent.is_own_thread():
+                parent = None  # a task that the method started: the method may not wait for it, or has ended
+            elif parent.deadline < deadline:
+                deadline = parent.deadline
+        if deadline <= now:
+            raise TimeoutError(f"{quote(method)} on {quote(str(reference))}: no time was left", executed=Executed.NO)
+        if type(arguments) is tuple:
+            size = 0
+            for argument in arguments:  # for speed: a comprehension is a call of its own on Python 3.11
+                if type(argument) is str:
+                    size += len(argument)
+        else:
+            size = len(arguments)
+        call = ActorCall(self, reference, method, parent, size)
+        call.deadline, call.arguments, call.loop = deadline, arguments, loop
+        if caller is not None and not caller.is_over:
+            call.caller = caller
+        self._in_flight.add(call)
+        return call
+
+    async def _dispatch(
+        self,
+        call: ActorCall,
+        cell: Cell | None,
+        request: InvocationRequest | None = None,
+        forwards: int = 0,
+        pass_on: PassOn | None = None,
+        *,
+        sink: _AnySink | None = None,
+    ) -> Any:
+        """Run a call in its actor's cell, or forward it. Return its result.
+
+        cell: the actor's, if it had one here just now. request: as a peer sent it; then results are text, and the peer
+        retries. None: the call is the node's own, and results are values. forwards, pass_on: as `attempts` and
+        `pass_on` of `handle`. sink: takes the values of a streaming method.
+        """
+        is_own, retries = request is None, None
+        if is_own and (origin := current_call.get()) is not None and origin.hold is not None:
+            await origin.hold(call)
+            cell = self._cells.get(call.reference)  # the earlier one may have closed meanwhile
+        while True:
+            try:
+                if cell is None or not cell.may_run():
+                    cell = None
+                    place = await self._locator.find(call, forwards, is_own=is_own, is_retry=retries is not None)
+                    if not isinstance(place, Forward):
+                        cell = place
+                    elif request is None:
+                        return await self._send(call, place.node_id, sink)
+                    else:
+                        return await self._forward(call, place, request, pass_on)
+                if self._is_draining and is_own and is_new_work():
+                    raise self._draining()
+                give = json_copy if is_own else render_json
+                if call.attempt and self._probation is not None and self._probation.is_due(call, cell):
+                    return await self._run_on_probation(self._probation, call, cell, give, sink)
+                if call.transaction is not None:
+                    return await self.transactions.take_part(call, call.transaction, cell.take_part)
+                return await cell.run(call, give, sink)
+            except Moved:
+                forwards = min(forwards, 1)  # it reached its actor, so this is no routing loop
+            except OrbitError as error:
+                if not is_own:
+                    raise
+                retries = retries or self._retries_of(call, is_stream=sink is not None)
+                await self._back_off(call, error, retries, had_cell=cell is not None)
+            cell = None
+
+    async def _run_on_probation(
+        self, probation: Probation, call: ActorCall, cell: Cell, give: Callable[..., Any], sink: _AnySink | None
+    ) -> Any:
+        """Run a call of which an earlier attempt may have run, and may have ended its node."""
+        try:
+            await probation.admit(call)
+            if self._cells.get(cell.reference) is not cell or not cell.may_run():
+                raise Moved(f"{quote(str(cell.reference))} has left meanwhile")
+            work: Coroutine[Any, Any, Any]
+            if call.transaction is None:
+                work = cell.run(call, give, sink)
+            else:
+                work = self.transactions.take_part(call, call.transaction, cell.take_part)
+            return await probation.watch(call, cell, work)
+        finally:
+            probation.end(call)
+            cell.close_unused()
+
+    # ------------------------------------------------------------ other nodes
+
+    async def _send(self, call: ActorCall, node_id: NodeId, sink: _AnySink | None) -> Json:
+        """Send one of the node's own calls to the actor's node."""
+        text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments
+        timeout, peer = self._hand_over(call, node_id), str(node_id)
+        if sink is None:
+            call.id = call.identify() or next(self._ids)
+            request = InvocationRequest(call.reference, call.method, text, call_id=call.id, attempt=call.attempt)
+            result = await self._invoker.invoke(node_id, request, attempts=0, timeout=timeout)
+            return parse_result(result, peer=peer, method=call.method)
+        request = InvocationRequest(call.reference, call.method, text)
+        async with aclosing(self._invoker.stream(node_id, request, timeout=timeout)) as values:
+            async for value in values:
+                call.stage = Stage.RUNNING  # so it is not retried
+                await sink(parse_result(value, peer=peer, method=call.method))
+        return None
+
+    def _forward(
+        self, call: ActorCall, to: Forward, request: InvocationRequest, pass_on: PassOn | None
+    ) -> Awaitable[JsonText]:
+        """Forward a peer's call to the actor's node."""
+        timeout = self._hand_over(call, to.node_id)
+        # The attempt differs if the method began here, and yielded to a transaction.
+        if pass_on is not None and call.attempt is request.attempt:
+            return pass_on(to.node_id, to.attempts, timeout)
+        if call.attempt is not request.attempt:
+            request = replace(request, attempt=call.attempt)
+        if request.transaction is None:
+            request = replace(request, reason=InvocationReason.REROUTED)
+            return self._invoker.invoke(to.node_id, request, attempts=to.attempts, timeout=timeout)
+        self.transactions.note_sent(request.transaction, to.node_id)
+        return self.transactions.others.take_part(to.node_id, request, attempts=to.attempts, timeout=timeout)
+
+    def _hand_over(self, call: ActorCall, node_id: NodeId) -> float:
+        """Note that a call goes to another node. Return the seconds that it has left."""
+        self._in_flight.hand_over(call, node_id)
+        self._note_forward(call.reference, call.method, node_id)
+        return call.deadline - self._loop.time()
+
+    def _note_forward(self, reference: AddressableReference, method: str, node_id: NodeId) -> None:
+        if _log.isEnabledFor(logging.DEBUG):
+            _log.debug("> %s.%s to %s", quote(str(reference)), quote(method), node_id, extra={"node": str(node_id)})
+
+    # ------------------------------------------------------------ failures
+
+    def _retries_of(self, call: ActorCall, *, is_stream: bool) -> Retries:
+        is_durable, repeat = self._is_durable(call.reference), None
+        if not is_stream and f"/{call.reference.addressable_type}/{call.method}" in self._idempotent:
+            repeat = Attempt.AGAIN
+        elif not is_stream and is_durable is not False:
+            repeat = Attempt.IF_DURABLE
+        return Retries(Caller.NODE, self._backoff, call.deadline, repeat, bool(is_durable))
+
+    async def _back_off(self, call: ActorCall, error: OrbitError, retries: Retries, *, had_cell: bool) -> None:
+        """Wait until the cluster may have another home for the actor, or raise the error that ends the call.
+
+        Only a call that has failed on its way is retried: an error of the actor's cell, or of the first search for
+        its home, stands.
+        """
+        was_sent = call.away is not None and call.stage is not Stage.RUNNING
+        is_on_its_way = _follows_actor(call, error) or was_sent or (retries.doubt is not None and not had_cell)
+        pause = retries.after(error, self._loop.time(), random.random()) if is_on_its_way else None
+        if pause is None:
+            if (final := retries.final(error)) is error:
+                raise error
+            raise final from error
+        if retries.doubt is error and retries.repeat is not None:
+            call.attempt, call.deadline = retries.repeat, retries.deadline
+        _log.debug("= %s is tried again in %.2f s: %s", call, pause, error)
+        with suppress(builtins.TimeoutError):
+            async with asyncio.timeout(pause):
+                await self._node_gone.wait()
+        self._in_flight.take_back(call)
+
+    def _retry_now(self) -> None:
+        """End the pauses of calls whose node did not answer: a node is gone, so its actors can get new homes."""
+        gone, self._node_gone = self._node_gone, asyncio.Event()
+        gone.set()
+
+    def _count_failure(
+        self,
+        reference: AddressableReference,
+        method: str,
+        error: BaseException,
+        began: float,
+        call: ActorCall | Forwarded | None,
+    ) -> None:
+        if not (kind := failure_kind(error, is_away=call is not None and call.away is not None)):
+            return
+        name = f"{reference.addressable_type}.{method}"
+        if name not in self.stats.methods:  # peers may call any name, and each counted name takes memory
+            actor_type = self.registry.get(reference.addressable_type)
+            if actor_type is None or method not in actor_type.methods:
+                name = OTHER_METHOD
+        self.stats.method(name).failed(kind, monotonic() - began)
+
+    def _time_limit(self, reference: AddressableReference) -> float:
+        actor_type = self.registry.get(reference.addressable_type)
+        return self.config.invocation_timeout if actor_type is None else actor_type.invocation_timeout(self.config)
+
+    def _is_durable(self, reference: AddressableReference) -> bool | None:
+        """Return whether the actor keeps state; None if its type is not known here."""
+        actor_type = self.registry.get(reference.addressable_type)
+        return None if actor_type is None else actor_type.state is not None
+
+    def _check_repeat(self, call: ActorCall) -> None:
+        """Raise InvocationFailed if a call that must not run twice is for an actor that saves no answers."""
+        # For a scheduled call, which any actor may get twice, IF_DURABLE only says that an attempt was lost.
+        if self._is_durable(call.reference) is False and not delivery_of(call.id):
+            raise (refuse_repeat if call.attempt is _IF_DURABLE else refuse_key)(call.reference, call.method)
+
+    def _draining(self) -> DrainingError:
+        return DrainingError(f"node {self.node_id} is shutting down and takes no new calls")
+
+    # ------------------------------------------------------------ transactions
+
+    @property
+    def transactions(self) -> Transactions:
+        """The transactions that begin here, and those that hold actors here. Raises ConfigurationError."""
+        if self._transactions is None:
+            raise ConfigurationError(f"node {self.node_id} has no transactions: it keeps no records")
+        return self._transactions
+
+    async def run_transaction(
+        self,
+        function: Callable[..., Awaitable[_Result]],
+        args: Sequence[object],
+        *,
+        id: str | None = None,
+        timeout: float | None = None,
+    ) -> _Result:
+        """Run a function as a transaction. See `ActorCaller`."""
+        if (home := self._home) is not None and home.is_elsewhere():
+            limit = self.config.invocation_timeout if timeout is None else timeout
+            return await home.run(partial(self.run_transaction, function, args, id=id, timeout=timeout), limit)
+        if (scope := scope_of(self)) is not None:
+            return await run_nested(scope, function, args, id=id, timeout=timeout)
+        call = current_call.get()
+        if self._is_draining and is_new_work():
+            raise self._draining()
+        timeout = self.config.invocation_timeout if timeout is None else timeout
+        if (turn := current_turn.get()) is not None and turn.call is call and turn.call.owner is self:
+            return await transact_in(turn, self.transactions, function, args, id=id, timeout=timeout)
+        return await self.transactions.transact(function, args, transaction=id, timeout=timeout)
+
+    async def outcome(self, id: str) -> Outcome:
+        """Return how a transaction ended. See `ActorCaller`."""
+        if (home := self._home) is not None and home.is_elsewhere():
+            return await home.run(partial(self.outcome, id), self.config.invocation_timeout)
+        return await self.transactions.outcome(id)
+
+    async def _query(self, question: Search | ListIndexes, *, timeout: float | None = None) -> Any:
+        """See `Finder`."""
+        limit = self.config.invocation_timeout if timeout is None else timeout
+        if (home := self._home) is not None and home.is_elsewhere():
+            return await home.run(partial(self._query, question, timeout=timeout), limit)
+        refuse_query(self)
+        if self._is_draining and current_call.get() is None:
+            raise DrainingError(f"node {self.node_id} takes no new queries")
+        return await self._queries.answer(question, limit)
+
+    async def _call_in_transaction(self, request: InvocationRequest, timeout: float | None) -> JsonText:
+        """Make a call of a transaction that this node coordinates; see `transactions.driver.Call`."""
+        loop, reference, transaction = self._loop, request.reference, request.transaction
+        deadline = loop.time() + (self._time_limit(reference) if timeout is None else timeout)
+        attempt = Attempt.AGAIN if self.transactions.is_late(transaction) else Attempt.FIRST
+        request = InvocationRequest(
+            reference,
+            request.method,
+            request.arguments,
+            transaction=transaction,
+            call_id=next(self._ids),
+            attempt=attempt,
+        )
+        retries = Retries(Caller.TRANSACTION, self._backoff, deadline)
+        while True:
+            try:
+                return await self.handle(request, source=None, timeout=deadline - loop.time())
+            except OrbitError as error:
+                if (pause := retries.after(error, loop.time(), random.random())) is None:
+                    raise
+            await asyncio.sleep(pause)
+
+
+def is_new_work() -> bool:
+    """Return whether the running code belongs to no running method, so that a node that drains refuses its calls."""
+    return (call := current_call.get()) is None or call.is_over
+
+
+def _follows_actor(call: ActorCall, error: OrbitError) -> bool:
+    """Return whether a call has not begun because its actor must leave this node. If so, let it look again."""
+    if not isinstance(error, LeaseExpired | StorageError) or call.stage in (Stage.RUNNING, Stage.SAVING):
+        return False
+    if error.executed is not Executed.NO or not error.retryable:
+        return False
+    call.ending = call.turn = None
+    call.stage, call.task = Stage.SEEKING, None
+    return True

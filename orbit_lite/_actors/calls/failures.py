@@ -1,0 +1,75 @@
+"""The errors that callers get when an actor fails, and the names under which a node counts them."""
+
+from __future__ import annotations
+
+import logging
+import re
+import secrets
+
+from orbit_lite._actors.collections.discovery import Declarable
+from orbit_lite._actors.raised import registered_class, write_exception
+from orbit_lite._actors.registry import ActorType
+from orbit_lite._actors.turns.state import BadState
+from orbit_lite.errors import Executed, InvocationFailed, LeaseExpired, NetworkError, quote
+from orbit_lite.model import AddressableReference, NodeId
+
+__all__ = ["failure_kind", "lease_over", "method_failed"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+_NOT_AWAITABLE = re.compile(r"\b(int|NoneType)\b.* (in 'await' expression|be awaited)")
+
+
+def method_failed(
+    actor_type: ActorType, reference: AddressableReference, method: str, cause: BaseException, doing: str = ""
+) -> InvocationFailed:
+    """Return the caller's error for what a method or hook raised. doing: put before an unexpected error's class.
+
+    It has the text of an InvocationFailed, of a registered exception, and of an error in the state. It has only the
+    class of any other error; the log has the rest.
+    """
+    name = actor_type.name
+    if (registered := registered_class(cause, actor_type.errors)) is not None:
+        text = str(cause)
+        failed = InvocationFailed.of(method, name, f"{type(cause).__name__}{text and f': {text}'}")
+        failed.raised = write_exception(cause, registered)
+        return failed
+    if isinstance(cause, InvocationFailed):
+        return InvocationFailed.of(method, name, cause.message)
+    if isinstance(cause, AttributeError) and cause.name == "state" and actor_type.state is None:
+        cause.add_note(f"The class has to annotate it, such as `state: {name}State`. Then the cluster keeps it.")
+    mark = secrets.token_hex(4)
+    _log.error(
+        "%s of %s raised %s (reference %s)",
+        method,
+        quote(str(reference)),
+        type(cause).__name__,
+        mark,
+        exc_info=cause,
+        extra={"method": f"{name}.{method}", "code": InvocationFailed.orb_code},
+    )
+    problem = cause.message if isinstance(cause, BadState) else type(cause).__name__
+    if type(cause) is TypeError and _NOT_AWAITABLE.search(str(cause)) and _has_collections(actor_type.cls):
+        problem += "; changes of a collection, such as `append` and `clear`, need no `await`"
+    return InvocationFailed.of(method, name, f"{doing}{problem} (reference {mark})")
+
+
+def _has_collections(cls: type) -> bool:
+    return any(isinstance(member, Declarable) for member in vars(cls).values())
+
+
+def lease_over(node_id: NodeId, reference: AddressableReference, method: str, executed: Executed) -> LeaseExpired:
+    """Return the caller's error for a call whose node may not run the actor any more."""
+    when = "before it ran" if executed is Executed.NO else "while it ran"
+    problem = f"node {node_id} lost the right to run the actor {when}"
+    return LeaseExpired(f"{quote(method)} on {quote(str(reference))}: {problem}", executed=executed)
+
+
+def failure_kind(error: BaseException, *, is_away: bool = False) -> str:
+    """Return the name under which this node counts a failed call; "" = it is not counted.
+
+    is_away: the call was forwarded. The other node counts it, unless it never arrived.
+    """
+    if is_away and not isinstance(error, NetworkError):
+        return ""
+    return getattr(error, "orb_code", type(error).__name__)

@@ -1,0 +1,84 @@
+"""The event loop that runs a node's actors, and how the calls of other threads get there."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Coroutine
+from functools import partial
+from threading import get_ident
+from typing import Any, TypeVar
+from weakref import WeakSet
+
+from orbit_lite._actors.calls.call import current_call
+from orbit_lite._actors.stalls.threads import current_job
+from orbit_lite._actors.workflows.loop import refuse_in_workflow
+from orbit_lite.background import in_forked_child
+from orbit_lite.errors import ConfigurationError, ConnectionLost, Executed, TimeoutError
+
+__all__ = ["HomeLoop"]
+
+_Result = TypeVar("_Result")
+
+#: Seconds that a caller waits beyond its time limit, so that it gets the node's own error if the loop runs.
+_GRACE = 5.0
+
+
+class HomeLoop:
+    """The loop that runs now, as callers in any thread see it."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        #: The same loop; None in a forked child, whose copy of it only claims to run.
+        self._own: asyncio.AbstractEventLoop | None = self._loop
+        _all.add(self)
+
+    def is_elsewhere(self) -> bool:
+        """Return whether the caller runs in another loop."""
+        # For speed: `get_running_loop` makes a system call on Python 3.11. asyncio's loops know their thread.
+        return getattr(self._own, "_thread_id", None) != get_ident() and asyncio.get_running_loop() is not self._loop
+
+    def refusal(self, reason: str) -> ConfigurationError:
+        """Return the error for a call from another loop that does not run."""
+        return ConfigurationError(f"{reason}: call it by OrbitClient(node.url) from here", executed=Executed.NO)
+
+    async def run(self, begin: Callable[[], Coroutine[Any, Any, _Result]], timeout: float) -> _Result:
+        """Await `begin()` in the home loop, from another one. timeout: seconds in which it ends by itself."""
+        refuse_in_workflow("call actors")
+        if self._own is None:
+            raise self.refusal("the node runs in the process that forked this one")
+        if (job := current_job.get()) is not None and job.call is current_call.get() and job.loop is self._own:
+            job.check()
+            begin = partial(job.serve, begin)
+        elif not self._own.is_running():  # a job's loop comes back, although one in virtual time stops between events
+            raise self.refusal("the event loop that started the node does not run now")
+        turn = threading.Lock()  # whoever takes it decides whether the work begins: the home loop, or the caller
+
+        async def work() -> _Result:
+            if not turn.acquire(blocking=False):
+                raise asyncio.CancelledError
+            return await begin()
+
+        answer = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(), self._own))
+        try:
+            await asyncio.wait([answer], timeout=timeout)
+            if turn.acquire(blocking=False):
+                problem = f"the node's event loop is blocked or has ended: it did not take the call in {timeout:g} s"
+                raise TimeoutError(problem, executed=Executed.NO)
+            if not answer.done():
+                await asyncio.wait([answer], timeout=_GRACE)
+            if not answer.done() or answer.cancelled():
+                raise ConnectionLost("the node's event loop stopped during the call", executed=Executed.MAYBE)
+            return answer.result()
+        finally:
+            turn.acquire(blocking=False)
+            answer.cancel()
+
+
+def _leave_to_parent() -> None:
+    for home in _all:
+        home._own = None
+
+
+_all: WeakSet[HomeLoop] = WeakSet()
+in_forked_child(_leave_to_parent)

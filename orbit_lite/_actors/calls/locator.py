@@ -1,0 +1,165 @@
+"""Where a call runs: in a cell of this node, which may have to be opened, or on another node.
+
+An actor has one home. Until this node agrees with the directory on it, the call waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+
+from orbit_lite._actors.calls.call import ActorCall, Stage
+from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.claims import Claims
+from orbit_lite._actors.calls.population import Population
+from orbit_lite._actors.calls.routing import Forward, check_names, route
+from orbit_lite._actors.registry import ActorType
+from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, OrbitError, quote
+from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.model.messages import EVENTS_METHOD
+
+__all__ = ["Locator"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Share of the time of a peer's call in which it must find its actor.
+_SEEKING = 0.5
+#: Seconds between checks whether a transaction's call waits for a failover.
+_CHECK = 0.05
+
+
+class Locator:
+    """Finds where one node's calls run."""
+
+    def __init__(self, population: Population) -> None:
+        self._population = population
+        self._around = population.around
+        self._ownership = population.around.ownership
+
+    async def find(self, call: ActorCall, forwards: int, *, is_own: bool, is_retry: bool) -> Cell | Forward:
+        """Return the cell in which the call runs, opened if necessary, or the node to forward it to.
+
+        forwards: how often it was forwarded before. is_own: it began on this node. Else its caller is left time to ask
+        another node, since this one may be cut off from the others.
+        """
+        check_names(call.reference, call.method)
+        if (actor_type := self._around.registry.get(call.reference.addressable_type)) is not None:
+            call.reference = actor_type.canonical(call.reference, call.method)
+        known = self._ownership.known_home(call.reference)
+        home = known or self._ownership.next_home(call.reference)
+        is_here = home == self._around.node_id
+        if home is not None and not (is_here or forwards or is_retry or call.reference in self._population.cells):
+            return Forward(home, 1)
+        deadline = call.deadline
+        if not is_own:
+            now = asyncio.get_running_loop().time()
+            call.deadline = now + (deadline - now) * _SEEKING
+            self._around.in_flight.take_back(call)
+        call.enter(Stage.SEEKING)
+        claims = self._claim_early(call, actor_type) if is_here and known is None else None
+        try:
+            with nullcontext() if call.transaction is None else self._cut_at_failover(call):
+                return await self._find_place(call, actor_type, forwards)
+        except BaseException as error:
+            if not call.was_cut() or (ending := call.ending) is None:
+                raise
+            if call.stage is Stage.SEEKING and (
+                awaited := self._ownership.homes.awaited(call.reference.addressable_type)
+            ):
+                ending.message += f": {awaited}"
+                ending.args = (ending.message,)
+            raise ending from error
+        finally:
+            call.deadline = deadline
+            if claims is not None and call.reference not in self._population.cells:
+                claims.drop(call.reference)
+
+    def _claim_early(self, call: ActorCall, actor_type: ActorType | None) -> Claims | None:
+        """Claim the call's actor, which is about to get its home here, if it is durable. Return who keeps the claim."""
+        claims, reference = self._around.claims, call.reference
+        if claims is None or not claims.may_be_early or actor_type is None or actor_type.state is None:
+            return None
+        if call.method not in actor_type.methods or reference in self._population.cells:
+            return None
+        claims.begin_early(reference)
+        return claims
+
+    @contextmanager
+    def _cut_at_failover(self, call: ActorCall) -> Iterator[None]:
+        """Do not let a transaction's call wait for a failover: it must release its locks, and run again."""
+        loop, ownership = asyncio.get_running_loop(), self._ownership
+        timer: asyncio.TimerHandle
+
+        def check() -> None:
+            nonlocal timer
+            timer = loop.call_later(_CHECK, check)
+            is_seeking = call.stage is Stage.SEEKING and ownership.permit() is not None
+            if is_seeking and ownership.homes.awaited(call.reference.addressable_type):
+                call.cut("it has none yet", ClusterError)
+
+        timer = loop.call_later(_CHECK, check)
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+    def other_home(self, reference: AddressableReference) -> NodeId | None:
+        """Return the other node that is the actor's home, if we know it without waiting."""
+        home = self._ownership.known_home(reference)
+        return None if home == self._around.node_id else home
+
+    async def _find_place(self, call: ActorCall, actor_type: ActorType | None, forwards: int) -> Cell | Forward:
+        is_admitted = False
+        while True:
+            forward = await self._route(call, actor_type is not None, forwards)
+            if forward is not None:
+                return forward
+            if (cell := self._population.cells.get(call.reference)) is not None:
+                return cell
+            if actor_type is None:
+                raise AddressableNotFound(str(call.reference))
+            if call.method != EVENTS_METHOD:
+                actor_type.method(call.method)  # else an actor would be activated for nothing
+            if not is_admitted:
+                is_admitted = True
+                if await self._population.slow_down(call):
+                    continue  # others may have opened it, or it may live elsewhere now
+            if (cell := self._population.open(actor_type, call.reference)) is not None:
+                return cell
+            call.stage = Stage.CROWDED
+            await self._population.make_room()
+
+    async def _route(self, call: ActorCall, is_hosted: bool, forwards: int) -> Forward | None:
+        """Return the node to forward the call to; None: run it here, as this node may run the actor now."""
+        reference, ownership = call.reference, self._ownership
+        while True:
+            epoch = ownership.epoch_of(reference)
+            cell = self._population.cells.get(reference)
+            if epoch is not None and (cell is None or cell.epoch == epoch):
+                return None
+            if cell is not None and epoch is not None:
+                cell.drop()  # other nodes may have run the actor since the cell's epoch
+                await self._end_here(cell, call)
+                continue
+            try:
+                home = await ownership.home_of(reference, was_forwarded=forwards > 0)
+            except OrbitError as error:
+                error.executed = Executed.NO  # the home lookup may have run, but not the call
+                raise
+            forward = route(reference, home, self_id=self._around.node_id, is_hosted=is_hosted, attempts=forwards)
+            if forward is not None:
+                if cell is not None and not cell.epoch:
+                    await self._end_here(cell, call)  # nothing else ends the cell before the actor lives elsewhere
+                return forward
+            if ownership.epoch_of(reference) is None:
+                raise ownership.refusal(reference)
+
+    async def _end_here(self, cell: Cell, call: ActorCall) -> None:
+        """End the actor here before it restarts, here or elsewhere."""
+        call.refuse_circle()
+        _log.debug("= %s is to end here", quote(str(cell.reference)))
+        call.stage = Stage.MOVING
+        await cell.leave()
+        call.stage = Stage.SEEKING

@@ -1,0 +1,165 @@
+"""The actors that are active on one node: their activation and deactivation.
+
+This module opens and forgets cells, and releases their homes. `ActorSystem` decides which actors end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Callable, Iterable
+from itertools import islice
+
+from orbit_lite._actors.calls.call import ActorCall, Stage
+from orbit_lite._actors.calls.cell import Cell, Surroundings
+from orbit_lite._actors.registry import ActorType
+from orbit_lite.background import Tasks
+from orbit_lite.errors import ConfigurationError, OrbitError, OverloadedError, quote
+from orbit_lite.model import AddressableReference
+
+__all__ = ["HOOKS_AT_ONCE", "Population"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Hooks that run at a time while many actors are deactivated.
+HOOKS_AT_ONCE = 64
+#: Actors that are checked in one turn of the event loop.
+_LOOKED_AT_ONCE = 500
+#: Rounds in which all actors are deactivated, since the hooks of some may reactivate others.
+_LAST_ROUNDS = 10
+
+
+class Population:
+    """The cells of one node. around: what they share; its `on_gone` must be `forget`. tasks: behind its `spawn`.
+
+    cells: by reference; only `open` adds to them. keeps_homes: set while the node drains, because it gives all its
+    homes back together at the end.
+    """
+
+    def __init__(self, around: Surroundings, cells: dict[AddressableReference, Cell], tasks: Tasks) -> None:
+        self.around = around
+        self.cells = cells
+        #: The number of cells by type.
+        self.by_type = Counter[str]()
+        self.keeps_homes = False
+        #: Set while the sweep for idle actors may find something to do.
+        self.is_busy = asyncio.Event()
+        #: The cells that `ActorSystem.move` ends. Each future is done once the home is released.
+        self.moving: dict[Cell, asyncio.Future[None]] = {}
+        self._node_id, self._ownership, self._places = around.node_id, around.ownership, around.places
+        self._evictions = asyncio.Semaphore(HOOKS_AT_ONCE)
+        self._leaving: set[asyncio.Task[None]] = set()  # hooks of actors whose places others wait for
+        self._tasks = tasks
+
+    # ------------------------------------------------------------ starting actors
+
+    def open(self, actor_type: ActorType, reference: AddressableReference) -> Cell | None:
+        """Return a new cell for the actor; None if there is no place, see `make_room`. Raises LeaseExpired."""
+        if len(self.cells) >= self._places.limit:
+            return None
+        if (epoch := self._ownership.epoch_of(reference)) is None:
+            raise self._ownership.refusal(reference)
+        if actor_type.state is not None and self.around.records is None:
+            raise ConfigurationError(f"{actor_type.name} has a `state`, but node {self._node_id} has no place for it")
+        cell = self.cells[reference] = Cell(actor_type, reference, self.around, epoch=epoch)
+        self.by_type[reference.addressable_type] += 1
+        self.is_busy.set()
+        return cell
+
+    async def slow_down(self, call: ActorCall) -> bool:
+        """Wait until the node admits a new actor, if it is crowded. Return whether it waited."""
+        now = asyncio.get_running_loop().time()
+        delay = self._places.delay(len(self.cells), now, call.deadline)
+        if delay is None:
+            problem = f"node {self._node_id} hosts {len(self.cells)} actors and takes new ones at a limited pace"
+            raise OverloadedError(f"{problem}: {quote(str(call.reference))} would come too late")
+        if not delay:
+            return False
+        call.stage = Stage.CROWDED
+        await asyncio.sleep(delay)
+        return True
+
+    async def make_room(self) -> None:
+        """Deactivate the least recently used idle actor, unless room has opened up."""
+        async with self._evictions:
+            if len(self.cells) < self._places.limit:
+                return
+            oldest = self._places.oldest()
+            if oldest is not None and (hook := oldest.retire()) is not None:
+                self._leaving.add(hook)
+                hook.add_done_callback(self._leaving.discard)
+            elif oldest is None and not self._leaving:
+                limit = self._places.limit
+                raise OverloadedError(
+                    f"node {self._node_id} hosts its limit of {limit} actors, and may deactivate none of them"
+                )
+            if self._leaving and len(self.cells) >= self._places.limit:
+                await asyncio.wait(self._leaving, return_when=asyncio.FIRST_COMPLETED)
+
+    # ------------------------------------------------------------ ending actors
+
+    def forget(self, cell: Cell) -> None:
+        """Forget a cell that has closed, and release its home."""
+        del self.cells[cell.reference]
+        self.by_type[cell.reference.addressable_type] -= 1
+        move = self.moving.pop(cell, None)
+        if self.around.claims is not None:
+            self.around.claims.drop(cell.reference)
+        # A node that drains gives all its homes back together.
+        if cell.epoch and not self.keeps_homes and self._ownership.give_up(cell.reference, cell.epoch):
+            release = self._tasks.spawn(self._release(cell.reference), f"release {cell.reference}")
+            if move is not None:
+                release.add_done_callback(lambda _: move.set_result(None))
+        elif move is not None:
+            move.set_result(None)
+
+    async def release_late(self) -> None:
+        """Retry the releases of homes that failed earlier."""
+        for reference in self._ownership.given_up:
+            await self._release(reference)
+        if not self.cells and not self._ownership.given_up:
+            self.is_busy.clear()
+
+    async def _release(self, reference: AddressableReference) -> None:
+        try:
+            await self._ownership.release(reference)
+        except OrbitError as error:
+            _log.debug("= %s is to be released later: %s", quote(str(reference)), error)
+
+    async def leave_where(self, is_due: Callable[[Cell], bool]) -> int:
+        """End the actors for which `is_due` is true, each as soon as its calls are done. Return how many."""
+        found: list[Cell] = []
+        cells = iter(list(self.cells.values()))
+        while batch := list(islice(cells, _LOOKED_AT_ONCE)):
+            leaving = [cell for cell in batch if is_due(cell)]
+            await self.retire(leaving)
+            found += leaving
+            await asyncio.sleep(0)  # let others run: this takes a second with 100,000 actors
+        await asyncio.gather(*(cell.leave() for cell in found if self.cells.get(cell.reference) is cell))
+        return len(found)
+
+    async def retire(self, cells: Iterable[Cell]) -> int:
+        """Deactivate idle cells, a bounded number at a time, and wait for their hooks. Return how many."""
+        retired = 0
+        remaining = iter(cells)
+        while batch := list(islice(remaining, HOOKS_AT_ONCE)):
+            retired += sum(cell.mailbox.is_idle for cell in batch)
+            hooks = [task for cell in batch if (task := cell.retire()) is not None]
+            if hooks:
+                await asyncio.wait(hooks)
+        return retired
+
+    async def retire_all(self) -> int:
+        """Deactivate until no actor is left: hooks may call other actors, which activates them."""
+        deactivated = 0
+        for _ in range(_LAST_ROUNDS):
+            for cell in list(self.cells.values()):
+                cell.give_up_activation()
+            deactivated += await self.retire(list(self.cells.values()))
+            if self._tasks.running:
+                await asyncio.wait(list(self._tasks.running))  # each is bounded by its hook's time limit
+            elif not any(cell.mailbox.is_idle for cell in self.cells.values()):
+                return deactivated
+        _log.error("actors keep activating each other: %d are left", len(self.cells))
+        return deactivated

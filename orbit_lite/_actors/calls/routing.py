@@ -1,0 +1,78 @@
+"""The decision about a call that reached this node: run it here, forward it, or refuse it.
+
+Two nodes may disagree on the members for a moment, and each may think that the other hosts the actor. So a request is
+forwarded at most `MAX_FORWARDS` times; the count travels with it.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from orbit_lite._actors.registry import refusal
+from orbit_lite.errors import AddressableNotFound, CommitRefused, InvocationFailed, Status
+from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.model._limits import LONGEST_KEY, LONGEST_NAME
+from orbit_lite.model.shards import node_of
+
+__all__ = ["MAX_FORWARDS", "Forward", "Moved", "check_names", "refuse_key", "refuse_repeat", "route"]
+
+#: How often a request may be forwarded, not counting a last hop between two shards of a node.
+MAX_FORWARDS = 3
+
+
+def check_names(reference: AddressableReference, method: str) -> None:
+    """Raise InvocationFailed (INVALID_ARGUMENT, not executed) for names that are too long."""
+    key = reference.key.value
+    for what, text, limit in (
+        ("actor types", reference.addressable_type, LONGEST_NAME),
+        ("methods", method, LONGEST_NAME),
+        ("keys", key if isinstance(key, str) else "", LONGEST_KEY),
+    ):
+        if len(text) > limit:
+            reason = f"{what} have at most {limit} characters, got {len(text)}"
+            raise refusal(method, reference.addressable_type, reason, Status.INVALID_ARGUMENT)
+
+
+def refuse_repeat(reference: AddressableReference, method: str) -> InvocationFailed:
+    """Return the error for `Attempt.IF_DURABLE` at an actor that remembers no earlier attempts."""
+    reason = "an earlier attempt may have run, and the actor keeps no state that would tell"
+    return refusal(method, reference.addressable_type, reason, Status.FAILED_PRECONDITION)
+
+
+def refuse_key(reference: AddressableReference, method: str, *, is_in_transaction: bool = False) -> InvocationFailed:
+    """Return the error for an idempotency key at an actor without state, or else in a transaction."""
+    reason = "an idempotency key needs an actor with a `state`, beside which its answer is saved"
+    if is_in_transaction:
+        reason = "a call in a transaction takes no idempotency key: give the key to the transaction, as its id"
+    return refusal(method, reference.addressable_type, reason, Status.FAILED_PRECONDITION)
+
+
+class Moved(CommitRefused):
+    """The actor left this node while the call waited. No caller sees this: the node routes the call again."""
+
+
+class Forward(NamedTuple):
+    """Forward the request to `node_id`; attempts: its count of forwards, this one included."""
+
+    node_id: NodeId
+    attempts: int
+
+
+def route(
+    reference: AddressableReference, home: NodeId | None, *, self_id: NodeId, is_hosted: bool, attempts: int
+) -> Forward | None:
+    """Return where to forward the call; None: run it here.
+
+    home: the actor's node as this node sees it. is_hosted: whether this node knows the actor's type. attempts: how
+    often the request was forwarded before; peers choose it, so a negative number counts as 0. Raises
+    AddressableNotFound when the actor has no home, when its home is here but this node does not know the type, or
+    (retryable) when the request has been forwarded MAX_FORWARDS times.
+    """
+    if home == self_id and is_hosted:
+        return None
+    attempts = max(0, attempts)
+    if home is None or home == self_id:
+        raise AddressableNotFound(str(reference))
+    if attempts >= MAX_FORWARDS + (node_of(home) == node_of(self_id)):
+        raise AddressableNotFound(str(reference), retryable=True)  # nodes disagree temporarily
+    return Forward(home, attempts + 1)

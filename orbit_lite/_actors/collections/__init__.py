@@ -1,0 +1,1 @@
+"""`DurableDict` and `DurableList`: collections that are saved as one row for each item."""

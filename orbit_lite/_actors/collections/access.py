@@ -1,0 +1,262 @@
+"""Reads and writes the rows of one collection for the running code, in any task or thread.
+
+A read takes effect when it returns: it first gets a page from the store, and then lays the buffer over it without
+another `await`. So `d[k] = await d.get(k) + 1` loses no update beside other tasks. Each access asks `Turns.admit`. Code
+that may not change the actor reads what is saved, as it does with the state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from threading import get_ident
+from typing import Any, Final, cast
+
+from orbit_lite._actors.collections.declared import Declared
+from orbit_lite._actors.turns.buffer import IN_STORE, Tally, View
+from orbit_lite._actors.turns.frozen import refuse_change
+from orbit_lite._actors.turns.state import BadState, StateCodec
+from orbit_lite._actors.turns.tracking import Tracked
+from orbit_lite._actors.turns.working_rows import WorkingRows
+from orbit_lite._actors.turns.writers import Turn, Turns, current_turn
+from orbit_lite.errors import ClusterError, InvocationFailed, OrbitError, OverloadedError
+from orbit_lite.model._limits import LARGEST_IN_FLIGHT
+from orbit_lite.model._rows import PAGE_ITEMS, GetRows, RowPage, ScanRows, SpaceChange
+
+__all__ = ["Access"]
+
+#: Rows in the first page of a scan without a limit. Each further page is four times as long.
+_FIRST_PAGE: Final = 32
+#: A store in memory never waits, so other tasks get their turn after this many reads.
+_READS_IN_A_ROW: Final = 32
+
+
+class Access:
+    """turns: None for an instance that no node hosts."""
+
+    __slots__ = ("_buffer", "_is_admitted", "_rows", "_space", "_turns", "declared")
+
+    def __init__(self, declared: Declared, rows: WorkingRows, turns: Turns | None) -> None:
+        self.declared = declared
+        self._rows = rows
+        self._buffer = rows.buffer
+        self._space = declared.space
+        self._turns = turns
+        self._is_admitted = True
+
+    def admit(self) -> bytes:
+        """Decide what the running code sees until its next `await`, and return the header. Raises BadState."""
+        self._is_admitted = self._turns is None or self._turns.admit()
+        header = self._buffer.header(self._space, with_pending=self._is_admitted)
+        self.declared.check_header(header)
+        return header
+
+    def _view(self) -> View:
+        self.admit()
+        return self._buffer.view(self._space, with_pending=self._is_admitted)
+
+    def _reader(self) -> Turn | None:
+        """Return the read-only turn to which the running code belongs, if any."""
+        turn, turns = current_turn.get(), self._turns
+        if turn is None or turn.turns is not turns:
+            turn = turns.running[0] if turns is not None and turns.running else None
+        return turn if turn is not None and turn.is_read_only else None
+
+    # ------------------------------------------------------------ writing
+
+    def writing(self) -> AbstractContextManager[object]:
+        """Return the lock that a change holds. Raises OrbitError unless the running code may make one."""
+        if (turns := self._turns) is None:
+            return self._buffer.lock
+        if not turns.admit() or not turns.is_alive:
+            refuse_change()
+        if self._reader() is not None:
+            raise InvocationFailed.because(f"a read-only method cannot change `self.{self.declared.name}`")
+        if self._buffer.bytes_in_flight > LARGEST_IN_FLIGHT:
+            raise OverloadedError(
+                f"{self._buffer.bytes_in_flight:,} bytes of changed rows wait to be saved, which is past the limit of "
+                f"{LARGEST_IN_FLIGHT:,}: let the task call a method of its actor, which waits for that"
+            )
+        return self._buffer.lock
+
+    def put(self, values: Mapping[bytes, Any], header: bytes | None, *, is_new: bool, floor: bytes = b"") -> None:
+        """Put in values, all or none, while `writing`. is_new: they replace all rows. Raises OrbitError."""
+        tracked = [self._rows.encode(self.declared, key, value) for key, value in values.items()]
+        self.write(SpaceChange({each.key: each.written for each in tracked}, is_new, floor, header), tracked)
+
+    def write(self, change: SpaceChange, values: Sequence[Tracked] = ()) -> None:
+        """Make a change, while `writing`. Raises OrbitError."""
+        self._rows.write(self._space, change, values)
+
+    def clear(self) -> None:
+        """Drop all rows and the header, whatever it says. Raises OrbitError."""
+        with self.writing():
+            if self._buffer.header(self._space):
+                self.write(SpaceChange(is_cleared=True))
+
+    def expect_await(self, text: str) -> Callable[[], object]:
+        """Fail the running turn at its end, unless the returned function was called. text: what waits."""
+        turn, token, unawaited = current_turn.get(), object(), self._rows.unawaited
+        if turn is not None and turn.turns is self._turns and turn.instance is not None:
+            self.writing()
+            unawaited[token] = text
+        return lambda: unawaited.pop(token, None)
+
+    # ------------------------------------------------------------ reading
+
+    async def get(self, key: bytes) -> bytes | None:
+        """Return the bytes of a row, or None if there is no such row."""
+        page = None
+        while True:
+            with self._buffer.lock:
+                if (data := self._view().get(key)) is not IN_STORE:
+                    return data
+                if page is not None and self._buffer.covers(self._space, page):
+                    return page.rows[0][1]
+            page = await self._read(GetRows, [key])
+
+    async def scan(
+        self, start: bytes, end: bytes | None, *, is_reversed: bool = False, limit: int | None = None
+    ) -> AsyncGenerator[tuple[bytes, bytes], None]:
+        """Yield the keys and bytes of the rows with start <= key < end, each the next one at that moment."""
+        page: RowPage | None = None
+        stored: list[tuple[bytes, bytes | None]] = []  # the rest of the page, the next row last
+        size, floor = limit or _FIRST_PAGE, b""
+        # What is passed as deleted may be back after an `await`, so only a row that is yielded moves `start` and `end`.
+        low, high, deleted = start, end, dict[bytes, bool]()
+        while limit != 0:
+            with self._buffer.lock:
+                view = self._view()
+                if view.floor < floor or (page is not None and not self._buffer.covers(self._space, page)):
+                    page, size, low, high, deleted = None, _FIRST_PAGE, start, end, {}
+                low = max(low, floor := view.floor)
+                if high is not None and low >= high:
+                    return
+                while stored and (stored[-1][0] < low or (high is not None and stored[-1][0] >= high)):
+                    stored.pop()
+                if has_page := view.hides_store or (page is not None and (bool(stored) or not page.has_more)):
+                    if (row := _next_row(view, stored, low, high, is_reversed=is_reversed)) is None:
+                        return
+                    low, high = (low, row[0]) if is_reversed else (row[0] + b"\0", high)
+            if not has_page:
+                earlier, page = page, await self._read(ScanRows, low, high, min(size, PAGE_ITEMS), is_reversed)
+                stored, size = list(reversed(page.rows)), 4 * min(size, PAGE_ITEMS)
+                passed = (high or b"", end) if is_reversed else (max(start, floor), low)
+                if deleted and not self._is_gap(earlier, deleted, *passed):
+                    page, low, high, deleted = None, start, end, {}
+            elif row is not None and row[1] is not None:
+                start, end = (start, high) if is_reversed else (low, end)
+                limit, deleted = limit and limit - 1, {}
+                yield row[0], row[1]
+            elif row is not None:
+                deleted[row[0]] = False
+
+    def _is_gap(self, page: RowPage | None, deleted: Mapping[bytes, bool], start: bytes, end: bytes | None) -> bool:
+        """Return whether a range, in which a page and the buffer had only these deleted rows, is still empty."""
+        with self._buffer.lock:
+            is_known = page is not None and self._buffer.covers(self._space, page)
+            return is_known and self._view().changed(start, end) == deleted
+
+    async def count(self) -> int:
+        """Return the number of rows."""
+        page, own = None, dict[str, Tally]()
+        while True:
+            with self._buffer.lock:
+                view = self._view()
+                tallies = self._buffer.tallies if self._is_admitted else own
+                tally = tallies.get(self._space)
+                if view.hides_store:
+                    tally = tallies[self._space] = tally or Tally.of(view, None)
+                elif page is not None and self._buffer.covers(self._space, page):
+                    if tally is None or tally.version != page.version:
+                        tally = tallies[self._space] = Tally.of(view, page)
+                    tally.learn(page)
+                if tally is not None and not tally.unknown:
+                    return tally.total
+                keys = (tally or Tally(0, unknown=view.changed())).question()
+            page = await self._read(GetRows, keys)
+
+    async def _read(self, kind: type[GetRows | ScanRows], *arguments: Any) -> RowPage:
+        turns = cast(Turns, self._turns)  # without one, the buffer knows all rows
+        if get_ident() != turns.thread:
+            reading = asyncio.run_coroutine_threadsafe(self._read(kind, *arguments), turns.host.loop)
+            return await asyncio.wrap_future(reading)
+        self._rows.reads += 1
+        if kind is ScanRows or not self._rows.reads % _READS_IN_A_ROW:
+            await asyncio.sleep(0)
+        await turns.make_room()
+        question = kind(turns.activation.actor, turns.activation.epoch, self._space, *arguments)
+        try:
+            (page,) = await turns.records.read([question])
+        except OrbitError as error:
+            turns.lose(f"its rows cannot be read: {error}")
+            await asyncio.sleep(0)  # that has cancelled the method, which must not mistake this for its own error
+            raise
+        return cast(RowPage, page)
+
+    # ------------------------------------------------------------ values
+
+    def load(self, key: bytes, data: bytes) -> Any:
+        """Return the value of a row that `get` or `scan` has just found. Raises OrbitError."""
+        reader = self._reader()
+        with self._buffer.lock:
+            if self._is_admitted and (tracked := self._rows.live(reader).values.get((self._space, key))) is not None:
+                return tracked.value
+            tracked, is_lasting = self._decode(key, data)
+            if not is_lasting and not self._save_defaults(tracked, reader):
+                self._check_repeatable(tracked, data)
+            if self._is_admitted:
+                self._rows.track(tracked, reader)
+            else:
+                self._rows.keep(tracked)
+            return tracked.value
+
+    def _decode(self, key: bytes, data: bytes) -> tuple[Tracked, bool]:
+        """Return the value, and whether the next read surely gives the same."""
+        codec = StateCodec(self.declared.values)
+        try:
+            value, written = codec.begin(data, None)
+        except (BadState, ClusterError) as error:
+            raise BadState(f"{self.declared.row_name(key)} cannot be read: {error.message}") from error
+        tracked = Tracked(self.declared, key, value, codec)
+        tracked.written = written or tracked.dump()
+        return tracked, written is not None
+
+    def _save_defaults(self, tracked: Tracked, reader: Turn | None) -> bool:
+        """Save a value that has got a default or an upgrade which may differ next time. Return False if impossible."""
+        change, turns = SpaceChange({tracked.key: tracked.written}), self._turns
+        if turns is None or not self._is_admitted or not turns.is_alive:
+            return False
+        if reader is None:
+            if self._buffer.problem_with(self._space, change, share=2):  # the rest is for the method's own changes
+                return False
+            self._buffer.write(self._space, change)
+        elif turns.may_commit_alone():
+            self._buffer.write(self._space, change)
+            turns.activation.keep(turns.activation.state)
+            turns.commit(turns.activation.change())
+        else:
+            return False
+        return True
+
+    def _check_repeatable(self, tracked: Tracked, data: bytes) -> None:
+        if self._decode(tracked.key, data)[0].written != tracked.written:
+            raise BadState(
+                f"{tracked} was saved by an older class, and gets other defaults each time it is read. They cannot be "
+                "saved now: first read the old values in a read-only method, outside of transactions and threads"
+            )
+
+
+def _next_row(
+    view: View, stored: Sequence[tuple[bytes, bytes | None]], start: bytes, end: bytes | None, *, is_reversed: bool
+) -> tuple[bytes, bytes | None] | None:
+    """Return the first row of the buffer and the page together. Its value is None if it was deleted."""
+    key = view.first_key(start, end, is_reversed=is_reversed)
+    if (
+        stored
+        and not view.hides_store
+        and (key is None or (stored[-1][0] > key if is_reversed else stored[-1][0] < key))
+    ):
+        return stored[-1]
+    return None if key is None else (key, cast("bytes | None", view.get(key)))

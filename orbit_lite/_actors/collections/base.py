@@ -1,0 +1,144 @@
+"""What `DurableDict` and `DurableList` share: how they reach their actor's rows, and how they refuse.
+
+Changes need no `await`, since they go to the write buffer. Reads need one, since the rows may be on disk. What a plain
+dict or list can do and these cannot raises at once, and says what to write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Mapping
+from contextlib import suppress
+from operator import index
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, TypeVar
+
+from orbit_lite._actors.collections.access import Access
+from orbit_lite._actors.collections.declared import Misuse
+from orbit_lite._actors.collections.discovery import Declarable, is_constructing
+from orbit_lite._actors.collections.pending import Pending
+from orbit_lite._actors.turns.buffer import WriteBuffer
+from orbit_lite._actors.turns.state_attribute import turns_of
+from orbit_lite._actors.turns.working_rows import WorkingRows
+
+__all__ = ["Collection", "checked_count"]
+
+_T = TypeVar("_T")
+
+
+class Collection(Declarable):
+    """What both kinds of collection share."""
+
+    #: For what a program may try, what to write instead. {0} stands for the collection.
+    _INSTEAD: ClassVar[Mapping[str, str]]
+
+    # ------------------------------------------------------------ the attribute
+
+    def __delete__(self, instance: object) -> None:
+        self.__get__(instance).clear()
+
+    def _assign(self, instance: object, content: Any, copy: Callable[[Any], Any]) -> None:
+        own = self.__get__(instance)
+        if isinstance(content, type(self)) and content._instance is None:
+            if content._options not in (self._options, (None, ())):
+                raise Misuse(f"give the options in the class body: `{own._name}: … = {type(self).__name__}(…)`")
+            content = ()
+        elif isinstance(content, type(self)) and content._instance is instance and content._name == own._name:
+            return  # after `+=`
+        elif content is None:
+            raise Misuse(f"`self.{own._name}` cannot be None: write `self.{own._name}.clear()`")
+        if content := copy(content):
+            own._replace(content)
+        elif turns_of(instance) is not None or own._plain_rows() is not None:  # else `__init__` runs
+            own.clear()
+
+    def _replace(self, content: Any) -> None:
+        raise NotImplementedError
+
+    @property
+    def _name(self) -> str:
+        return "items" if self._declared is None else self._declared.name
+
+    def _access(self) -> Access:
+        declared, instance = self._declared, self._instance
+        if declared is None or instance is None:
+            example = f"`items: {type(self).__name__}[{'str, int' if self._kind == 'dict' else 'str'}]`"
+            raise Misuse(
+                f"this collection belongs to no actor: declare it in the body of an @actor class, as {example}"
+            )
+        if (turns := turns_of(instance)) is not None:
+            return Access(declared, turns.state.rows or turns.state.open_rows(declared.spaces), turns)
+        if is_constructing.get():
+            raise Misuse(f"`self.{self._name}` cannot be used in `__init__`: use it in `async def on_activate(self)`")
+        if (rows := self._plain_rows()) is None:
+            rows = WorkingRows(WriteBuffer({}))
+            if declared.slot is not None:
+                declared.slot.__set__(instance, rows)
+            elif hasattr(instance, "__dict__"):
+                vars(instance)[declared.name] = rows
+            else:
+                raise Misuse(f"without a node, {type(instance).__name__} needs {declared.name!r} in its __slots__")
+        return Access(declared, rows, None)
+
+    def _plain_rows(self) -> WorkingRows | None:
+        """Return the rows that an instance without a node keeps in memory, if it has any yet."""
+        slot = None if self._declared is None else self._declared.slot
+        with suppress(AttributeError, KeyError):
+            rows: WorkingRows = self._instance.__dict__[self._name] if slot is None else slot.__get__(self._instance)
+            return rows
+        return None
+
+    # ------------------------------------------------------------ both kinds
+
+    def clear(self) -> None:
+        """Remove everything. That costs the same for any length. The positions of a list begin at 0 again."""
+        self._access().clear()
+
+    def _change_later(self, form: str, change: Callable[[], Coroutine[Any, Any, _T]]) -> Pending[_T]:
+        """Return a change that needs a read. If it is never awaited, the turn fails."""
+        awaited = self._access().expect_await(form.format(f"self.{self._name}"))
+
+        def begin() -> Coroutine[Any, Any, _T]:
+            awaited()
+            return change()
+
+        return Pending(self._name, form, begin)
+
+    def _refuse(self, what: str) -> NoReturn:
+        instead = self._INSTEAD[what].format(f"self.{self._name}")
+        raise Misuse(f"a {type(self).__name__} cannot do `{what}`: {instead}")
+
+    @property
+    def _orbit_advice(self) -> str:
+        """What to write instead of returning or saving the collection; see `kind_of`."""
+        return self._INSTEAD["copy"].format(f"self.{self._name}")
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}{'' if self._declared is None else f' {self._name}'}>"
+
+    if not TYPE_CHECKING:  # so that type checkers find these mistakes, too
+        __hash__ = object.__hash__
+
+        def __getattr__(self, name):
+            if name in self._INSTEAD:
+                self._refuse(name)
+            raise AttributeError(f"a {type(self).__name__} has no attribute {name!r}", name=name, obj=self)
+
+        def __copy__(self, *_):
+            return self if self._instance is None else self._refuse("copy")
+
+        __deepcopy__ = __copy__
+
+        def __iter__(self):
+            self._refuse("for")
+
+        def __contains__(self, _):
+            self._refuse("in")
+
+        def __eq__(self, other):
+            return self._refuse("==") if isinstance(other, list | dict) else NotImplemented
+
+
+def checked_count(count: int | None, name: str) -> int | None:
+    """Return an argument that is None or a whole number from 0 up. Raises TypeError or ValueError."""
+    if count is not None and index(count) < 0:
+        raise ValueError(f"{name}={count}: must not be negative")
+    return count

@@ -1,0 +1,199 @@
+"""A collection as its actor's class declares it: how its keys and values become bytes, and what its header says.
+
+A value is saved like a state with the one field `value`, so it follows the same laws when its class changes. The header
+of a collection's space is a JSON array:
+
+    ["list", first, end]            the positions of the oldest item and of the next one. They are its keys, too.
+    ["dict", key type, sample]      the annotation of the keys, and one key in hex, which a later annotation must read
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property, partial
+from typing import Any, get_args, get_origin
+
+from orbit_lite._actors.turns.state import BadState, StateType
+from orbit_lite._store.keys import Keys, keys_of
+from orbit_lite._values.base import refused
+from orbit_lite._values.build import Conversion, conversion_of
+from orbit_lite._values.fields import fields_of, hint_of, is_record
+from orbit_lite._values.plain import Misfit, name_of
+from orbit_lite._values.record import Upgrade, upgraded
+from orbit_lite.errors import ConfigurationError, quote
+from orbit_lite.model._limits import LONGEST_ROW_KEY
+
+__all__ = ["Declared", "Misuse", "key_of_position", "list_header", "position_of_key", "positions_in"]
+
+#: Bytes of a sample key. Of a longer one, the header has only the first byte.
+_LONGEST_SAMPLE = 200
+
+
+class Misuse(BadState, TypeError):
+    """A collection or workflow is used wrongly. The message says what to write, and reaches callers."""
+
+
+def key_of_position(position: int) -> bytes:
+    """Return the key of a list's item."""
+    return position.to_bytes(8)
+
+
+def position_of_key(key: bytes) -> int:
+    """Return the position of a list's item."""
+    return int.from_bytes(key)
+
+
+def list_header(first: int, end: int) -> bytes:
+    """Return the header of a list."""
+    return b'["list",%d,%d]' % (first, end)
+
+
+def positions_in(header: bytes) -> range:
+    """Return the positions of the list with this header."""
+    return range(*map(int, header[:-1].split(b",")[1:])) if header else range(0)
+
+
+@dataclass(frozen=True, eq=False)
+class Declared:
+    """One collection of an actor's class. Its annotation is read on first use: it may name classes that follow.
+
+    Attributes:
+        owner: the actor's class.
+        name: the attribute.
+        space: the name under which it is saved.
+        kind: "dict" or "list".
+        spaces: those of all collections of the class.
+        upgrades: migrate the JSON of older values.
+        hint: its type, if the attribute has no annotation.
+        slot: the slot that the class had under this name, if any.
+    """
+
+    owner: type
+    name: str
+    space: str
+    kind: str
+    spaces: Sequence[str]
+    upgrades: Sequence[Upgrade] = ()
+    hint: Any = None
+    slot: Any = None
+
+    @cached_property
+    def _arguments(self) -> tuple[Any, Any]:
+        hint = hint_of(self.owner, self.name, self.hint)
+        if not isinstance(get_origin(hint) or hint, type):  # Final
+            hint = get_args(hint)[0]
+        arguments = get_args(hint)
+        key, value = (str, *arguments)[-2:] if arguments else (str, Any)
+        return key, value
+
+    @cached_property
+    def keys(self) -> Keys:
+        """The keys of a dict. Raises ConfigurationError."""
+        return keys_of(self._arguments[0])
+
+    @cached_property
+    def values(self) -> StateType:
+        """How values are written and read. Raises ConfigurationError."""
+        annotation = self._arguments[1]
+        inner, cls = conversion_of(annotation), get_origin(annotation) or annotation
+        form = Conversion(
+            lambda value, run: {"value": inner.dump(value, run)},
+            lambda fields, run: inner.load(fields["value"], run),
+            inner.has_hooks,
+        )
+        names = [field.name for field in fields_of(cls)] if is_record(cls) else None
+        return StateType(
+            cls if is_record(cls) else object,
+            object,
+            form,
+            tuple(self.upgrades),
+            name=f"a value of `{self.name}`",
+            upgrades_in=f"`{self.name}: … = Durable{self.kind.title()}(upgrades=[…])`",
+            upgraded=partial(_upgraded, names),
+        )
+
+    def check(self) -> None:
+        """Raise ConfigurationError if keys or values of the annotated types cannot be saved."""
+        _ = self._arguments
+        try:
+            _ = self.keys, self.values
+        except ConfigurationError as error:
+            raise ConfigurationError(f"{self.owner.__name__}.{self.name}: {error.message}") from error
+
+    # ------------------------------------------------------------ keys
+
+    def encode(self, key: object, *, is_prefix: bool = False) -> bytes:
+        """Return the bytes of a dict's key, or those with which all keys of this prefix begin. Raises BadState."""
+        try:
+            data = self.keys.prefix(key) if is_prefix else self.keys.encode(key)
+            if len(data) > LONGEST_ROW_KEY:
+                raise Misfit(f"has {len(data):,} bytes, which is past the limit of {LONGEST_ROW_KEY:,}")
+        except Misfit as error:
+            raise BadState(refused(f"a key of `{self.name}`", error).message) from error
+        return data
+
+    def decode(self, key: bytes) -> Any:
+        """Return a dict's key or a list's position. Raises BadState."""
+        try:
+            return position_of_key(key) if self.kind == "list" else self.keys.decode(key)
+        except Misfit as error:
+            raise BadState(refused(f"a saved key of `{self.name}`", error).message) from error
+
+    def row_name(self, key: bytes) -> str:
+        """Return a row as a program names it."""
+        return f"self.{self.name}[{quote(repr(self.decode(key)), 80)}]"
+
+    # ------------------------------------------------------------ headers
+
+    @cached_property
+    def _key_type(self) -> str:
+        return name_of(self._arguments[0])[:60]
+
+    def dict_header(self, key: bytes) -> bytes:
+        """Return the header of a dict whose first key is this one."""
+        sample = key if len(key) <= _LONGEST_SAMPLE else key[:1]
+        return json.dumps(["dict", self._key_type, sample.hex()], ensure_ascii=False).encode()
+
+    @cached_property
+    def _usual_start(self) -> bytes:
+        return b'["list",' if self.kind == "list" else self.dict_header(b"").removesuffix(b'""]')
+
+    def check_header(self, header: bytes) -> None:
+        """Raise BadState unless a space with this header has today's kind and keys."""
+        if not header or header.startswith(self._usual_start):
+            return
+        kind, key_type, sample = json.loads(header)
+        if kind != self.kind:
+            raise self._changed(f"as a Durable{kind.title()}")
+        if not self._reads(bytes.fromhex(sample)):
+            raise self._changed(f"with keys of {key_type}, which {self._key_type} does not read")
+
+    def _reads(self, sample: bytes) -> bool:
+        try:
+            if len(sample) > 1:
+                self.keys.decode(sample)
+        except Misfit:
+            return False
+        return sample[:1] in self.keys.kinds
+
+    def _changed(self, how: str) -> BadState:
+        return BadState(
+            f"`{self.name}` was saved {how}. Give the new collection another name and copy the old one into it, or "
+            f"discard the old one with `self.{self.name}.clear()`"
+        )
+
+
+def _upgraded(names: Sequence[str] | None, fields: dict[str, Any], upgrade: Upgrade) -> dict[str, Any]:
+    """Apply an upgrade to a value. names: the fields of today's class; None if values are no records."""
+    value = fields["value"]
+    if names is not None and isinstance(value, dict):
+        return {"value": upgraded(value, upgrade, names)}
+
+    def replace_value(fields: dict[str, Any]) -> None:
+        if (result := upgrade(value)) is not None:
+            fields["value"] = result
+
+    replace_value.__name__ = getattr(upgrade, "__name__", "")
+    return upgraded(fields, replace_value, ())

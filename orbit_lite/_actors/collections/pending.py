@@ -1,0 +1,132 @@
+"""What a read of a collection returns: a coroutine that refuses every use but `await`.
+
+A plain coroutine is true, equals nothing and has a text. So without `await`, `if d.contains(key):` would be silently
+wrong.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+
+from orbit_lite._actors.collections.declared import Misuse
+
+__all__ = ["Pending", "Scan"]
+
+_T = TypeVar("_T")
+
+_set = object.__setattr__  # for speed: `Pending.__setattr__` is a Python call
+_OPERATORS = ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "and", "or", "xor", "lshift", "rshift")
+_USES = (
+    *("int", "float", "index", "str", "format", "len", "reversed", "contains", "neg", "abs", "round"),
+    *("getitem", "setitem", "delitem", "eq", "ne", "lt", "le", "gt", "ge"),
+    *_OPERATORS,
+    *(f"r{name}" for name in _OPERATORS),
+)
+
+
+class Pending(Coroutine[Any, Any, _T]):
+    """name: the collection. form: how a program writes the read, with {} for it. begin: returns the coroutine."""
+
+    __slots__ = ("_begin", "_form", "_name", "_work")
+
+    _why = "reads from the store"
+    _name: str
+    _form: str
+    _begin: Callable[[], Coroutine[Any, Any, _T]]
+    _work: Coroutine[Any, Any, _T] | None
+
+    def __init__(self, name: str, form: str, begin: Callable[[], Coroutine[Any, Any, _T]]) -> None:
+        _set(self, "_name", name)
+        _set(self, "_form", form)
+        _set(self, "_begin", begin)
+        _set(self, "_work", None)
+
+    def _started(self) -> Coroutine[Any, Any, _T]:
+        if (work := self._work) is None:
+            _set(self, "_work", work := self._begin())
+        return work
+
+    def __await__(self) -> Generator[Any, None, _T]:
+        return self._started().__await__()
+
+    def send(self, value: Any) -> Any:
+        return self._started().send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._started().throw(*error)
+
+    def close(self) -> None:
+        self._started().close()
+
+    @property
+    def _text(self) -> str:
+        return self._form.format(f"self.{self._name}")
+
+    @property
+    def _orbit_advice(self) -> str:
+        """What to write instead; see `kind_of`."""
+        return f"write `await {self._text}`"
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise Misuse(f"`{self._text}` {self._why}: {self._orbit_advice}")
+
+    def _refuse_update(self, _: object) -> NoReturn:
+        row = f"self.{self._name}[key]"
+        raise Misuse(f"`{self._text}` reads from the store: write `{row} = await {row} + 1`, or `.get(key, 0)` in it")
+
+    def __bool__(self) -> bool:
+        if not sys._getframe(1).f_globals.get("__name__", "").startswith("asyncio."):  # which asks in a task's `repr`
+            self._refuse()
+        return True
+
+    def __repr__(self) -> str:
+        return f"<{self._text}, which needs `await`>"
+
+    if not TYPE_CHECKING:  # so that type checkers find these mistakes, too
+
+        def __getattr__(self, name):
+            if name.startswith(("_", "cr_", "gi_")):  # asyncio looks for them
+                raise AttributeError(name)
+            self._refuse()
+
+        def __iter__(self):
+            yield self._refuse()  # `dict(…)` replaces the error if it comes any earlier
+
+        def __setattr__(self, name, value):
+            if not name.startswith("_"):
+                self._refuse()
+            object.__setattr__(self, name, value)
+
+
+for _name in _USES:
+    setattr(Pending, f"__{_name}__", Pending._refuse)
+for _name in _OPERATORS:
+    setattr(Pending, f"__i{_name}__", Pending._refuse_update)
+
+
+class Scan(Pending[list[_T]]):
+    """A range of a collection. `async for` reads it page by page, and `await` returns all of it as a list."""
+
+    __slots__ = ("_begun", "_items")
+
+    def __init__(self, name: str, form: str, items: Callable[[], AsyncIterator[_T]]) -> None:
+        async def collect() -> list[_T]:
+            return [item async for item in items()]
+
+        super().__init__(name, form, collect)
+        self._items = items
+        self._begun: AsyncIterator[_T] | None = None
+
+    def __aiter__(self) -> AsyncIterator[_T]:
+        return self._begun or self._items()
+
+    def __anext__(self) -> Awaitable[_T]:
+        self._begun = aiter(self)
+        return anext(self._begun)
+
+    @property
+    def _orbit_advice(self) -> str:
+        """What to write instead; see `kind_of`."""
+        return f"write `async for … in {self._text}`, or `await {self._text}` for a list"

@@ -1,0 +1,70 @@
+"""The interfaces through which actors and references to actors make their calls."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from typing import Protocol, TypeVar
+
+from orbit_lite._actors.queries.query import Finder
+from orbit_lite.model import AddressableReference, InvocationRequest, Invoker, Json, JsonText, NodeId, Outcome
+from orbit_lite.model._updates import Topic, Update
+
+__all__ = ["ActorCaller", "OtherNodes"]
+
+_Result = TypeVar("_Result")
+
+
+class OtherNodes(Invoker, Protocol):
+    """Calls the actors of other nodes."""
+
+    def stream(self, node_id: NodeId, request: InvocationRequest, *, timeout: float) -> AsyncGenerator[JsonText, None]:
+        """Yield the values of a method that is an async generator. Close the generator to stop before its end."""
+        ...
+
+    def _subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
+        """Yield the updates of one attempt of a subscription. Close the generator to end it."""
+        ...
+
+
+class ActorCaller(Finder, Protocol):
+    """Calls actors wherever they are: an ActorSystem from inside a node, an OrbitClient from outside."""
+
+    async def invoke(
+        self,
+        reference: AddressableReference,
+        method: str,
+        args: Sequence[Json],
+        *,
+        timeout: float | None = None,
+        keyed_id: str = "",
+    ) -> Json:
+        """Return the method's result. timeout: seconds; None = the caller's default. Raises OrbitError.
+
+        keyed_id: the call's id if it has an idempotency key; see `model._idempotency`.
+        """
+        ...
+
+    def stream(
+        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+    ) -> AsyncGenerator[Json, None]:
+        """Yield the values of a method that is an async generator. timeout: seconds for all of them."""
+        ...
+
+    def _subscribe(self, topic: Topic) -> AsyncGenerator[Sequence[Update], None]:
+        """Make one attempt of a subscription, and try for the caller's time limit to begin it; see `follow`."""
+        ...
+
+    async def run_transaction(
+        self,
+        function: Callable[..., Awaitable[_Result]],
+        args: Sequence[object],
+        *,
+        id: str | None = None,
+        timeout: float | None = None,
+    ) -> _Result:
+        """Run `function(*args)` as a transaction; see `ActorAccess.transact`."""
+        ...
+
+    async def outcome(self, id: str) -> Outcome:
+        """Return how a transaction ended; see `ActorAccess.outcome`."""
+        ...

@@ -1,0 +1,202 @@
+"""Actors as objects of their class: `account.debit(5)` instead of `account.invoke("debit", 5)`.
+
+Type checkers see the class itself. The actual object has only the methods that callers can use, and forwards each call.
+The class need not be registered where it is only called.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
+from contextlib import aclosing
+from functools import wraps
+from typing import Any, NoReturn
+
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.raised import read_exception
+from orbit_lite._actors.registry import ActorType, actor_type_of
+from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.handle import Target
+from orbit_lite._values.arguments import render_arguments
+from orbit_lite._values.methods import Method
+from orbit_lite.errors import ConfigurationError, InvocationFailed, quote
+from orbit_lite.model import AddressableReference, Json, Key
+from orbit_lite.model._idempotency import keyed_id
+
+__all__ = ["Proxy", "invoke_once", "proxy_to", "target_of"]
+
+_MARK = "__orbit_proxy__"
+_METHOD = "__orbit_method__"
+
+
+class Proxy:
+    """An actor, wherever it lives. Each actor class has a subclass with its methods."""
+
+    __slots__ = ("_caller", "_idempotency_key", "_reference", "_timeout")
+
+    _actor_type: ActorType
+
+    def __init__(
+        self, caller: ActorCaller, reference: AddressableReference, timeout: float | None, idempotency_key: str = ""
+    ) -> None:
+        self._caller = caller
+        self._reference = reference
+        self._timeout = timeout
+        self._idempotency_key = idempotency_key
+
+    def __getattr__(self, name: str) -> NoReturn:
+        actor_type = self._actor_type
+        there = ", ".join(sorted(actor_type.methods)) or "none"
+        raise AttributeError(f"{name!r} stays with the actor; callers of {actor_type.name} can use: {there}", name=name)
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Proxy):
+            return NotImplemented
+        return self._reference == other._reference and self._caller is other._caller
+
+    def __hash__(self) -> int:
+        return hash(self._reference)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {quote(str(self._reference))}>"
+
+
+def invoke_once(
+    caller: ActorCaller,
+    reference: AddressableReference,
+    method: str,
+    args: Sequence[Json],
+    *,
+    timeout: float | None,
+    key: str,
+) -> Coroutine[Any, Any, Json]:
+    """Call a method under an idempotency key."""
+    return caller.invoke(
+        reference, method, args, timeout=timeout, keyed_id=keyed_id(key, method, render_arguments(args))
+    )
+
+
+def proxy_to(
+    cls: type, key: Key | str | int | None, caller: ActorCaller, timeout: float | None, idempotency_key: str = ""
+) -> Any:
+    """Return an actor of this class. timeout: seconds for each call; None = the caller's default.
+
+    Raises ConfigurationError if `@actor` does not decorate the class, and InvocationFailed for a key of another kind.
+    """
+    proxy: type[Proxy] | None = vars(cls).get(_MARK)
+    if proxy is None:
+        actor_type = actor_type_of(cls)
+        if actor_type is None:
+            raise ConfigurationError(f"{cls.__name__} is not an actor: decorate it with @actor(NAME)")
+        members: dict[str, Any] = {
+            name: _sender(method.typed(), actor_type.errors) for name, method in actor_type.methods.items()
+        }
+        proxy = type(cls.__name__, (Proxy,), {"__slots__": (), "_actor_type": actor_type, **members})
+        setattr(cls, _MARK, proxy)
+    actor_type = proxy._actor_type
+    reference = actor_type.canonical(AddressableReference.of(actor_type.name, key), "actor")
+    return proxy(caller, reference, timeout, idempotency_key)
+
+
+def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., Any]:
+    """Return the stub for a method."""
+    if is_workflow(method.function):
+        return _launcher(method)
+    name, is_plain = method.name, all(form is None or form.plain is not None for _, form in method.takes)
+
+    def written(args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Json]:
+        """Return the arguments as JSON. The actor's node checks those that are plain."""
+        if named:
+            args = _by_position(method, args, named)
+        if is_plain:
+            return args
+        pairs = zip(args, method.forms(len(args)), strict=True)
+        return [
+            arg if form is None or form.plain else form.dump(arg, name, is_argument=True) for arg, (name, form) in pairs
+        ]
+
+    is_direct = method.result is None and not errors
+
+    def invoke(self: Proxy, /, *args: Any, **named: Any) -> Coroutine[Any, Any, Any]:
+        if named or not is_plain:
+            args = tuple(written(args, named))
+        if self._idempotency_key:
+            work = invoke_once(
+                self._caller, self._reference, name, args, timeout=self._timeout, key=self._idempotency_key
+            )
+        else:
+            work = self._caller.invoke(self._reference, name, args, timeout=self._timeout)
+        return work if is_direct else _read(method, work, errors)
+
+    def stream(self: Proxy, /, *args: Any, **named: Any) -> AsyncGenerator[Any, None]:
+        if self._idempotency_key:
+            raise TypeError(f"{name}() returns a stream, which takes no idempotency key")
+        values = self._caller.stream(self._reference, name, written(args, named), timeout=self._timeout)
+        return values if is_direct else _read_each(method, values, errors)
+
+    return wraps(method.function)(stream if method.gives_many else invoke)
+
+
+def _launcher(method: Method) -> Callable[..., Any]:
+    """Return the stub for a workflow."""
+
+    @wraps(method.function)
+    def call(self: Proxy, /, *args: Any, **named: Any) -> Coroutine[Any, Any, Any]:
+        return target_of(getattr(self, method.name)).call(_by_position(method, args, named) if named else args)
+
+    setattr(call, _METHOD, method)
+    return call
+
+
+def target_of(function: Any) -> Target:
+    """Return the workflow that a method of a proxy, or of a hosted actor, stands for. Raises TypeError."""
+    owner = getattr(function, "__self__", None)
+    if is_workflow(function) and not isinstance(owner, Proxy) and (context := getattr(owner, "context", None)):
+        owner = proxy_to(type(owner), context.key, context._way(), None)
+    if not is_workflow(function) or not isinstance(owner, Proxy):
+        if inspect.iscoroutine(function):
+            function.close()
+        raise TypeError("give a method with @workflow of an actor, and do not call it: launch(order.fulfil, 500)")
+    method = getattr(getattr(owner, function.__name__), _METHOD)
+    return Target(
+        owner._caller, owner._reference, method, owner._actor_type.errors, owner._timeout, owner._idempotency_key
+    )
+
+
+def _by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:
+    """Convert keyword arguments to positional ones. Raises TypeError as the method itself would."""
+    signature = inspect.signature(method.function)
+    bound = signature.bind(None, *args, **named)
+    if bound.kwargs:  # an earlier argument was omitted, or they are keyword-only
+        bound.apply_defaults()
+    lost = [name for name in named if signature.parameters[name].kind is inspect.Parameter.KEYWORD_ONLY]
+    if lost:
+        raise TypeError(f"{method.name}() cannot take {lost[0]!r} from a caller: arguments travel by position")
+    return bound.args[1:]
+
+
+def _raise_original(failed: InvocationFailed, errors: Sequence[type[Exception]]) -> None:
+    """Raise the exception that the method raised, if its class registers it."""
+    if (raised := read_exception(failed.raised, errors)) is not None:
+        object.__setattr__(raised, "__cause__", failed)  # PyPy's `raise … from` cannot set it in a frozen dataclass
+        raise raised
+
+
+async def _read(method: Method, work: Coroutine[Any, Any, Json], errors: Sequence[type[Exception]]) -> Any:
+    try:
+        return method.read_result(await work)
+    except InvocationFailed as failed:
+        _raise_original(failed, errors)
+        raise
+
+
+async def _read_each(
+    method: Method, values: AsyncGenerator[Json, None], errors: Sequence[type[Exception]]
+) -> AsyncGenerator[Any, None]:
+    try:
+        async with aclosing(values):
+            async for value in values:
+                yield method.read_result(value)
+    except InvocationFailed as failed:
+        _raise_original(failed, errors)
+        raise

@@ -1,0 +1,1 @@
+"""Indexes on the states of actors, and the queries that find actors by them."""

@@ -1,0 +1,160 @@
+"""Answers the queries that reach one event loop of a node, and keeps the indexes of its actor types filled."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from orbit_lite._actors.queries.filler import Filler
+from orbit_lite._actors.queries.indexes import ActorKeys, Indexes
+from orbit_lite._actors.queries.query import Found, IndexStatus, ListIndexes, Match, Search
+from orbit_lite._actors.queries.search import InDoubt, PageSearch
+from orbit_lite._actors.turns.state import show_state
+from orbit_lite._values.record import UPGRADES
+from orbit_lite.background import Tasks
+from orbit_lite.errors import (
+    AddressableNotFound,
+    Executed,
+    IndexNotReady,
+    InvalidQuery,
+    SerializationError,
+    StateUnavailable,
+    TimeoutError,
+    quote,
+)
+from orbit_lite.model import Records
+from orbit_lite.model._rows import SavedActor
+from orbit_lite.model.json import parse_strictly, write_json
+from orbit_lite.telemetry import Sample
+
+__all__ = ["Queries"]
+
+#: The part of its time for which a query waits for an index, a transaction or a database. Then it says why.
+_PATIENCE = 0.8
+#: Seconds between two attempts meanwhile, at first and at most.
+_FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
+
+
+class Queries:
+    """hosted: the fields of each type that this node hosts; None for one without a state. It may grow.
+
+    forward: has a node that hosts the type answer a question, within so many seconds.
+    """
+
+    def __init__(self, records: Records | None, hosted: Mapping[str, Indexes | None]) -> None:
+        self.forward: Callable[[Search | ListIndexes, float], Awaitable[Any]] | None = None
+        self._records = records
+        self._hosted = hosted
+        self._fillers: dict[str, Filler] = {}
+        self._tasks = Tasks()
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def start(self) -> None:
+        """Begin to fill indexes."""
+        self._loop = asyncio.get_running_loop()
+        self._start_fillers()
+
+    def note_new_type(self) -> None:
+        """Note that `hosted` has grown, from any thread."""
+        if self._loop is not None and not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self._start_fillers)
+
+    def _start_fillers(self) -> None:
+        for name, indexes in list(self._hosted.items()):
+            if self._loop and self._records and indexes and indexes.fields and name not in self._fillers:
+                filler = self._fillers[name] = Filler(self._records, name, indexes)
+                self._tasks.spawn(filler.run(), f"fill the indexes of {name}")
+
+    def _wake(self, name: str) -> None:
+        if (filler := self._fillers.get(name)) is not None:
+            filler.wake()
+
+    def keys_of(self, name: str, record: bytes | None) -> ActorKeys | None:
+        """Return the index keys for an activation that has claimed this state; None if its type has no indexes."""
+        indexes = self._hosted.get(name)
+        return ActorKeys(indexes, record, partial(self._wake, name)) if indexes and indexes.fields else None
+
+    async def close(self) -> None:
+        """Stop filling."""
+        self._loop = None
+        if self._tasks.running:
+            await self._tasks.cancel()
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield which indexes were ready at the last look."""
+        for name, filler in self._fillers.items():
+            for field in filler.indexes.fields:
+                yield Sample("orbit_index_ready", int(field not in filler.lacked), {"type": name, "field": field.name})
+
+    async def answer(self, question: Search | ListIndexes, timeout: float) -> Any:
+        """See `Finder`."""
+        name, limit = question.actor_type, asyncio.timeout(timeout)
+        if name not in self._hosted or self._records is None:
+            if self.forward is None:
+                raise AddressableNotFound(quote(name))
+            return await self.forward(question, timeout)
+        if (indexes := self._hosted[name]) is None:
+            raise InvalidQuery(f"{name} has no `state`, so nothing of it is saved")
+        try:
+            async with limit:
+                if isinstance(question, ListIndexes):
+                    return await _status(self._fillers.get(name) or Filler(self._records, name, indexes), question)
+                return await self._find(self._records, indexes, question, timeout * _PATIENCE)
+        except builtins.TimeoutError as error:
+            if not limit.expired():
+                raise
+            problem = f"the query of {quote(name)} did not end in {timeout:g} s"
+            raise TimeoutError(problem, executed=Executed.NO) from error
+
+    async def _find(self, records: Records, indexes: Indexes, search: Search, patience: float) -> Found:
+        loop, pause = asyncio.get_running_loop(), _FIRST_PAUSE
+        deadline = loop.time() + patience
+        while True:
+            try:
+                saved, cursor = await PageSearch(records, indexes, search, partial(self._wake, search.actor_type)).run()
+                break
+            except IndexNotReady as error:
+                if (filler := self._fillers.get(search.actor_type)) and (problem := filler.problem):
+                    raise IndexNotReady(f"{error.message}, and has stopped at this: {problem}") from None
+                if loop.time() + pause >= deadline:
+                    raise
+            except (InDoubt, StateUnavailable):
+                if loop.time() + pause >= deadline:
+                    raise
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LONGEST_PAUSE)
+        if search.only_counts:
+            return Found((), len(saved), cursor)
+        matches = [Match(one.actor, one.state) if search.as_saved else _as_json(indexes, one) for one in saved]
+        return Found(matches, len(saved), cursor)
+
+
+async def _status(filler: Filler, question: ListIndexes) -> Sequence[IndexStatus]:
+    if lacked := await filler.look():
+        filler.wake()
+    return [
+        IndexStatus(
+            field.name,
+            field.is_unique,
+            field not in lacked,
+            filler.problem if field in lacked else "",
+            await filler.duplicates(field) if question.with_duplicates and field.is_unique else (),
+        )
+        for field in filler.indexes.fields
+    ]
+
+
+def _as_json(indexes: Indexes, saved: SavedActor) -> Match:
+    """Return a state with the fields of today's class, or as it was saved if it does not load."""
+    states, record, problem = indexes.states, saved.state, ""
+    try:
+        record = states.dump(states.load(record))
+    except SerializationError as error:
+        problem = error.message
+    text = show_state(record, None if problem else states)
+    if states.upgrades and isinstance(fields := parse_strictly(text or "null"), dict):
+        text = write_json({name: value for name, value in fields.items() if name != UPGRADES})
+    return Match(saved.actor, text.encode(), problem)

@@ -1,0 +1,262 @@
+"""The indexes that a state's class declares, and the keys that a state has in them.
+
+The actor's node computes the keys, and each change carries them, so no user code runs when a change is applied.
+
+An index's name in the store has a digest of all that decides its keys. A class that would compute other keys for the
+same record therefore has another index, which is filled before anyone relies on it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import warnings
+from collections.abc import Callable, Container, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import MISSING, dataclass
+from datetime import date
+from types import UnionType
+from typing import Annotated, Any, Final, Literal, NewType, Union, get_args, get_origin
+from uuid import UUID
+
+from orbit_lite._actors.turns.state import BadState, StateCodec, StateType
+from orbit_lite._store.keys import NONE, Keys, keys_of
+from orbit_lite._values.base import STATE, Run, refused
+from orbit_lite._values.build import Conversion, conversion_of
+from orbit_lite._values.fields import annotations_of, fields_of, hint_of, is_record
+from orbit_lite._values.messages import codec_of
+from orbit_lite._values.plain import Misfit
+from orbit_lite.config import suggestion
+from orbit_lite.errors import ConfigurationError, InvalidQuery, quote
+from orbit_lite.model._limits import LONGEST_INDEX_KEY
+from orbit_lite.model._rows import IndexKey
+
+__all__ = ["WHOLE", "ActorKeys", "Field", "Indexed", "Indexes", "Unique", "check_marks", "shortened"]
+
+#: An index holds keys of up to this many bytes whole. Of a longer one, it holds that many and a digest.
+WHOLE: Final = LONGEST_INDEX_KEY - 32
+
+
+class Indexed:
+    """Marks a field of a state by which `find` can search: `owner: Annotated[str, Indexed] = ""`."""
+
+
+class Unique(Indexed):
+    """Marks an indexed field whose value no two actors of the type share, unless it is None.
+
+    A call or transaction that would take another actor's value raises UniqueViolation, and changes nothing.
+    """
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Field:
+    """A field of a state whose values have keys. index: its name in the store; empty if it has none."""
+
+    name: str
+    annotation: Any
+    keys: Keys
+    index: str = ""
+    is_unique: bool = False
+
+    def key_in(self, state: object) -> bytes:
+        """Return the key of the field's value. Raises BadState."""
+        try:
+            return self.keys.encode(getattr(state, self.name))
+        except (Misfit, AttributeError) as error:
+            raise BadState(refused(f"the state.{self.name}", error).message) from error
+
+
+def shortened(key: bytes) -> bytes:
+    """Return a key as an index holds it."""
+    return key if len(key) <= WHOLE else key[:WHOLE] + hashlib.sha256(key).digest()
+
+
+class Indexes:
+    """The fields of an actor class's state. Raises ConfigurationError for a marked field that cannot be indexed.
+
+    fields: those with an index.
+    """
+
+    def __init__(self, actor: type, states: StateType) -> None:
+        self.states = states
+        is_message = not isinstance(states.form, Conversion)
+        self._annotations = {} if is_message else dict(_annotations(hint_of(actor, "state", states.cls)))
+        self.fields = tuple(self._indexed())
+        self.has_unique = any(field.is_unique for field in self.fields)
+
+    def _indexed(self) -> Iterator[Field]:
+        cls = self.states.cls
+        defaults = {field.name: field.default for field in fields_of(cls)} if self._annotations else {}
+        for name, annotation in self._annotations.items():
+            try:
+                if not (marks := list(_marks(annotation, [cls]))):
+                    continue
+                keys = keys_of(annotation)
+            except ConfigurationError as error:
+                raise ConfigurationError(f"{cls.__name__}.{name} cannot be indexed: {error.message}") from error
+            is_unique = Unique in marks
+            meaning = f"{keys.shape} {is_unique} {len(self.states.upgrades)} {_default_key(keys, defaults[name]).hex()}"
+            index = f"{name}/{hashlib.sha256(meaning.encode()).hexdigest()[:8]}"
+            yield Field(name, annotation, keys, index, is_unique)
+
+    @property
+    def names(self) -> Sequence[str]:
+        """The names of all fields."""
+        return list(self._annotations)
+
+    def field(self, name: str) -> Field:
+        """Return a field, with or without an index. Raises InvalidQuery."""
+        for field in self.fields:
+            if field.name == name:
+                return field
+        owner = self.states.cls.__name__
+        if name not in self._annotations:
+            raise InvalidQuery(f"{owner} has no field {quote(name)!r}{suggestion(name, self._annotations)}")
+        try:
+            return Field(name, self._annotations[name], keys_of(self._annotations[name]))
+        except ConfigurationError as error:
+            raise InvalidQuery(f"{owner}.{name} cannot be compared: {error.message}") from error
+
+    def keys_in(self, record: bytes, fields: Sequence[Field]) -> list[bytes]:
+        """Return the keys of these fields in a saved state, even if its other fields no longer load.
+
+        Raises BadState, or ClusterError if a newer class has written it.
+        """
+        try:
+            state = self.states.load(record)
+        except BadState as error:
+            try:
+                saved = StateCodec(self.states)._fields(record)
+                loads = [(field, conversion_of(field.annotation).load) for field in fields]
+                return [field.keys.encode(load(saved[field.name], Run(STATE))) for field, load in loads]
+            except (Misfit, KeyError, ConfigurationError):
+                raise error from None
+        return [field.key_in(state) for field in fields]
+
+    def index_keys(self, record: bytes) -> Sequence[IndexKey]:
+        """Return the keys of a saved state in all indexes; none if it has none, so that its actor lacks them."""
+        try:
+            keys = self.keys_in(record, self.fields)
+        except BadState:
+            return ()
+        return [IndexKey(field.index, shortened(key)) for field, key in zip(self.fields, keys, strict=True)]
+
+
+def check_marks(actor: type, collections: Container[str]) -> None:
+    """Raise ConfigurationError for a mark on an actor's own attribute, and warn of one in a collection's values."""
+    for name in dict.fromkeys(name for base in actor.__mro__ for name in annotations_of(base)):
+        problem = f"{actor.__name__}.{name}: Indexed and Unique work only on the fields of the state"
+        try:
+            hint = hint_of(actor, name, include_extras=True)
+        except Exception:  # noqa: BLE001, S112  # the annotations of plain attributes may be anything
+            continue
+        if get_origin(hint) is Annotated and _own_marks(hint):
+            raise ConfigurationError(problem)
+        try:
+            if name in collections:
+                list(_marks(hint, []))
+        except ConfigurationError:  # no refusal, since the class of the values may be another actor's state
+            warnings.warn(f"{problem}, so they have no effect on its items", stacklevel=2)
+
+
+def _own_marks(annotated: Any) -> list[type]:
+    classes = [remark if isinstance(remark, type) else type(remark) for remark in annotated.__metadata__]
+    return [Unique if issubclass(cls, Unique) else Indexed for cls in classes if issubclass(cls, Indexed)]
+
+
+def _default_key(keys: Keys, default: object) -> bytes:
+    """Return the key of a record that is older than the field; empty for kinds that may differ in each process."""
+    with suppress(Misfit):
+        if default is not MISSING and not isinstance(default, date | float | UUID):
+            return keys.encode(default)
+    return b""
+
+
+def _annotations(state: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the fields of a record with their whole annotations."""
+    cls = get_origin(state) or state
+    infos = getattr(cls, "model_fields", None) or getattr(cls, "__pydantic_fields__", {})
+    types = {attribute.name: attribute.type for attribute in getattr(cls, "__attrs_attrs__", ())}
+    for name in (field.name for field in fields_of(cls)):
+        if (info := infos.get(name)) is not None:
+            yield name, Annotated[(info.annotation, *info.metadata)] if info.metadata else info.annotation
+        else:
+            with suppress(ConfigurationError):  # such a field is not saved
+                yield name, hint_of(state, name, types.get(name) or Any, include_extras=True)
+
+
+def _marks(annotation: Any, seen: list[Any]) -> Iterator[type]:
+    """Yield the marks of a field. seen: the classes and aliases around it. Raises ConfigurationError for inner ones."""
+    origin, parts = get_origin(annotation) or annotation, get_args(annotation)
+    if origin is Literal or (isinstance(origin, type) and codec_of(origin)) or any(origin is known for known in seen):
+        return
+    is_inside = False
+    if origin is Annotated:
+        yield from _own_marks(annotation)
+        parts = parts[:1]
+    elif isinstance(annotation, NewType):
+        parts = (annotation.__supertype__,)
+    elif type(origin).__name__ == "TypeAliasType":
+        parts, seen = (origin.__value__, *parts), [*seen, origin]
+    elif origin not in (Union, UnionType, Final):
+        is_inside = True
+        if isinstance(origin, type) and (is_record(origin) or issubclass(origin, tuple | dict)):
+            seen.append(origin)
+            parts = (*parts, *_inner(annotation, origin))
+    for part in parts:
+        for mark in _marks(part, seen):
+            if is_inside:
+                raise ConfigurationError(f"{mark.__name__} stands inside its type; mark a field of the state itself")
+            yield mark
+
+
+def _inner(annotation: Any, cls: type) -> Iterator[Any]:
+    """Yield the annotations in a record, a named tuple or a typed dict."""
+    if is_record(cls):
+        yield from (hint for _, hint in _annotations(annotation))
+        return
+    with suppress(ConfigurationError, TypeError):  # a class that converts itself may have any annotations
+        yield from [hint_of(annotation, name, include_extras=True) for name in annotations_of(cls)]
+
+
+class ActorKeys:
+    """The index keys of one activation. record: the state that it has claimed, if any. fill: wakes the filler."""
+
+    __slots__ = ("_fill", "_indexes", "_known", "_record", "_saved")
+
+    def __init__(self, indexes: Indexes, record: bytes | None, fill: Callable[[], None]) -> None:
+        self._indexes = indexes
+        self._fill = fill
+        self._record = record
+        self._saved: Sequence[IndexKey] | None = None  # None: no change has needed them yet
+        self._known: tuple[bytes | None, Sequence[IndexKey]] = None, ()
+
+    def note(self, state: object, written: bytes) -> None:
+        """Compute the keys of a state while it is an object. Raises BadState if a value has none."""
+        fields = self._indexes.fields
+        self._known = written, [IndexKey(field.index, shortened(field.key_in(state))) for field in fields]
+
+    def of(self, written: bytes) -> Sequence[IndexKey]:
+        """Return the keys for a change to this state. Only a value that the change takes is checked for uniqueness."""
+        keys = self._plain(written)
+        if not self._indexes.has_unique:
+            return keys
+        if self._saved is None:
+            self._saved, self._record = () if self._record is None else self._plain(self._record), None
+        return [
+            IndexKey(key.name, key.key, True) if field.is_unique and key.key != NONE and key not in self._saved else key
+            for field, key in zip(self._indexes.fields, keys, strict=False)
+        ]
+
+    def _plain(self, written: bytes) -> Sequence[IndexKey]:
+        if written != self._known[0]:
+            self._known = written, self._indexes.index_keys(written)
+        return self._known[1]
+
+    def accept(self, written: bytes | None) -> None:
+        """Note the state of a change on which the next one builds."""
+        self._record, self._saved = (None, self._known[1]) if written == self._known[0] else (written, None)
+
+    def note_refusal(self) -> None:
+        """Note that a change was rolled back, perhaps because a unique index is not ready."""
+        if self._indexes.has_unique:
+            self._fill()

@@ -1,0 +1,248 @@
+"""Queries as programs write them, and the questions and answers that travel between a program and a node."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, Generic, NamedTuple, Protocol, Self, TypeAlias, TypeVar
+
+from orbit_lite._actors.queries.indexes import Field, Indexes
+from orbit_lite._actors.turns.state import BadState
+from orbit_lite._values.arguments import parse_result, render_json
+from orbit_lite._values.base import refused
+from orbit_lite._values.plain import Misfit
+from orbit_lite.config import Duration, limit_of
+from orbit_lite.errors import InvalidQuery, SerializationError, quote
+from orbit_lite.model import AddressableReference, Key, KeyKind
+
+__all__ = [
+    "COMPARISONS",
+    "Condition",
+    "Finder",
+    "Found",
+    "IndexStatus",
+    "ListIndexes",
+    "Match",
+    "Query",
+    "Results",
+    "Search",
+    "key_for",
+    "pages_of",
+]
+
+_State = TypeVar("_State")
+
+#: What may follow a field's name and two underscores.
+COMPARISONS = ("eq", "lt", "lte", "gt", "gte", "startswith")
+_OPTIONS = ("order_by", "limit", "after", "scan", "timeout")
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """Compares a field with a value, which has one of three forms.
+
+    Attributes:
+        key: its key, or for "startswith" the prefix of keys.
+        json: JSON text, as in an argument.
+        text: what a person has typed. The field's annotation decides whether it is text or JSON.
+    """
+
+    field: str
+    comparison: str = "eq"
+    key: bytes | None = None
+    json: str | None = None
+    text: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Search:
+    """Asks for the next page of a query, as `Found`; see schema/orbit/lite/queries.proto for the fields."""
+
+    actor_type: str
+    conditions: Sequence[Condition] = ()
+    order_by: str = ""
+    is_descending: bool = False
+    limit: int | None = None
+    after: str = ""
+    may_scan: bool = False
+    only_counts: bool = False
+    as_saved: bool = False
+
+
+class Match(NamedTuple):
+    """An actor that matches. state: JSON, or the record if the search asks for that. problem: why it does not load."""
+
+    actor: AddressableReference
+    state: bytes
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """One page of a query. It may be empty although more follows. cursor: where the next begins; empty: none does."""
+
+    matches: Sequence[Match] = ()
+    count: int = 0
+    cursor: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ListIndexes:
+    """Asks for the `IndexStatus` of each index of a type."""
+
+    actor_type: str
+    with_duplicates: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class IndexStatus:
+    """The state of the index of one field.
+
+    Attributes:
+        is_ready: every saved actor of the type is in it.
+        problem: why filling it has stopped; empty if it has not.
+        duplicates: if asked for, up to 100 pairs of actors that share the value of a unique field.
+    """
+
+    field: str
+    is_unique: bool
+    is_ready: bool
+    problem: str = ""
+    duplicates: Sequence[tuple[AddressableReference, AddressableReference]] = ()
+
+
+class Finder(Protocol):
+    """Answers queries: a node, or a client that asks one."""
+
+    async def _query(self, question: Search | ListIndexes, *, timeout: float | None = None) -> Any:
+        """Return the answer that the question's class names. timeout: None = the default. Raises OrbitError."""
+        ...
+
+
+def key_for(field: Field, comparison: str, value: object) -> bytes:
+    """Return the `Condition.key` for a value. Raises InvalidQuery."""
+    try:
+        return field.keys.prefix(value) if comparison == "startswith" else field.keys.encode(value)
+    except Misfit as error:
+        raise InvalidQuery(refused(f"the value for {field.name}", error).message) from error
+
+
+async def pages_of(search: Search, ask: Callable[[Search], Awaitable[Found]]) -> AsyncIterator[Found]:
+    """Yield the pages of a search up to its limit."""
+    while True:
+        yield (page := await ask(search))
+        left = None if search.limit is None else search.limit - page.count
+        if not page.cursor or left == 0:
+            return
+        search = replace(search, after=page.cursor, limit=left)
+
+
+#: An actor's key as `actor` takes it.
+_Key: TypeAlias = Any
+
+
+class Results(list[tuple[_Key, _State]]):
+    """The keys and states that a query has found. cursor: for `Query.after`; None if nothing follows."""
+
+    cursor: str | None = None
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Query(Generic[_State]):
+    """What `find` returns. Iterate over it with `async for`, await it for a list, or `count` it.
+
+    It yields pairs of an actor's key and a copy of its saved state. Each method returns a new query.
+    """
+
+    _finder: Finder
+    _search: Search
+    _indexes: Indexes | None = None  # None: the caller has only the type's name
+    _key_kind: KeyKind | None = None
+    _timeout: float | None = None
+
+    def _where(self, conditions: Mapping[str, object]) -> Self:
+        found = [self._condition(name, value) for name, value in conditions.items()]
+        return self._with(conditions=found, as_saved=self._indexes is not None)
+
+    def _condition(self, name: str, value: object) -> Condition:
+        names = () if self._indexes is None else self._indexes.names
+        field, _, comparison = name.rpartition("__")
+        if name in names or (comparison not in COMPARISONS and field not in names) or not field:
+            field, comparison = name, "eq"
+        if comparison not in COMPARISONS:
+            raise InvalidQuery(f"{quote(name)}: there is no such comparison; there are {', '.join(COMPARISONS)}")
+        if self._indexes is None:
+            return Condition(field, comparison, json=render_json(value, f"the value for {field}"))
+        if field in _OPTIONS and field not in names:
+            raise InvalidQuery(f"the arguments of find are fields of the state: write find(…).{field}(…)")
+        return Condition(field, comparison, key=key_for(self._indexes.field(field), comparison, value))
+
+    def _with(self, **changes: Any) -> Self:
+        return replace(self, _search=replace(self._search, **changes))
+
+    def order_by(self, field: str, *, descending: bool = False) -> Self:
+        """Sort by a field, with None before all other values. Without this, the order is arbitrary."""
+        if type(field) is not str or field[:1] in ("", "-"):
+            raise InvalidQuery("order_by takes the name of a field, as in order_by('total', descending=True)")
+        if self._search.order_by:
+            raise InvalidQuery("a query has one order; to sort by several values, index a tuple of them")
+        return self._with(order_by=field, is_descending=bool(descending))
+
+    def limit(self, count: int | None) -> Self:
+        """Stop after this many actors; None = never."""
+        if count is not None and (type(count) is not int or not 0 <= count < 1 << 63):
+            raise InvalidQuery(f"the limit must be a whole number from 0, not {quote(repr(count))}")
+        return self._with(limit=count)
+
+    def after(self, cursor: str | None) -> Self:
+        """Continue behind the `Results.cursor` of the same query, from any node or client; None = from the start."""
+        if cursor is not None and (type(cursor) is not str or not cursor.isascii()):
+            raise InvalidQuery("after takes the `cursor` of earlier results")
+        return self._with(after=cursor or "")
+
+    def scan(self) -> Self:
+        """Allow fields that have no index. The node may then read every saved actor of the type."""
+        return self._with(may_scan=True)
+
+    def timeout(self, seconds: Duration | None) -> Self:
+        """Limit the time for each page; None = the default of node or client."""
+        return replace(self, _timeout=limit_of(seconds))
+
+    async def count(self) -> int:
+        """Return how many actors match, at most the limit. Raises OrbitError."""
+        order = {} if self._search.after else {"order_by": "", "is_descending": False}  # only a cursor needs it
+        return sum([page.count async for page in self._with(only_counts=True, **order)._pages()])
+
+    async def __aiter__(self) -> AsyncIterator[tuple[_Key, _State]]:
+        async for page in self._pages():
+            for pair in self._pairs(page):
+                yield pair
+
+    def __await__(self) -> Generator[Any, None, Results[_State]]:
+        return self._all().__await__()
+
+    async def _all(self) -> Results[_State]:
+        results: Results[_State] = Results()
+        async for page in self._pages():
+            results.extend(self._pairs(page))
+            results.cursor = page.cursor or None
+        return results
+
+    def _pages(self) -> AsyncIterator[Found]:
+        return pages_of(self._search, partial(self._finder._query, timeout=self._timeout))
+
+    def _pairs(self, page: Found) -> Iterable[tuple[_Key, Any]]:
+        for actor, state, problem in page.matches:
+            key = actor.key
+            is_plain = key.kind is self._key_kind or Key.of(key.value) == key
+            try:
+                if self._indexes is None and not state:
+                    raise BadState(problem)
+                value = parse_result(state.decode()) if self._indexes is None else self._indexes.states.load(state)
+            except SerializationError as error:
+                raise BadState(f"{quote(str(actor))} matches, but {error.message}") from error
+            yield key.value if is_plain else key, value
+
+    def __repr__(self) -> str:
+        return f"<Query of {quote(self._search.actor_type)}>"

@@ -1,0 +1,147 @@
+"""Exceptions that keep their class on the way to the caller, because the actor's class registers them.
+
+They travel as JSON: the name of the registered class, the `args`, and the attributes. Among the attributes, names with
+two underscores say which subclass it is and how values were converted; a caller that does not know them skips them.
+The caller's copy is made without calling `__init__`, which may take other arguments.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from types import GetSetDescriptorType, MemberDescriptorType
+from typing import Any, get_type_hints
+
+from orbit_lite._values.arguments import json_copy
+from orbit_lite._values.fields import hint_of
+from orbit_lite._values.forms import form_of
+from orbit_lite._values.texts import TEXTS
+from orbit_lite.errors import OrbitError, quote
+from orbit_lite.model.json import parse_strictly
+
+__all__ = ["read_exception", "registered_class", "write_exception"]
+
+#: An exception travels in the metadata of the reply, which must stay small.
+_LONGEST = 4_096
+
+#: The names of its class and of that one's bases below the registered one, each with its module.
+_CLASSES = "__classes__"
+#: For an attribute, or the position of an argument: one of `_TYPES`, `_CUT`, or "." and the attribute whose annotation
+#: has converted it.
+_FORMS = "__forms__"
+_TYPES: dict[str, Any] = {cls.__name__: cls for cls in (*TEXTS, tuple, set, frozenset)}
+_CUT = "cut"
+
+
+def registered_class(error: BaseException, classes: Sequence[type[BaseException]]) -> type[BaseException] | None:
+    """Return the nearest class of the error among these, if any. The library's own errors count only by name."""
+    found = next((cls for cls in type(error).__mro__ if cls in classes), None)
+    return None if found is None or (isinstance(error, OrbitError) and not issubclass(found, OrbitError)) else found
+
+
+def write_exception(error: BaseException, registered: type[BaseException] | None = None) -> str:
+    """Return the exception as ASCII text. registered: its base that callers know, if that is not its class.
+
+    A value that is too large, or has no JSON, is replaced by the start of its text. Empty if even that is too long.
+    """
+    cls = type(error)
+    registered = registered or cls
+    attributes = {name: getattr(error, name) for name in _slots(cls) if hasattr(error, name)} | vars(error)
+    attributes = {name: value for name, value in attributes.items() if not name.startswith("__")}
+    values = {**{str(position): arg for position, arg in enumerate(error.args)}, **attributes}
+    written = {key: _written(cls, key, value, attributes) for key, value in values.items()}
+    subclasses = [[base.__module__, base.__qualname__] for base in cls.__mro__ if registered in base.__mro__[1:]]
+    for largest in [*sorted(written, key=lambda key: -len(json.dumps(written[key]))), None]:
+        extra = {_CLASSES: subclasses, _FORMS: {key: form for key, (_, form) in written.items() if form}}
+        named = {name: written[name][0] for name in attributes} | {name: item for name, item in extra.items() if item}
+        args = [written[str(position)][0] for position in range(len(error.args))]
+        text = json.dumps([registered.__name__, args, named], separators=(",", ":")).replace("\x7f", "\\u007f")
+        if len(text) <= _LONGEST:
+            return text
+        if largest is not None:
+            written[largest] = _cut(values[largest])
+    return ""
+
+
+def _written(cls: type, key: str, value: object, attributes: dict[str, Any]) -> tuple[Any, str]:
+    """Return a value as JSON, and its entry for `_FORMS`."""
+    names = [f".{name}" for name, item in attributes.items() if name == key or (key.isdigit() and item is value)]
+    for how in [*names, *(name for name, kind in _TYPES.items() if isinstance(value, kind)), ""]:
+        with suppress(OrbitError):
+            form = form_of(_annotation(cls, how))
+            if form is not None and form.plain is None:
+                return json_copy(form.dump(value, key), key), how
+            if not how:
+                return json_copy(value, key), how
+    return _cut(value)
+
+
+def _cut(value: object) -> tuple[str, str]:
+    """An object's own text may hold what the actor's author never meant to send."""
+    return quote(value, 100) if isinstance(value, str) else f"<{type(value).__name__}>", _CUT
+
+
+def _annotation(cls: type, how: str) -> Any:
+    """Return the annotation for an entry of `_FORMS`: that of an attribute, or of the parameter of that name."""
+    if not how.startswith("."):
+        return _TYPES.get(how, Any)
+    if (hint := hint_of(cls, how[1:], None)) is not None:
+        return hint
+    with suppress(NameError, TypeError):
+        return get_type_hints(inspect.getattr_static(cls, "__init__")).get(how[1:], Any)
+    return Any
+
+
+def _slots(cls: type) -> list[str]:
+    """Return the attributes that are not in `__dict__`, such as the `filename` of an OSError."""
+    members = [member for base in cls.__mro__ for member in vars(base).items()]
+    slots = [name for name, member in members if isinstance(member, MemberDescriptorType | GetSetDescriptorType)]
+    return [name for name in slots if name != "args" and not name.startswith("__")]
+
+
+def read_exception(text: str, classes: Sequence[type[BaseException]]) -> BaseException | None:
+    """Rebuild the exception from its text; None: it is none of these classes.
+
+    Of a subclass that this program does not have, it returns the nearest base.
+    """
+    try:
+        name, args, attributes = parse_strictly(text)
+        registered = next(cls for cls in classes if cls.__name__ == name)
+        known = {(cls.__module__, cls.__qualname__): cls for cls in _subclasses(registered)}
+        found = [known[key] for key in map(tuple, attributes.get(_CLASSES, ())) if key in known]
+    except (ValueError, TypeError, AttributeError, StopIteration, RecursionError):
+        return None
+    for cls in [*found, registered]:
+        with suppress(ValueError, TypeError, AttributeError, OrbitError):  # another version may have written it
+            return _rebuilt(cls, args, attributes)
+    return None
+
+
+def _subclasses(cls: type[BaseException]) -> Iterator[type[BaseException]]:
+    for subclass in cls.__subclasses__():
+        yield subclass
+        yield from _subclasses(subclass)
+
+
+def _rebuilt(cls: type[BaseException], args: list[Any], attributes: dict[str, Any]) -> BaseException:
+    forms = attributes.get(_FORMS, {})
+
+    def read(key: str, value: Any) -> Any:
+        form = form_of(_annotation(cls, forms[key])) if key in forms else None
+        return value if form is None else form.load(value, key)
+
+    taken = tuple(read(str(position), arg) for position, arg in enumerate(args))
+    error, slots = cls.__new__(cls, *taken), _slots(cls)
+    object.__setattr__(error, "args", taken)  # a frozen dataclass refuses `setattr`
+    for name, value in attributes.items():
+        if name not in slots:
+            if not name.startswith("__"):
+                vars(error)[name] = read(name, value)
+        elif value != getattr(error, name, ...):  # an OSError shows a `filename` that was set to None
+            with suppress(AttributeError):  # some are read-only
+                object.__setattr__(error, name, read(name, value))
+    if cut := [f"args[{key}]" if key.isdigit() else key for key, how in forms.items() if how == _CUT]:
+        vars(error)["__notes__"] = [f"Too large to travel, or no JSON, and replaced by a text: {', '.join(cut)}"]
+    return error

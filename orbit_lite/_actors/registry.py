@@ -1,0 +1,333 @@
+"""Actor types: their classes, their methods, and their kinds of keys.
+
+`@actor("Name")` makes a class an actor type. Its public `async def` methods can be called; they are inspected once,
+here. Names that peers send are looked up in a table and never in the class.
+"""
+
+from __future__ import annotations
+
+import difflib
+import inspect
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from types import FunctionType
+from typing import Any, TypedDict, TypeVar, Unpack, cast
+
+from orbit_lite._actors.actor_config import ActorConfig
+from orbit_lite._actors.collections.discovery import check_collections, construct, declare_collections, empty_state
+from orbit_lite._actors.queries.indexes import Indexes, check_marks
+from orbit_lite._actors.transactions.operations import prepare_method
+from orbit_lite._actors.turns.state import StateType, Upgrade, state_type
+from orbit_lite._actors.workflows.declaring import is_workflow, workflow_calls
+from orbit_lite._values.forms import Form, form_of
+from orbit_lite._values.methods import Method, refusal
+from orbit_lite.config import Duration
+from orbit_lite.errors import ConfigurationError, ParseError, Status, quote
+from orbit_lite.model import AddressableReference, Int32Key, Int64Key, KeyKind
+from orbit_lite.model._limits import EVENTS_KEPT
+from orbit_lite.model.messages import PREPARE
+
+__all__ = ["ActorOptions", "ActorRegistry", "ActorType", "Method", "actor", "actor_type_of", "refusal"]
+
+_Class = TypeVar("_Class", bound=type)
+
+_HOOKS = ("on_activate", "on_deactivate")
+_MARK = "__orbit_actor_type__"
+_INTEGERS = {KeyKind.INT32: Int32Key, KeyKind.INT64: Int64Key}
+
+
+class ActorOptions(TypedDict, total=False):
+    """Settings of one actor type, which override the node's; see ActorConfig."""
+
+    mailbox_size: int
+    idle_timeout: Duration | None
+    invocation_timeout: Duration
+
+
+@dataclass(frozen=True, slots=True)
+class ActorType:
+    """One kind of actor. key: the only kind of key that its actors have; None = any kind.
+
+    errors: exceptions that keep their class on the way to the caller. upgrades: migrate older states. state: how its
+    state is kept; None: it has none. make: returns a new instance.
+
+    Registration reads the class's annotations and sets `state` and `make`. Any earlier, annotations might use names
+    that are not yet defined, and instances might need objects that do not yet exist.
+    """
+
+    name: str
+    cls: type
+    methods: Mapping[str, Method]
+    key: KeyKind | None = None
+    options: ActorOptions = field(default_factory=ActorOptions)
+    activates: bool = False
+    """The class has an `on_activate`."""
+    is_reentrant: bool = False
+    """Calls that a method causes run while it waits for them."""
+    deactivates: bool = False
+    """The class has an `on_deactivate`."""
+    movable: bool | None = None
+    """As passed to `@actor`; see `is_movable`."""
+    errors: Sequence[type[Exception]] = ()
+    upgrades: Sequence[Upgrade] = ()
+    state: StateType | None = None
+    make: Callable[[], Any] = object
+    _events: Form | None = None
+    _keep_events: int = EVENTS_KEPT
+    #: The names of its workflows, and of the calls about their runs.
+    _workflow_calls: frozenset[str] = frozenset()
+
+    def registered(self, given: Mapping[str, Any]) -> ActorType:
+        """Return the type as a node hosts it. given: constructor arguments. Raises ConfigurationError."""
+        has_collections = check_collections(self.cls)
+        try:
+            inspect.signature(self.cls).bind(**given)
+        except TypeError as error:
+            hint = f"say what its instances need: register({self.cls.__name__}, name=value)"
+            raise ConfigurationError(f"actor {self.name}: {error}; {hint}") from error
+        methods = {name: method.typed(is_lenient=True) for name, method in self.methods.items()}
+        make = partial(self.cls, **given) if given else self.cls
+        if has_collections:
+            make = partial(construct, make)
+        if (state := self._state_type(given)) is None:
+            return replace(self, methods=methods, make=make)
+        methods[PREPARE] = prepare_method(self.name, dict(methods))
+        added = {method.name: method for method in workflow_calls(self.name, methods)}
+        calls = frozenset([*added, *(name for name, method in methods.items() if is_workflow(method.function))])
+        return replace(self, methods=methods | added, state=state, make=make, _workflow_calls=calls)
+
+    def _state_type(self, given: Mapping[str, Any]) -> StateType | None:
+        state = state_type(self.cls, self.upgrades, given)
+        has_rows = state is None and (check_collections(self.cls) or _has_workflows(self))
+        return empty_state(self.cls, self.upgrades) if has_rows else state
+
+    def method(self, name: str) -> Method:
+        """Return a method by its name. Raises InvocationFailed (UNIMPLEMENTED, not executed) if there is none."""
+        method = self.methods.get(name)
+        if method is None:
+            names = sorted(known for known in self.methods if "$" not in known)
+            close = difflib.get_close_matches(name[:100], names, 1)
+            hint = f"did you mean {close[0]}? " if close else ""
+            there = ", ".join(names) or "none"
+            raise refusal(name, self.name, f"no such method; {hint}methods: {there}", Status.UNIMPLEMENTED)
+        return method
+
+    def canonical(self, reference: AddressableReference, method: str) -> AddressableReference:
+        """Return the reference with a key of this type's kind: callers send plain integers as 64-bit keys.
+
+        Raises InvocationFailed (INVALID_ARGUMENT, not executed) for a key of another kind.
+        """
+        kind = reference.key.kind
+        if self.key is None or kind is self.key:
+            return reference
+        if (integer := _INTEGERS.get(self.key)) is not None and isinstance(value := reference.key.value, int):
+            try:
+                return AddressableReference(reference.addressable_type, integer(value))
+            except ParseError as error:
+                raise refusal(method, self.name, error.message, Status.INVALID_ARGUMENT) from error
+        reason = (
+            f"keys of {self.name} are {self.key.name.lower()}, got {kind.name.lower()} {quote(str(reference.key))!r}"
+        )
+        raise refusal(method, self.name, reason, Status.INVALID_ARGUMENT)
+
+    @property
+    def is_movable(self) -> bool:
+        """Whether rebalancing may deactivate such actors."""
+        if self.movable is not None:
+            return self.movable
+        return self.state is not None and self.options.get("idle_timeout", 0.0) is not None
+
+    def mailbox_size(self, config: ActorConfig) -> int:
+        """Return the number of calls that may wait for one actor."""
+        return self.options.get("mailbox_size", config.mailbox_size)
+
+    def idle_timeout(self, config: ActorConfig) -> float | None:
+        """Return the seconds without calls after which an actor is deactivated; None = never."""
+        return cast("float | None", self.options.get("idle_timeout", config.idle_timeout))  # `actor` has read it
+
+    def invocation_timeout(self, config: ActorConfig) -> float:
+        """Return the seconds that a call may take."""
+        return cast(float, self.options.get("invocation_timeout", config.invocation_timeout))
+
+
+def actor(
+    name: str,
+    *,
+    key: KeyKind | None = None,
+    errors: Sequence[type[Exception]] = (),
+    upgrades: Sequence[Upgrade] = (),
+    reentrant: bool = False,
+    movable: bool | None = None,
+    events: object = Any,
+    keep_events: int = EVENTS_KEPT,
+    **options: Unpack[ActorOptions],
+) -> Callable[[_Class], _Class]:
+    """Make the class an actor type; without this, callers cannot reach any of its methods.
+
+    - name: the type's name in references; not empty and without ':'.
+    - key: the kind of keys; None = any, and then "1" and 1 are different actors.
+    - errors: exceptions that callers get as they were raised, with their subclasses. Any other becomes an
+      InvocationFailed.
+    - upgrades: functions that migrate the fields of older states to the current ones, oldest first; see `state`.
+    - reentrant: calls that come back to the actor through other actors run while its method waits for them. Otherwise
+      they fail with `DeadlockError`. Not for actors with a `state`.
+    - movable: rebalancing may deactivate the actor, so that its next call activates it on another node. By default only
+      actors with a `state` move, unless they have `idle_timeout=None`: others would lose what they keep in memory.
+    - events: the type of what `context.publish` takes, such as `Bid | Closed`. By default JSON values.
+    - keep_events: the actor keeps at least this many of its newest events.
+    - options: override the node's defaults for this type; `idle_timeout=None` lets actors live as long as their node.
+
+    Instances get the attribute `context` (ActorContext) before `on_activate` is awaited.
+    Raises ConfigurationError for a class that cannot work.
+    """
+    config = ActorConfig(**cast(Any, options))
+    read = ActorOptions(**{option: getattr(config, option) for option in options})  # type: ignore[typeddict-item]
+    if callable(name) or not name or ":" in name:
+        raise ConfigurationError(f"actor type {name!r}: must be a name without ':', as in @actor(\"Account\")")
+
+    if not isinstance(key, KeyKind | None):
+        raise ConfigurationError(
+            f"actor type {name!r}: key={key!r} must be a KeyKind, such as KeyKind.INT64 or .STRING"
+        )
+
+    if len({kind.__name__ for kind in errors}) < len(errors):
+        raise ConfigurationError(f"actor type {name!r}: two of its errors have the same name")
+
+    if type(keep_events) is not int or keep_events < 1:
+        raise ConfigurationError(f"actor type {name!r}: keep_events={keep_events!r} must be a number from 1")
+
+    def decorate(cls: _Class) -> _Class:
+        found = replace(_inspect(name, cls, key, read), _events=form_of(events), _keep_events=keep_events)
+        collections = declare_collections(cls)
+        has_rows = collections or _has_workflows(found)
+        if reentrant and (has_rows or any("state" in inspect.get_annotations(base) for base in cls.__mro__)):
+            raise ConfigurationError(
+                f"actor {name}: what has a `state` or a collection cannot be reentrant: nobody could undo one method"
+            )
+        found = replace(found, errors=tuple(errors), upgrades=tuple(upgrades), is_reentrant=reentrant, movable=movable)
+        setattr(cls, _MARK, found)
+        return cls
+
+    return decorate
+
+
+def actor_type_of(cls: object) -> ActorType | None:
+    """Return the type that `@actor` made of the class; None for anything else, even a subclass of an actor."""
+    mark = vars(cls).get(_MARK) if isinstance(cls, type) else None
+    return mark if isinstance(mark, ActorType) else None
+
+
+def _inspect(name: str, cls: type, key: KeyKind | None, options: ActorOptions) -> ActorType:
+    functions = dict(_functions(cls))
+    if "context" in functions:
+        raise ConfigurationError(f"actor {name}: the name 'context' is taken by the actor's ActorContext")
+    for hook in _HOOKS:
+        if hook in functions and not inspect.iscoroutinefunction(functions[hook]):
+            raise ConfigurationError(f"actor {name}: {hook} must be an `async def`")
+    for function_name, function in functions.items():
+        if is_workflow(function) and (function_name.startswith("_") or function_name in _HOOKS):
+            raise ConfigurationError(f"actor {name}: {function_name} cannot be a workflow: it is no public method")
+    methods = {
+        function_name: Method.of(name, function_name, function)
+        for function_name, function in functions.items()
+        if not function_name.startswith("_") and function_name not in _HOOKS and _can_be_called(function)
+    }
+    return ActorType(
+        name,
+        cls,
+        methods,
+        key,
+        options,
+        activates="on_activate" in functions,
+        deactivates="on_deactivate" in functions,
+    )
+
+
+def _has_workflows(actor_type: ActorType) -> bool:
+    return any(is_workflow(method.function) for method in actor_type.methods.values())
+
+
+def _can_be_called(function: FunctionType) -> bool:
+    return inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+
+
+def _functions(cls: type) -> Iterator[tuple[str, FunctionType]]:
+    """Yield the functions of a class and its bases, each name as attribute look-up finds it."""
+    seen: set[str] = set()
+    for base in cls.__mro__[:-1]:
+        for name, value in vars(base).items():
+            if name not in seen:
+                seen.add(name)
+                if isinstance(value, FunctionType):
+                    yield name, value
+
+
+class ActorRegistry:
+    """The actor types of one node. on_register: gets each new class and `given`, and raises to refuse them."""
+
+    def __init__(self, on_register: Callable[[type, Mapping[str, Any]], None] | None = None) -> None:
+        self._on_register = on_register
+        self._types: dict[str, ActorType] = {}
+        #: By type; None for one without a state.
+        self._indexes: dict[str, Indexes | None] = {}
+        #: Called after each new type.
+        self._watchers: dict[Callable[[], None], None] = {}
+
+    def register(self, cls: type, /, **given: Any) -> ActorType:
+        """Add a class that `@actor` decorates. given: constructor arguments. A second call has no effect.
+
+        Raises ConfigurationError for any other class, and for a second class of the same name.
+        """
+        return self._add(cls, given, self._on_register)
+
+    def _register_here(self, cls: type, given: Mapping[str, Any]) -> None:
+        """Add a class that every shard registers for itself, so `on_register` does not get it."""
+        self._add(cls, given, None)
+
+    def _add(
+        self, cls: type, given: Mapping[str, Any], tell: Callable[[type, Mapping[str, Any]], None] | None
+    ) -> ActorType:
+        actor_type = actor_type_of(cls)
+        if actor_type is None:
+            raise ConfigurationError(f"{getattr(cls, '__name__', cls)} is not an actor: decorate it with @actor(NAME)")
+        known = self._types.get(actor_type.name)
+        if known is None:
+            known = actor_type.registered(given)
+            check_marks(cls, [collection.name for collection in declare_collections(cls)])
+            indexes = None if known.state is None else Indexes(cls, known.state)
+            if tell is not None:
+                tell(cls, given)
+            self._types[actor_type.name] = known
+            self._indexes[actor_type.name] = indexes
+            for watcher in list(self._watchers):
+                watcher()
+        elif known.cls is not cls:
+            raise ConfigurationError(
+                f"actor type {actor_type.name!r} is registered twice: {_home(known.cls)} and {_home(cls)}"
+            )
+        return known
+
+    def get(self, addressable_type: str) -> ActorType | None:
+        """Return the type of this name, or None if it is not hosted here."""
+        return self._types.get(addressable_type)
+
+    def key_kind(self, addressable_type: str) -> KeyKind:
+        """Return the kind of key that a bare text stands for: STRING unless the type says otherwise."""
+        actor_type = self._types.get(addressable_type)
+        return (actor_type and actor_type.key) or KeyKind.STRING
+
+    @property
+    def types(self) -> tuple[str, ...]:
+        """Names in the order of registration."""
+        return tuple(self._types)
+
+    def __contains__(self, addressable_type: object) -> bool:
+        return addressable_type in self._types
+
+    def __repr__(self) -> str:
+        return f"<ActorRegistry {', '.join(self._types) or 'empty'}>"
+
+
+def _home(cls: type) -> str:
+    return f"{cls.__module__}.{cls.__qualname__}"

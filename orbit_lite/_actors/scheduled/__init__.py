@@ -1,0 +1,1 @@
+"""Scheduled calls: when they are due, and how they are delivered."""

@@ -1,0 +1,196 @@
+"""Makes the calls that actors have recorded, when they are due. With Raft, the leader does this.
+
+Only the next calls are in memory. A call is made at least once. A durable receiver applies it once, because it
+disappears in the entry that commits the receiver's answer. A failed call is retried as `scheduled_pause` says, and
+then parked: kept, but no longer retried. An operator can start another round of attempts; see `RecordsAdministration`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from orbit_lite._actors.scheduled.schedule import next_time
+from orbit_lite._store.journal import Journal
+from orbit_lite._store.ports import Store
+from orbit_lite.background import spawn
+from orbit_lite.converters.records import actor_from_text
+from orbit_lite.errors import InvocationFailed, OrbitError
+from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
+from orbit_lite.model._retries import scheduled_pause
+from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.records import delivery_id
+from orbit_proto.orbit import lite
+
+__all__ = ["Deliveries", "is_paused_run"]
+
+_log = logging.getLogger("orbit_lite.records")
+
+#: Maximum concurrent calls. Calls that take longer than `_SLOW` seconds do not count, up to `_MOST` in all: else a few
+#: receivers that hang would keep everybody waiting.
+_AT_ONCE: Final = 64
+_SLOW: Final = 2.0
+_MOST: Final = 1_000
+#: Seconds between polls of the tables without a notification: the clock may have been changed.
+_LONGEST_PAUSE: Final = 60.0
+#: Seconds between a follower's checks of whether it has become leader.
+_TURN: Final = 1.0
+#: Least seconds between two scans of calls, so that a busy cluster does not scan once per entry. It counts as busy with
+#: so many calls under way, or after so many scans in a row that began no call. Otherwise news is scanned at once.
+_GATHER: Final = 0.005
+_BUSY: Final = 4
+#: Milliseconds by which a call may be due before this node has its entry, and the least between two leaders.
+_LAG_MS, _TAKEOVER_MS = 1_000, 150
+#: Maximum length of a stored problem.
+_PROBLEM: Final = 500
+
+
+def is_paused_run(call: lite.RecordedCall) -> bool:
+    """Return whether a call stands for a paused run. It is parked in place of its first attempt."""
+    return call.method == WORKFLOW and not call.due_ms
+
+
+class Deliveries:
+    """leads: whether this node does the work now. longest_pause: maximum seconds between polls.
+
+    check_clock: awaited when this node takes the work over, before it trusts the journal's time.
+    """
+
+    def __init__(
+        self,
+        journal: Journal,
+        store: Store,
+        *,
+        leads: Callable[[], bool],
+        longest_pause: float = _LONGEST_PAUSE,
+        check_clock: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        self._journal = journal
+        self._store = store
+        self._leads = leads
+        self._longest_pause = longest_pause
+        self._now = journal.now
+        self._check_clock = check_clock
+        self._news = asyncio.Event()
+        self._under_way: dict[int, asyncio.Task[None]] = {}
+        self._quick: dict[int, float] = {}  # recently started calls, oldest first
+        self._worker: asyncio.Task[None] | None = None
+        # Calls that turn up although they were due before this time were another node's, which had `_MOST` at most.
+        self._missed: int | None = None
+        self._doubts = _MOST
+        self._begun = 0  # attempts so far
+
+    def start(self, calls: InvocationHandler) -> None:
+        """Begin. calls: makes a call wherever the actor lives."""
+        self._store.on_recorded = self._news.set
+        self._worker = spawn(self._work(calls), "recorded calls")
+
+    async def close(self) -> None:
+        """Make no more calls, and cancel those in flight: another node retries them."""
+        self._store.on_recorded = None
+        tasks = [*self._under_way.values(), *([] if self._worker is None else [self._worker])]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _work(self, calls: InvocationHandler) -> None:
+        loop = asyncio.get_running_loop()
+        scanned, vain = loop.time(), 0
+        while True:
+            self._news.clear()
+            begun = self._begun
+            try:
+                if self._leads():
+                    pause = await self._begin_due(calls)
+                else:
+                    pause, self._missed = _TURN, None
+            except OrbitError as error:  # the store cannot be read, perhaps for a while
+                _log.error("recorded calls wait: %s", error)
+                pause = self._longest_pause
+            # In virtual time, an endless chain of calls must not stop the clock.
+            vain = 0 if self._begun > begun and loop.time() > scanned else vain + 1
+            scanned = loop.time()
+            timer = loop.call_later(pause, self._news.set)
+            try:
+                await self._news.wait()
+            finally:
+                timer.cancel()
+            if max(vain, len(self._quick)) >= _BUSY:
+                await asyncio.sleep(min(pause, _GATHER) - (loop.time() - scanned))
+
+    async def _begin_due(self, calls: InvocationHandler) -> float:
+        """Begin the calls that are due. Return the seconds until the next one."""
+        if self._missed is None and self._check_clock is not None:
+            await self._check_clock()
+        now, moment = self._now(), asyncio.get_running_loop().time()
+        while self._quick and moment - next(iter(self._quick.values())) >= _SLOW:
+            del self._quick[next(iter(self._quick))]
+        free = min(_AT_ONCE - len(self._quick), _MOST - len(self._under_way))
+        due = await self._store.take_due(now, max(0, free), self._under_way)
+        if self._missed is None:
+            self._missed, self._doubts = now - _TAKEOVER_MS, _MOST
+        missed = self._missed
+        if sum(call.at_ms <= now for _, call in due) < free:
+            self._missed, self._doubts = now - _LAG_MS, _MOST
+        for actor, call in due:
+            if call.at_ms > now:
+                return min(self._longest_pause, (call.at_ms - now) / 1000)
+            self._quick[call.number] = moment
+            self._begun += 1
+            self._doubts -= call.at_ms < missed
+            had_no_answer = bool(call.problem) and not call.problem.startswith(InvocationFailed.prefix)
+            was_lost = had_no_answer or (call.at_ms < missed and self._doubts >= 0)
+            task = self._under_way[call.number] = spawn(
+                self._deliver(calls, actor, call, was_lost=was_lost), f"recorded call {call.number}"
+            )
+            task.add_done_callback(partial(self._ended, call.number))
+        return min(self._longest_pause, _SLOW) if self._quick else self._longest_pause
+
+    def _ended(self, number: int, _: asyncio.Task[None]) -> None:
+        del self._under_way[number]
+        self._quick.pop(number, None)
+        self._news.set()
+
+    async def _deliver(self, calls: InvocationHandler, actor: str, call: lite.RecordedCall, *, was_lost: bool) -> None:
+        """Make a call once, and note in the log how that ended. was_lost: an attempt may have ended with a node."""
+        update = lite.RecordedCallUpdate(number=call.number, due_ms=call.due_ms, next_ms=call.next_ms)
+        try:
+            if is_paused_run(call) and not call.attempts:
+                update.attempts, update.problem = 1, "the run is paused"  # an operator's retry is then delivered
+                await self._journal.update(update)
+                return
+            if call.every and not call.next_ms:
+                # All replicas must agree on the next time, so it is in the log before the receiver's answer is.
+                update.next_ms = next_time(call.every, call.due_ms, self._now())
+                update.at_ms, update.attempts = call.at_ms, call.attempts
+                await self._journal.update(update)
+            request = InvocationRequest(
+                actor_from_text(call.target),
+                call.method,
+                call.arguments,
+                call_id=delivery_id(call.number, call.due_ms, call.attempts),
+                attempt=Attempt.IF_DURABLE if was_lost else Attempt.AGAIN,
+            )
+            await calls.handle(request, source=None)
+            update.is_done = True
+        except OrbitError as error:
+            self._put_off(actor, call, update, error)
+        try:
+            if not await self._store.read(lambda state: state.is_delivered(call.number, call.due_ms)):
+                await self._journal.update(update)
+        except OrbitError as error:
+            _log.warning("the call %r that %s recorded is made again: %s", call.name, actor, error)
+            await asyncio.sleep(_TURN)
+
+    def _put_off(self, actor: str, call: lite.RecordedCall, update: lite.RecordedCallUpdate, error: OrbitError) -> None:
+        update.attempts = call.attempts + 1
+        update.problem = str(error)[:_PROBLEM]
+        update.at_ms = 0
+        if (pause := scheduled_pause(error, update.attempts, random.random())) is not None:
+            update.at_ms = self._now() + int(pause * 1000)
+        else:
+            _log.error("the call %r that %s recorded has failed %d times: %s", call.name, actor, update.attempts, error)

@@ -1,0 +1,113 @@
+"""What a recorded call holds: its arguments, when it is due, and when it repeats. Times are Unix milliseconds."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+
+from cronsim import CronSim, CronSimError
+
+from orbit_lite._values.arguments import json_copy, parse_arguments, render_arguments, render_json
+from orbit_lite._values.methods import Method
+from orbit_lite.config import DURATION, Duration, seconds_of
+from orbit_lite.errors import ConfigurationError, ParseError, SerializationError, quote
+from orbit_lite.model import Json
+
+__all__ = ["arguments_for", "check_name", "check_time", "first_time", "next_time", "rule_of"]
+
+_SHORTEST = 1_000
+#: The end of the year 9999.
+_LATEST = 253_402_300_799_999
+#: The durations that nodes of every release read.
+_PLAIN = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?(ms|s|m|h|d)?")
+
+
+def arguments_for(method: Method, args: Sequence[object]) -> str:
+    """Return the text of a recorded call's arguments, given as their types or in their JSON form.
+
+    Raises OrbitError if the method would refuse them.
+    """
+    if method.gives_many:
+        raise method.refuse_form()
+    values: list[Json] = []
+    for arg, (name, form) in zip(args, method.forms(len(args)), strict=True):
+        try:
+            values.append(
+                json_copy(arg, name) if form is None or form.plain else form.dump(arg, name, is_argument=True)
+            )
+        except SerializationError as error:
+            try:
+                values.append(json_copy(arg, name))
+            except SerializationError:
+                raise error from None
+    text = render_arguments(values)
+    method.take(parse_arguments(text))
+    return text
+
+
+def check_name(name: object) -> str:
+    """Return the name of a recorded call. Raises OrbitError if it cannot be saved."""
+    if not isinstance(name, str):
+        raise ParseError(f"the name of a recorded call is text, not {type(name).__name__}")
+    render_json(name, "the name of a recorded call")
+    return name
+
+
+def rule_of(every: Duration) -> str:
+    """Return how a call repeats, as `next_time` reads it; empty: it does not. Raises OrbitError."""
+    if not every:
+        return ""
+    if isinstance(every, str) and _PLAIN.fullmatch(every):
+        return every
+    try:
+        seconds = seconds_of(every, "every")
+    except ConfigurationError:
+        if not isinstance(every, str):
+            raise
+        return every  # a cron rule, or a mistake that `next_time` names
+    return f"{min(max(0, seconds), _LATEST // 1000):.3f}".rstrip("0").rstrip(".") + "s"
+
+
+def first_time(now: int, after: float, at: object, rule: str) -> int:
+    """Return when a new call is due; see `ActorContext.later`. Raises ParseError."""
+    if at is not None:
+        if not isinstance(at, datetime) or at.utcoffset() is None:
+            raise ParseError(f"at={quote(str(at))}: must be a datetime with a time zone, which all nodes read alike")
+        due = check_time(int(at.timestamp() * 1000))
+    elif rule and not after:
+        due = next_time(rule, now, now)
+    else:
+        due = check_time(now + int(min(max(after, -_LATEST), _LATEST) * 1000))
+    if rule:
+        next_time(rule, due, now)  # raises if the rule is invalid
+    return due
+
+
+def check_time(due: int) -> int:
+    """Return the time if a call can be recorded for it. Raises ParseError for one after the year 9999."""
+    if due > _LATEST:
+        raise ParseError("a recorded call is due in the year 9999 at the latest")
+    return max(0, due)
+
+
+def next_time(every: str, due: int, now: int) -> int:
+    """Return the first time after `due` and `now`, skipping missed times.
+
+    every: a duration such as "90s", counted from `due`, or a cron rule such as "0 9 * * MON-FRI", in UTC. Raises
+    ParseError.
+    """
+    after = max(due, now)
+    if " " in every.strip():
+        try:
+            start = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=after)
+            return int(next(CronSim(every, start)).timestamp() * 1000)
+        except (CronSimError, StopIteration, OverflowError) as error:
+            raise ParseError(f"every={quote(every)!r}: not a cron rule: {error}") from error
+    try:
+        period = int(DURATION.read(every) * 1000)
+    except ValueError as error:
+        raise ParseError(f"every={quote(every)!r}: must be a duration or a cron rule") from error
+    if period < _SHORTEST:
+        raise ParseError(f"every={quote(every)!r}: must be at least 1 s")
+    return check_time(due + ((after - due) // period + 1) * period)

@@ -1,0 +1,69 @@
+"""`@blocking`: a plain function as a coroutine function whose body runs on a thread.
+
+To everything else it is an `async def` method, so it has an ordinary turn. The one difference is that nothing can
+cancel a thread. So a call knows its jobs, and if it ends before them, its caller gets the error at once, while its
+actor stays busy and is rolled back only after them; see `Cell.run`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable, Coroutine
+from functools import partial, wraps
+from typing import Any, ParamSpec, TypeVar, cast
+
+from orbit_lite._actors.calls.call import ActorCall, current_call
+from orbit_lite._actors.stalls.threads import Threads
+from orbit_lite._actors.system import ActorSystem
+from orbit_lite._actors.turns.writers import current_turn
+from orbit_lite.errors import ConfigurationError
+
+__all__ = ["blocking"]
+
+_P = ParamSpec("_P")
+_Result = TypeVar("_Result")
+
+
+def blocking(function: Callable[_P, _Result]) -> Callable[_P, Coroutine[Any, Any, _Result]]:
+    """Make a plain `def` method one that callers await, and that runs on a thread instead of the event loop.
+
+    It has the rules of any method. In it, `asyncio.run(…)` waits for another actor or a transaction. If it outlives its
+    time limit, its changes are undone, and the actor takes its next call once it has ended.
+
+    Raises ConfigurationError for an `async def` or a generator.
+    """
+    kinds = (inspect.iscoroutinefunction, inspect.isasyncgenfunction, inspect.isgeneratorfunction)
+    if not inspect.isfunction(function) or any(is_kind(function) for is_kind in kinds):
+        name = getattr(function, "__qualname__", repr(function))
+        raise ConfigurationError(f"@blocking takes a plain `def` without `yield`, and {name} is none")
+
+    @wraps(function)
+    async def on_thread(*args: _P.args, **named: _P.kwargs) -> _Result:
+        work, call = partial(function, *args, **named), current_call.get()
+        if call is None or (system := cast(ActorSystem, call.owner))._loop is not asyncio.get_running_loop():
+            return await asyncio.to_thread(work)  # no node hosts the instance, or a blocking method waits for this one
+        result: _Result = await _run(system._threads, call, work)
+        return result
+
+    return on_thread
+
+
+async def _run(threads: Threads, call: ActorCall, work: Callable[[], Any]) -> Any:
+    turn = current_turn.get()
+    if turn is not None and turn.call is not call:  # that of a durable caller
+        turn = None
+    if turn is not None:
+        turn.turns.catch_up()
+    job = threads.submit(call, work)
+    is_in_turn = not call.is_over and (turn is None or turn.instance is not None)  # else a task has outlived it
+    if is_in_turn:
+        call.add_job(job)
+    try:
+        await asyncio.shield(job.done)
+    except asyncio.CancelledError:
+        job.abandon()
+        if turn is not None and is_in_turn:
+            turn.flaw = "it stopped waiting for a blocking method, which may have changed the state"
+        raise
+    return job.result()

@@ -1,0 +1,273 @@
+"""Keeps a call that ends nodes from being tried on one after another.
+
+A first attempt costs nothing extra. An attempt that follows a lost one is on probation:
+
+- Before it runs, it leaves a mark in the cluster's records, which names the life of its process. Marks are the results
+  of transactions without changes, so every store keeps them for ten minutes.
+- While its code runs, a file names it. So after a crash the next life knows whom to blame, and that the calls which
+  were only waiting are innocent.
+- If it ends without harm, it leaves a second mark that says so.
+
+An attempt that finds an open mark asks that node for its verdict. It is refused if the verdict is guilty, and also if
+none comes, because then nobody can tell.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+import secrets
+import types
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from time import monotonic
+from typing import Any, NamedTuple, TypeVar
+
+from orbit_lite._actors.calls.call import ActorCall, Stage
+from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.mailbox import MailboxState
+from orbit_lite._wakeup import Wakeup
+from orbit_lite.errors import CommitRefused, Executed, InvocationFailed, OrbitError, quote
+from orbit_lite.model import Attempt, ChangeSet, NodeId, Records
+from orbit_lite.model._idempotency import is_from_key
+from orbit_lite.model._retries import GIVEN_UP
+from orbit_lite.model.records import is_scheduled
+
+__all__ = ["Probation"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+_Result = TypeVar("_Result")
+
+#: Seconds to wait for a verdict, in which a supervisor restarts the node, and between two questions.
+_PATIENCE, _PAUSE = 20.0, 0.25
+#: Open marks in a row after which a call is refused whatever the verdicts say: a task of it may be to blame.
+_MOST_OPEN = 3
+#: Seconds of one step from which its call is to blame if the lease has ended meanwhile.
+_LONG_STEP = 0.5
+#: Lives and guilty calls that a node remembers.
+_KEPT = 100
+
+
+class _Mark(NamedTuple):
+    """key: the same for all attempts of a call. number: its place among their marks. begun: see `ChangeSet`."""
+
+    key: str
+    number: int
+    begun: int
+
+    @property
+    def id(self) -> str:
+        """The transaction whose result is the mark's content."""
+        return f"~{self.key}/{self.number}"
+
+
+class Probation:
+    """The calls on probation in one actor system. Call `load` first.
+
+    ask: returns what `verdict` says on a node; raises OrbitError. path: the file; None: a restart forgets all.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        records: Records,
+        ask: Callable[[NodeId, str, str], Awaitable[bool | None]],
+        path: Path | None,
+    ) -> None:
+        self._node_id = node_id
+        self._records = records
+        self._ask = ask
+        self._path = path
+        self._life = secrets.token_hex(8)
+        self._lives = [self._life]
+        self._guilty: list[str] = []
+        self._marks: dict[ActorCall, _Mark] = {}
+        self._running: dict[ActorCall, str] = {}
+        self._blamed: set[ActorCall] = set()
+
+    # ------------------------------------------------------------ evidence
+
+    def load(self) -> None:
+        """Read what earlier lives have left. The calls that ran when the last one ended are guilty."""
+        if self._path is not None:
+            with suppress(OSError, ValueError, TypeError):  # without the file, nobody can tell
+                self.inherit(*json.loads(self._path.read_bytes().partition(b"\n")[0]))
+
+    def inherit(self, lives: list[str], guilty: list[str]) -> None:
+        """Take the `evidence` of the life before."""
+        self._lives, self._guilty = [*lives[-_KEPT:], self._life], [*guilty]
+
+    def evidence(self) -> tuple[list[str], list[str]]:
+        """Return the lives and the guilty calls that the next life will know, if this one ends now."""
+        return self._lives, [*self._guilty[-_KEPT:], *list(self._running.values())]
+
+    def _write(self) -> None:
+        """Write what the next life will believe. It outlives the process without a sync, and in place needs no room."""
+        if self._path is not None:
+            line = json.dumps(self.evidence()) + "\n"
+            with suppress(OSError), open(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+                file.write(line.encode())
+
+    def verdict(self, life: str, mark: str) -> bool | None:
+        """Return whether the attempt with this mark has cost a life its lease or its end; None: the life is unknown."""
+        return mark in self._guilty if life in self._lives else None
+
+    def blame(self, call: ActorCall) -> None:
+        """Note that a call, or a task or callee of it, blocks the event loop. For the thread that watches the loop."""
+        if call in self._marks:
+            self._blamed.add(call)
+            with suppress(KeyError):  # it has just ended
+                self._note(call, is_running=True)
+        if isinstance(caller := call.caller or call.parent, ActorCall):
+            self.blame(caller)
+
+    def _note(self, call: ActorCall, *, is_running: bool) -> None:
+        if is_running != (call in self._running):
+            if is_running:
+                self._running[call] = self._marks[call].id
+            else:
+                del self._running[call]
+            self._write()
+
+    # ------------------------------------------------------------ before an attempt
+
+    def is_due(self, call: ActorCall, cell: Cell) -> bool:
+        """Return whether a call whose `attempt` is not the first must be admitted before it runs."""
+        if call.method.endswith("$wait"):  # it only waits for a run, through any number of failures
+            return False
+        if call.transaction is not None:  # a transaction that has lost the actor's node finds it newly activated
+            return self._records.now() - (cell.loop.time() - cell.born) * 1000 > call.transaction.since
+        if is_scheduled(call.id) or is_from_key(call.id):  # they and the calls that they make never say FIRST
+            return call.attempt is Attempt.IF_DURABLE
+        return bool(call.id)
+
+    async def admit(self, call: ActorCall) -> None:
+        """Leave the attempt's mark; `end` must follow. Raises InvocationFailed if it must not run, or OrbitError."""
+        call.enter(Stage.SEEKING)
+        try:
+            self._marks[call] = await self._admit(call, _key(call))
+        except BaseException as error:
+            if call.was_cut() and call.ending is not None:
+                raise call.ending from error
+            if isinstance(error, OrbitError) and not isinstance(error, InvocationFailed):
+                error.executed = Executed.NO
+            raise
+
+    async def _admit(self, call: ActorCall, key: str) -> _Mark:
+        number = open_marks = 0
+        last_id, last = "", dict[str, str]()
+        attempt = call.id if is_scheduled(call.id) else ""  # an operator's retry of a recorded call has a new id
+        while True:
+            mark = _Mark(key, number, self._records.index)
+            if (known := await self._records.recall(mark.id)) is not None:
+                last_id, last, number = mark.id, json.loads(known.result or "{}"), number + 1
+                open_marks = open_marks + 1 if "life" in last else 0
+            elif last.get("refused") == attempt and not await self._is_answered(call):
+                _log.error("%s: %s", call, (refusal := _refusal(call, last["reason"])).reason)
+                raise refusal
+            elif open_marks and (reason := await self._objection(call, last, last_id, open_marks)):
+                await self._take(mark, {"refused": attempt, "reason": reason})  # a late answer may still precede it
+            else:
+                self._write()  # so that the next life knows this one
+                if await self._take(mark, {"node": str(self._node_id), "life": self._life}):
+                    return mark
+
+    def _leave(self, mark: _Mark, content: dict[str, str]) -> Awaitable[None]:
+        return self._records.commit(ChangeSet((), mark.id, json.dumps(content), mark.begun))
+
+    async def _take(self, mark: _Mark, content: dict[str, str]) -> bool:
+        """Leave a mark. Return False if another attempt has taken its place."""
+        try:
+            await asyncio.shield(self._leave(mark, content))
+        except CommitRefused:
+            if await self._records.recall(mark.id) is None:
+                raise
+            return False
+        except (OrbitError, asyncio.CancelledError):  # it may stand, although the call does not run
+            self._leave(mark._replace(number=mark.number + 1), {})
+            raise
+        return True
+
+    async def _is_answered(self, call: ActorCall) -> bool:
+        """Return whether an attempt has taken effect after all, so that the call only fetches its answer."""
+        return call.transaction is None and await self._records.answer(call.reference, call.id) is not None
+
+    async def _objection(self, call: ActorCall, last: dict[str, str], mark: str, open_marks: int) -> str:
+        """Return why the call must not run after an attempt that has left its mark open; empty: it may."""
+        if await self._is_answered(call):
+            return ""
+        node, loop = NodeId.parse(last["node"]), asyncio.get_running_loop()
+        end = loop.time() + min(_PATIENCE, (call.deadline - loop.time()) * 0.8)
+        is_guilty = self.verdict(last["life"], mark)
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(end):
+                while is_guilty is None:
+                    try:
+                        is_guilty = await self._ask(node, last["life"], mark)
+                        break
+                    except OrbitError:
+                        await asyncio.sleep(_PAUSE)
+        if is_guilty:
+            return f"after one attempt was lost, the next has blocked or ended node {node}"
+        if is_guilty is None:
+            return f"two attempts were lost, and node {node} cannot tell whether the call was the cause"
+        return f"{open_marks + 1} attempts were lost with their nodes" if open_marks >= _MOST_OPEN else ""
+
+    # ------------------------------------------------------------ during and after an attempt
+
+    @types.coroutine
+    def watch(self, call: ActorCall, cell: Cell, work: Coroutine[Any, Any, _Result]) -> Generator[Any, Any, _Result]:
+        """Await the work of an admitted call. Note each step in which its code may run."""
+        resume: Callable[[Any], Any] = work.send
+        value: Any = None
+        while True:
+            self._note(call, is_running=True)
+            began = monotonic()
+            try:
+                awaited = resume(value)
+            except StopIteration as stop:
+                result: _Result = stop.value
+                return result
+            finally:
+                is_blamed = call in self._blamed or monotonic() - began >= _LONG_STEP
+                if is_blamed and cell.epoch and not cell.may_run():
+                    self._guilty = [*self._guilty[-_KEPT:], self._marks[call].id]
+                self._blamed.discard(call)
+            is_activating = cell.actor_type.activates and cell.mailbox.state is MailboxState.ACTIVATING
+            awaits_tasks = asyncio.isfuture(awaited) and type(awaited) not in (asyncio.Future, Wakeup)
+            self._note(call, is_running=bool(call.jobs) or is_activating or awaits_tasks)
+            try:
+                resume, value = work.send, (yield awaited)
+            except BaseException as error:  # noqa: BLE001  # the work gets it
+                resume, value = work.throw, error
+
+    def end(self, call: ActorCall) -> None:
+        """Note the end of a call, admitted or not."""
+        if call in self._marks:
+            self._note(call, is_running=False)
+            self._blamed.discard(call)
+            if (mark := self._marks.pop(call)).id not in self._guilty:
+                self._leave(mark._replace(number=mark.number + 1), {})
+
+
+def _key(call: ActorCall) -> str:
+    """Return what all attempts of a call have in common."""
+    if call.transaction is not None:  # each attempt has new ids
+        name = f"{call.transaction.since} {call.arguments!r}"
+    elif is_scheduled(call.id):  # without the count of attempts
+        delivery, _, nested = call.id.partition(".")
+        name = f"{delivery.rpartition('/')[0]} {nested}"
+    else:
+        name = call.id
+    return sha256(f"{call.reference!r} {call.method!r} {name!r}".encode()).hexdigest()[:32]
+
+
+def _refusal(call: ActorCall, reason: str) -> InvocationFailed:
+    error = InvocationFailed.of(quote(call.method), call.reference.addressable_type, f"{reason}, so {GIVEN_UP}")
+    error.executed = Executed.MAYBE if call.transaction is None else Executed.NO  # a transaction's are rolled back
+    return error

@@ -1,0 +1,278 @@
+"""Gives the subscribers of one activation what it commits.
+
+A feed exists from the activation's first subscriber on. It hears of each change when that leaves for the log, and sends
+its events when it is durable. Each subscriber has a bounded `Inbox`, so the actor never waits for one. A subscriber
+whose inbox has filled up subscribes again with its cursor, and reads the rest from the store.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextvars import Context
+from functools import partial
+from typing import Final, TypeAlias, cast
+
+from orbit_lite._actors.subscriptions.events import (
+    EVENTS,
+    NOW,
+    START,
+    Event,
+    Head,
+    deleted,
+    key_after,
+    number_of,
+    too_old,
+)
+from orbit_lite._actors.turns.activation import Activation
+from orbit_lite.errors import CommitRefused, OrbitError, quote
+from orbit_lite.fast import FAST
+from orbit_lite.model import Change, Records
+from orbit_lite.model._limits import LARGEST_INBOX
+from orbit_lite.model._rows import RowPage, ScanRows, SpaceChange
+from orbit_lite.model._updates import Kind, Topic, Update
+
+__all__ = ["Batch", "Feed", "Inbox", "Outlet"]
+
+#: Bytes that an update takes in an inbox besides its text.
+_PER_UPDATE: Final = 100
+
+
+#: Gives a subscriber the first of some updates without waiting, and returns how many. It never raises.
+Outlet: TypeAlias = Callable[[Sequence[Update]], int]
+
+
+class Batch(list[Update]):
+    """Updates as they have left an inbox."""
+
+    __slots__ = ("inbox",)
+
+    inbox: Inbox
+
+
+class Inbox:
+    """The updates that wait for one subscriber. It ends by itself when it is full.
+
+    outlet: gets new updates first while `take` waits, when the subscriber has all earlier ones. That saves a wake-up.
+    """
+
+    __slots__ = ("_error", "_loop", "_size", "_updates", "_waiter", "has_ended", "outlet")
+
+    def __init__(self) -> None:
+        self.has_ended = False
+        self.outlet: Outlet | None = None
+        self._loop = asyncio.get_running_loop()
+        self._updates = Batch()
+        self._size = 0
+        self._error: BaseException | None = None
+        self._waiter: asyncio.Future[None] | None = None
+
+    def put(self, updates: Sequence[Update]) -> None:
+        """Add at least one update. A value replaces the one before it."""
+        if self.has_ended:
+            return
+        if FAST and self.outlet is not None and self._waiter is not None:
+            if (taken := self.outlet(updates)) == len(updates):
+                return
+            updates = updates[taken:]
+        for update in updates:
+            if update.kind is Kind.VALUE:
+                self._updates[:] = [update]
+            elif not self.has_ended:
+                self._updates.append(update)
+                self._size += len(update.text) + _PER_UPDATE
+                self.has_ended = self._size > LARGEST_INBOX
+        self._wake()
+
+    def end(self, error: BaseException | None = None) -> None:
+        """Take no more updates. Without an error, the subscriber is to subscribe again."""
+        if not self.has_ended:
+            self.has_ended, self._error = True, error
+            self._wake()
+
+    def _wake(self) -> None:
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None and not waiter.done():
+            waiter.set_result(None)
+
+    async def take(self) -> Sequence[Update]:
+        """Wait for updates, and return them. After the last one, raise the error of `end`, or return none."""
+        if not self._updates and not self.has_ended:
+            self._waiter = self._loop.create_future()
+            await self._waiter
+        updates, self._updates, self._size = self._updates, Batch(), 0
+        updates.inbox = self
+        if not updates and self._error is not None:
+            raise _copy_of(self._error)
+        return updates
+
+
+def _copy_of(error: BaseException) -> BaseException:
+    """Return an equal error: subscribers share one, and each changes it on its way."""
+    copy = type(error).__new__(type(error), *error.args)
+    copy.args, copy.__cause__ = error.args, error.__cause__
+    vars(copy).update(vars(error))
+    return copy
+
+
+class Feed:
+    """The subscribers of an activation. commit: its last one, unless that is durable.
+
+    lose: ends the activation, for a reason. on_change: called for each change, before it is durable, and at the end.
+    """
+
+    def __init__(
+        self, activation: Activation, records: Records, commit: asyncio.Future[None] | None, lose: Callable[[str], None]
+    ) -> None:
+        self.is_closed = False
+        self.on_change: dict[Callable[[], object], None] = {}
+        self._activation = activation
+        self._records = records
+        self._lose = lose
+        self._subscribers: dict[Inbox, None] = {}
+        #: Those whose earlier commits are durable, and whether each takes drafts.
+        self._inboxes: dict[Inbox, bool] = {}
+        self._due: deque[tuple[asyncio.Future[None] | None, Callable[[], None]]] = deque()
+        self._commit = commit
+        self._batch: list[Update] = []  # the events of the commits that have become durable together
+
+    @property
+    def is_used(self) -> bool:
+        """Whether it has any subscriber."""
+        return bool(self._subscribers or self.on_change)
+
+    def head(self) -> Head:
+        """Return the header of the events after the last accepted change. Raises ClusterError."""
+        return Head.of(self._activation.buffer.header(EVENTS, with_pending=False))
+
+    # ------------------------------------------------------------ what the actor does
+
+    def note(self, change: Change, commit: asyncio.Future[None] | None, last_words: SpaceChange | None) -> None:
+        """Send a change's events once `commit` is done. Call it before the activation accepts the change.
+
+        last_words: the events that the turn had published when it deleted the state.
+        """
+        events, self._commit = change.spaces.get(EVENTS), commit
+        is_deleted = change.state is None or (events is not None and events.is_cleared)
+        if self._subscribers and (is_deleted or events is not None):
+            cursor = self.head().cursor
+            if is_deleted:
+                self._after(commit, partial(self._send, cursor, last_words, is_last=True))
+            if events is not None:
+                self._after(commit, partial(self._send, START if is_deleted else cursor, events))
+        for listener in self.on_change:
+            listener()
+
+    def _send(self, cursor: str, events: SpaceChange | None, *, is_last: bool = False) -> None:
+        """Send the events that follow the cursor. is_last: their history ends with them."""
+        for row in () if events is None else events.rows.values():
+            event = Event.of(row)
+            if event.previous == cursor:
+                cursor = event.cursor
+                self._batch.append(Update(Kind.EVENT, cursor, event.text))
+            elif number_of(event.cursor) > number_of(cursor):  # the turn has published more than the actor keeps
+                self._end(None)
+        if is_last and cursor != START:
+            self._end(deleted(cursor))
+
+    def _send_batch(self) -> None:
+        if batch := self._batch:
+            self._batch = []
+            for inbox in self._inboxes:
+                inbox.put(batch)
+
+    def draft(self, text: str) -> None:
+        """Send a draft now."""
+        updates = [Update(Kind.DRAFT, text=text)]
+        for inbox, with_drafts in self._inboxes.items():
+            if with_drafts:
+                inbox.put(updates)
+
+    def _after(self, commit: asyncio.Future[None] | None, action: Callable[[], None]) -> None:
+        """Do something when a commit is durable, and after all that was asked for earlier."""
+        self._due.append((commit, action))
+        if commit is None or commit.done():
+            self._flush()
+        else:
+            commit.add_done_callback(self._flush, context=Context())
+
+    def _flush(self, _: object = None) -> None:
+        while self._due and ((commit := self._due[0][0]) is None or commit.done()):
+            if commit is not None and (commit.cancelled() or commit.exception() is not None):
+                self.close()
+            else:
+                self._due.popleft()[1]()
+        self._send_batch()
+
+    def _end(self, error: OrbitError | None) -> None:
+        self._send_batch()
+        for inbox in self._inboxes:
+            inbox.end(error)
+
+    def close(self) -> None:
+        """Send the subscribers to the actor's next activation."""
+        self.is_closed = True
+        self._due.clear()
+        self._send_batch()
+        for inbox in self._subscribers:
+            inbox.end(self.refusal())
+        for listener in self.on_change:
+            listener()
+
+    def refusal(self) -> OrbitError:
+        """Return the error that tells a subscriber of the activation's end."""
+        return CommitRefused(f"{quote(str(self._activation.actor))} is activated anew")
+
+    # ------------------------------------------------------------ subscribers
+
+    async def events(self, topic: Topic, inbox: Inbox) -> AsyncGenerator[Sequence[Update], None]:
+        """Yield BEGIN, the saved events, and then the new ones. Raises OrbitError."""
+        head = self.head()
+        cursor = head.cursor if topic.after == NOW or (not topic.after and head.cursor == START) else topic.after
+
+        def join() -> None:
+            if inbox in self._subscribers:
+                self._send_batch()
+                self._inboxes[inbox] = topic.with_drafts
+                inbox.put([Update(Kind.BEGIN, cursor)])
+
+        self._subscribers[inbox] = None
+        try:
+            self._after(self._commit, join)
+            begin, *new = await inbox.take()
+            saved = await self._read(cursor, head)  # so that a cursor that has expired never begins
+            yield [begin, *saved]
+            while saved:
+                if saved := await self._read(saved[-1].cursor, head):
+                    yield saved
+            if new:
+                yield new
+            while updates := await inbox.take():
+                yield updates
+        finally:
+            del self._subscribers[inbox]
+            self._inboxes.pop(inbox, None)
+
+    async def _read(self, cursor: str, head: Head) -> list[Update]:
+        """Return a page of the saved events after a cursor, up to the head. No cursor: from the oldest."""
+        if cursor == head.cursor:
+            return []
+        number, last = number_of(cursor or START), number_of(head.cursor)
+        if number >= last:
+            raise deleted(cursor)
+        scan = ScanRows(self._activation.actor, self._activation.epoch, EVENTS, key_after(number), key_after(last))
+        await asyncio.sleep(0)  # a store in memory never waits
+        try:
+            (page,) = await self._records.read([scan])
+        except CommitRefused as error:  # without calls, nothing else would show that a late claim has outdated it
+            self._lose(f"its events cannot be read: {error}")
+            raise
+        events = [Event.of(row) for _, row in cast(RowPage, page).rows]
+        if not cursor and not events:
+            raise self.refusal()  # all that the head knows is gone by now
+        if not events or (cursor and number_of(events[0].previous) > number):
+            raise too_old(cursor) if number_of(self.head().cursor) >= last else deleted(cursor)
+        if cursor and events[0].previous != cursor:
+            raise deleted(cursor)
+        return [Update(Kind.EVENT, event.cursor, event.text) for event in events]

@@ -1,0 +1,81 @@
+"""Brings the updates of another node to subscribers here.
+
+A task reads each stream at once, so a slow subscriber never blocks a shared connection. Each subscriber opens its own
+stream. When two streams of one actor's events have come to the same cursor, all that follows is the same, so one of
+them takes over the subscribers of the other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+from orbit_lite._actors.subscriptions.feed import Inbox
+from orbit_lite._actors.subscriptions.subscription import Attempt
+from orbit_lite.model import AddressableReference
+from orbit_lite.model._updates import Topic, Update
+
+__all__ = ["Relays"]
+
+
+class _Stream:
+    """cursor: that of its last update; empty after a draft."""
+
+    __slots__ = ("cursor", "inboxes", "task")
+
+    task: asyncio.Task[None]
+
+    def __init__(self, inbox: Inbox) -> None:
+        self.cursor = ""
+        self.inboxes = {inbox: None}
+
+
+class Relays:
+    """The streams of one event loop of a node or client."""
+
+    def __init__(self) -> None:
+        self._streams: dict[Inbox, _Stream] = {}
+        #: By actor, and whether it has drafts: the stream that takes over others.
+        self._shared: dict[tuple[AddressableReference, bool], _Stream] = {}
+
+    async def relay(self, topic: Topic, source: AsyncGenerator[Update, None], inbox: Inbox) -> Attempt:
+        """Yield what another node sends for a topic."""
+        stream = self._streams[inbox] = _Stream(inbox)
+        stream.task = asyncio.create_task(self._read(stream, topic, source), name="read a subscription")
+        try:
+            while updates := await inbox.take():
+                yield updates
+        finally:
+            stream = self._streams.pop(inbox)
+            stream.inboxes.pop(inbox, None)
+            if not stream.inboxes:
+                stream.cursor = ""
+                stream.task.cancel()
+
+    async def _read(self, stream: _Stream, topic: Topic, source: AsyncGenerator[Update, None]) -> None:
+        key, failure = (topic.actor, topic.with_drafts), None
+        try:
+            async with aclosing(source):
+                async for update in source:
+                    updates = [update]
+                    for inbox in list(stream.inboxes):
+                        inbox.put(updates)
+                        if inbox.has_ended:
+                            del stream.inboxes[inbox]
+                    if not topic.method and update.cursor:
+                        shared = self._shared.setdefault(key, stream)
+                        if shared is not stream and shared.cursor == update.cursor:
+                            self._streams |= dict.fromkeys(stream.inboxes, shared)
+                            shared.inboxes |= stream.inboxes
+                            stream.inboxes = {}
+                    stream.cursor = update.cursor if stream.inboxes else ""
+                    if not stream.inboxes:
+                        break
+        except Exception as error:  # noqa: BLE001  # the subscribers raise it
+            failure = error
+        finally:
+            if self._shared.get(key) is stream:
+                del self._shared[key]
+            for inbox in stream.inboxes:
+                inbox.end(failure)

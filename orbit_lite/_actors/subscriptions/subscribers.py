@@ -1,0 +1,200 @@
+"""The subscribers of one node: each is attached to the feed of its actor here, or relayed to the actor's node.
+
+A subscriber is not in the mailbox. It activates its actor and keeps it from going idle, and nothing waits for it. The
+subscribers of one read-only method share its runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Hashable
+from contextlib import aclosing
+from contextvars import Context, copy_context
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from orbit_lite._actors.calls.call import current_call
+from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.routing import Forward
+from orbit_lite._actors.subscriptions.feed import Feed, Inbox
+from orbit_lite._actors.subscriptions.relays import Relays
+from orbit_lite._actors.subscriptions.subscription import PAUSES, Attempt, is_passing
+from orbit_lite._actors.turns.scope import current_scope, refuse_stream
+from orbit_lite._actors.turns.writers import current_turn
+from orbit_lite._values.arguments import render_json
+from orbit_lite._values.methods import refusal
+from orbit_lite.errors import AddressableNotFound, DrainingError, OrbitError, Status
+from orbit_lite.model._updates import Kind, Topic, Update
+from orbit_lite.model.messages import EVENTS_METHOD
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.calls.dispatch import Dispatcher
+
+__all__ = ["Subscribers"]
+
+
+class Subscribers:
+    """attached: how many subscribers the actors of this node have."""
+
+    def __init__(self, system: Dispatcher) -> None:
+        self.attached = 0
+        self._system = system
+        self._inboxes: dict[Inbox, None] = {}
+        self._watches: dict[Hashable, _Watch] = {}
+        self._relays = Relays()
+        self._is_closed = False
+
+    async def subscribe(self, topic: Topic, *, forwards: int = 0, caller: Hashable = None) -> Attempt:
+        """Make one attempt of a subscription, and try until the actor's time limit to begin it. Raises OrbitError.
+
+        forwards: how often nodes have forwarded it; then the first of them retries. caller: the identity that the
+        running code serves, which a watched method may ask for.
+        """
+        system = self._system
+        if (home := system._home) is not None and home.is_elsewhere():
+            raise home.refusal("a node has subscribers only in its own event loop")
+        refuse_stream(system, topic.actor, topic.method or "events")
+        deadline, failures, has_begun = system._loop.time() + system._time_limit(topic.actor), 0, False
+        while True:
+            self._inboxes[inbox := Inbox()] = None
+            try:
+                async with aclosing(await self._open(topic, inbox, forwards, caller)) as attempt:
+                    async for updates in attempt:
+                        has_begun = True
+                        yield updates
+                return
+            except OrbitError as error:
+                is_unknown = isinstance(error, AddressableNotFound) and not error.retryable
+                is_over = self._is_closed or system._is_cut_off() or system._loop.time() >= deadline
+                if has_begun or forwards or is_unknown or is_over or not is_passing(error):
+                    raise
+            finally:
+                del self._inboxes[inbox]
+            failures += 1
+            await asyncio.sleep(PAUSES.after(failures, random.random()))
+
+    def close(self) -> None:
+        """End all subscriptions, because the node drains."""
+        self._is_closed = True
+        for inbox in self._inboxes:
+            inbox.end(self._closed())
+
+    def _closed(self) -> DrainingError:
+        return DrainingError(f"node {self._system.node_id} is shutting down, and ends its subscriptions")
+
+    async def _open(self, topic: Topic, inbox: Inbox, forwards: int, caller: Hashable) -> Attempt:
+        system = self._system
+        if self._is_closed:
+            error = self._closed()
+            error.retryable = False  # the node's own program has no other node to ask
+            raise error
+        self._check(topic)
+        if system._is_cut_off():  # another node may serve the subscriber at once
+            raise system._ownership.refusal(topic.actor)
+        call = system._call(None, topic.actor, topic.method or EVENTS_METHOD, (), None)
+        try:
+            place = await system._locator.find(call, forwards, is_own=True, is_retry=False)
+        finally:
+            system._in_flight.remove(call)
+        if isinstance(place, Forward):
+            source = system._invoker._subscribe(place.node_id, topic, forwards=place.attempts)
+            # A forwarded subscription must not share a stream: that may lead back to the node that it came from.
+            return (Relays() if forwards else self._relays).relay(topic, source, inbox)
+        feed = await place.feed()
+        return self._attach(place, feed, replace(topic, actor=place.reference), inbox, caller)
+
+    def _check(self, topic: Topic) -> None:
+        """Raise InvocationFailed if the type is known here, and has no such topic."""
+        if (actor_type := self._system.registry.get(topic.actor.addressable_type)) is None:
+            return
+        method, problem = actor_type.method(topic.method) if topic.method else None, ""
+        if actor_type.state is None:
+            problem = "only an actor with a `state` or a collection has subscribers"
+        elif method is not None and (method.gives_many or not method.is_read_only):
+            problem = "only a method that is `@read_only` and returns one value can be watched"
+        if problem:
+            raise refusal(topic.method or "events", actor_type.name, problem, Status.FAILED_PRECONDITION)
+
+    async def _attach(self, cell: Cell, feed: Feed, topic: Topic, inbox: Inbox, caller: Hashable) -> Attempt:
+        self.attached += 1
+        try:
+            async with aclosing(
+                self._watch(cell, feed, topic, inbox, caller) if topic.method else feed.events(topic, inbox)
+            ) as attempt:
+                async for updates in attempt:
+                    yield updates
+        finally:
+            self.attached -= 1
+
+    async def _watch(self, cell: Cell, feed: Feed, topic: Topic, inbox: Inbox, caller: Hashable) -> Attempt:
+        key = feed, topic.method, topic.arguments, caller
+        if (watch := self._watches.get(key)) is None or watch.task.done():
+            context = Context() if caller is None else copy_context()
+            watch = self._watches[key] = _Watch(self._system, cell, feed, topic, context)
+        watch.add(inbox)
+        try:
+            while updates := await inbox.take():
+                yield updates
+        finally:
+            del watch.inboxes[inbox]
+            if not watch.inboxes:
+                watch.task.cancel()
+                if self._watches.get(key) is watch:
+                    del self._watches[key]
+
+
+class _Watch:
+    """Runs a read-only method after each change of an activation, one run at a time, as an ordinary call.
+
+    inboxes: the last result that each subscriber has got, and the number of the first run that it may get.
+    """
+
+    def __init__(self, system: Dispatcher, cell: Cell, feed: Feed, topic: Topic, context: Context) -> None:
+        self.inboxes: dict[Inbox, tuple[str | None, int]] = {}
+        self._system, self._cell, self._feed, self._topic = system, cell, feed, topic
+        self._is_due = asyncio.Event()
+        self._runs = 0
+        self.task = asyncio.create_task(self._run(), name=f"watch {topic.actor}", context=context)
+
+    def add(self, inbox: Inbox) -> None:
+        """Add a subscriber. Its first value is from a run that begins now, so it has the subscriber's own changes."""
+        self.inboxes[inbox] = None, self._runs + 1
+        self._is_due.set()
+
+    async def _run(self) -> None:
+        for variable in (current_call, current_turn, current_scope):
+            variable.set(None)
+        feed, ending = self._feed, self._feed.refusal()
+        feed.on_change[self._is_due.set] = None
+        try:
+            while not feed.is_closed:
+                self._is_due.clear()
+                self._runs += 1
+                update = await self._evaluate()
+                for inbox, (last, first) in self.inboxes.items():
+                    if last != update.text and first <= self._runs:
+                        self.inboxes[inbox] = update.text, first
+                        inbox.put([update])
+                await self._is_due.wait()
+        except OrbitError as error:
+            ending = error
+        finally:
+            del feed.on_change[self._is_due.set]
+            for inbox in self.inboxes:
+                inbox.end(ending)
+
+    async def _evaluate(self) -> Update:
+        """Return the result with the cursor of the same turn, once both are durable."""
+        system, cell, topic = self._system, self._cell, self._topic
+
+        def give(result: object, name: str) -> Update:
+            if self._feed.is_closed:
+                raise self._feed.refusal()
+            return Update(Kind.VALUE, self._feed.head().cursor, render_json(result, name))
+
+        call = system._call(cell, cell.reference, topic.method, topic.arguments, None)
+        try:
+            return await cell.run(call, give)
+        finally:
+            system._in_flight.remove(call)

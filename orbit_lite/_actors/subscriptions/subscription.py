@@ -1,0 +1,246 @@
+"""A subscription as its subscriber has it: one sequence of updates, whatever happens to the actor and the nodes.
+
+Below it are attempts. Each reaches one activation, and ends with that, with a connection, or when an inbox is full. The
+next attempt asks for what follows the last cursor.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import replace
+from typing import Any, Generic, Self, TypeAlias, TypeVar, cast
+
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.proxy import _raise_original
+from orbit_lite._actors.subscriptions.feed import Batch, Outlet
+from orbit_lite._values.arguments import parse_result
+from orbit_lite._values.forms import Form
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import (
+    AddressableNotFound,
+    CursorExpired,
+    InvocationFailed,
+    NodeNotFound,
+    OrbitError,
+    StateUnknown,
+    Status,
+    SubscriberTooSlow,
+    quote,
+)
+from orbit_lite.model._updates import Kind, Topic, Update
+
+__all__ = ["PAUSES", "Attempt", "Subscription", "follow", "is_passing"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+_Item = TypeVar("_Item")
+
+#: Yields updates in batches, at least one. It returns if the subscriber is to begin the next attempt at once.
+Attempt: TypeAlias = AsyncGenerator[Sequence[Update], None]
+
+#: Between attempts that bring nothing.
+PAUSES = Backoff(0.02, 1.0, growth=1.5, low=0.5, high=1.0)
+#: Seconds after which an attempt counts as a success, although it has brought nothing.
+_LASTING = 1.0
+
+
+def is_passing(error: OrbitError) -> bool:
+    """Return whether a subscription that has stood before should try again after this error."""
+    is_restart = isinstance(error, AddressableNotFound | NodeNotFound | StateUnknown)
+    return error.retryable or is_restart or error.code is Status.CANCELLED
+
+
+async def follow(
+    subscribe: Callable[[Topic], Attempt], topic: Topic, *, is_patient: bool, outlet: Outlet | None = None
+) -> Attempt:
+    """Yield the updates of one attempt after another, without a gap or a repeat. Raises OrbitError.
+
+    is_patient: go on even after an attempt that has not reached the actor in its time. outlet: may take updates
+    instead, while the caller waits for the next ones.
+    """
+    clock, cursor, value = asyncio.get_running_loop().time, topic.after, None
+    has_begun, has_failed, failures = False, False, 0
+
+    def pass_on(updates: Sequence[Update]) -> int:
+        nonlocal cursor, value, failures
+        if outlet is None or (topic.method and (len(updates) > 1 or updates[0].text == value)):
+            return 0
+        if taken := outlet(updates):
+            last, failures = updates[taken - 1], 0
+            cursor, value = last.cursor or _cursor_after(updates[:taken], cursor), last.text if topic.method else None
+        return taken
+
+    while True:
+        reached: float | None = None
+        try:
+            async with aclosing(subscribe(replace(topic, after=cursor))) as attempt:
+                async for updates in attempt:
+                    fresh = updates
+                    if reached is None:  # the first update may say nothing new
+                        reached, has_failed, first = clock(), False, updates[0]
+                        if has_begun and first.kind is Kind.BEGIN:
+                            cursor, fresh = first.cursor, updates[1:]
+                    if topic.method:
+                        fresh, value = updates[-1:] if updates[-1].text != value else (), updates[-1].text
+                    if fresh:
+                        has_begun, failures = True, 0
+                        cursor = _cursor_after(fresh, cursor)
+                        yield fresh
+                    if isinstance(updates, Batch):
+                        updates.inbox.outlet = pass_on
+        except OrbitError as error:
+            if isinstance(error, CursorExpired) and error.code is Status.OUT_OF_RANGE and has_begun and not has_failed:
+                problem = f"this subscriber is too slow: {quote(str(topic.actor))} no longer keeps its next event"
+                raise SubscriberTooSlow(f"{problem}. Start again, or raise `keep_events`") from error
+            if not (has_begun and is_passing(error) and (is_patient or reached is not None)):
+                raise
+            level = logging.WARNING if reached is None and not has_failed else logging.DEBUG
+            _log.log(level, "a subscription to %s is tried again: %s", quote(str(topic.actor)), error)
+            has_failed = reached is None
+            failures = 1 if reached is not None and clock() - reached > _LASTING else failures + 1
+            await asyncio.sleep(PAUSES.after(failures, random.random()))
+
+
+def _cursor_after(updates: Sequence[Update], before: str) -> str:
+    return next((one.cursor for one in reversed(updates) if one.kind is not Kind.DRAFT), before)
+
+
+class _Reader:
+    """Reads one batch ahead in a task, so that a subscriber who gives up waiting loses nothing."""
+
+    def __init__(self, caller: ActorCaller, topic: Topic) -> None:
+        self.updates: deque[Update] = deque()
+        self._loop = asyncio.get_running_loop()
+        self._waiter: asyncio.Future[None] | None = None  # the subscriber's
+        self._room: asyncio.Future[None] | None = None
+        batches = follow(caller._subscribe, topic, is_patient=True, outlet=self._take)
+        self.task = self._loop.create_task(self._read(batches), name="subscription")
+        self.task.add_done_callback(self._ended)
+
+    async def _read(self, batches: Attempt) -> None:
+        async with aclosing(batches):
+            async for updates in batches:
+                if updates[0].kind is Kind.VALUE:
+                    self.updates.clear()
+                elif self.updates:
+                    self._room = self._loop.create_future()
+                    await self._room
+                self.updates += updates
+                _wake(self._waiter)
+
+    def _take(self, updates: Sequence[Update]) -> int:
+        """See Outlet."""
+        if (waiter := self._waiter) is None or waiter.done():
+            return 0
+        self.updates += updates
+        waiter.set_result(None)
+        return len(updates)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled():
+            task.exception()  # else asyncio would log it, if the subscriber has left
+        _wake(self._waiter)
+
+    async def wait(self) -> bool:
+        """Wait for updates. Return False at the end, or raise the error that ended them."""
+        if self._waiter is not None:
+            raise RuntimeError("another task waits for this subscription: give each its own")
+        while not self.updates:
+            if self.task.done():
+                if not self.task.cancelled():
+                    self.task.result()
+                return False
+            _wake(self._room)
+            self._waiter = self._loop.create_future()
+            try:
+                await self._waiter
+            finally:
+                self._waiter = None
+        return True
+
+
+def _wake(waiter: asyncio.Future[None] | None) -> None:
+    if waiter is not None and not waiter.done():
+        waiter.set_result(None)
+
+
+class Subscription(Generic[_Item]):
+    """What `watch` and `events` return. Use it with `async for`; it ends when nothing refers to it any more.
+
+    It begins with the first item, or at once with `async with`, which also ends it at once.
+
+    Attributes:
+        cursor: where `events(…, after=cursor)` goes on after the last item. None until that is known.
+    """
+
+    def __init__(
+        self, caller: ActorCaller, topic: Topic, form: Form | None = None, errors: Sequence[type[Exception]] = ()
+    ) -> None:
+        self.cursor: str | None = None
+        self._reader: _Reader | None = None
+        self._topic = topic
+        self._form = form
+        self._errors = errors
+        self._caller = caller
+        self._is_closed = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> _Item:
+        while (reader := self._reader) is None or not reader.updates or self._take_begin(reader):
+            if not await self._wait():
+                raise StopAsyncIteration
+        update = reader.updates.popleft()
+        value: Any = parse_result(update.text)
+        if update.kind is not Kind.DRAFT:
+            self.cursor = update.cursor
+            if self._form is not None:
+                value = self._form.load(value, "the result" if self._topic.method else f"the event {update.cursor}")
+        return cast("_Item", value if self._topic.method else (update.cursor or None, value))
+
+    def _take_begin(self, reader: _Reader) -> bool:
+        """Take the next update if it is BEGIN, and return whether it was."""
+        if is_begin := reader.updates[0].kind is Kind.BEGIN:
+            self.cursor = reader.updates.popleft().cursor or None
+        return is_begin
+
+    async def _wait(self) -> bool:
+        if self._is_closed:
+            return False
+        reader = self._reader = self._reader or _Reader(self._caller, self._topic)
+        try:
+            return await reader.wait()
+        except InvocationFailed as failed:
+            _raise_original(failed, self._errors)
+            raise
+
+    async def aclose(self) -> None:
+        """End the subscription."""
+        if self._reader is None:
+            self._is_closed = True
+        else:
+            self._reader.task.cancel()
+            await asyncio.wait([self._reader.task])
+            self._reader.updates.clear()
+
+    def __del__(self) -> None:
+        if self._reader is not None and not (task := self._reader.task).done():
+            with suppress(RuntimeError):  # its loop is closed
+                task.get_loop().call_soon_threadsafe(task.cancel)
+
+    async def __aenter__(self) -> Self:
+        if self._reader is None and await self._wait():
+            self._take_begin(cast(_Reader, self._reader))
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    def __repr__(self) -> str:
+        return f"<Subscription to {self._topic.method or 'the events'} of {quote(str(self._topic.actor))}>"

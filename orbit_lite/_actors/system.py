@@ -1,0 +1,400 @@
+"""ActorSystem: the life cycle of one node's actors. Their calls are in `calls.dispatch`.
+
+An actor ends when it is idle, when it belongs to another node, when an operator asks, or when the node drains.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections import Counter
+from collections.abc import Callable, Container, Iterator, Sequence
+from itertools import islice
+from types import TracebackType
+from typing import Self
+
+from orbit_lite._actors.actor_config import ActorConfig
+from orbit_lite._actors.calls.call import Stage
+from orbit_lite._actors.calls.cell import Cell, Surroundings
+from orbit_lite._actors.calls.claims import Claims
+from orbit_lite._actors.calls.dispatch import Dispatcher
+from orbit_lite._actors.calls.home_loop import HomeLoop
+from orbit_lite._actors.calls.in_flight import InFlight
+from orbit_lite._actors.calls.ownership import Ownership
+from orbit_lite._actors.calls.places import Places
+from orbit_lite._actors.calls.population import HOOKS_AT_ONCE, Population
+from orbit_lite._actors.ports import OtherNodes
+from orbit_lite._actors.queries.answering import Queries
+from orbit_lite._actors.reference import ActorRef
+from orbit_lite._actors.registry import ActorRegistry
+from orbit_lite._actors.stalls.threads import Threads
+from orbit_lite._actors.subscriptions.subscribers import Subscribers
+from orbit_lite._actors.subscriptions.subscription import Attempt
+from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
+from orbit_lite._actors.transactions.driver import Transactions
+from orbit_lite._actors.transactions.ports import OtherCoordinators
+from orbit_lite._actors.views import ActorsDrained, ActorView
+from orbit_lite._actors.workflows.service import Workflows
+from orbit_lite.background import Tasks
+from orbit_lite.backoff import FAILOVER, Backoff
+from orbit_lite.errors import LeaseExpired
+from orbit_lite.model import AddressableReference, Homes, Key, NodeId, Records
+from orbit_lite.model._limits import STREAM_GRACE
+from orbit_lite.model._updates import Topic
+from orbit_lite.model.shards import split_shard
+from orbit_lite.telemetry import Sample
+
+__all__ = ["ActorSystem"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Seconds that cancelled methods have to end, when other nodes may already run their actors.
+_CUT_GRACE = 0.1
+#: Seconds for which `move` waits for busy actors.
+_MOVE_PATIENCE = 2.0
+
+
+class ActorSystem(Dispatcher):
+    """Runs the actors of one node; implements InvocationHandler for peers and ActorCaller for the node's own program.
+
+    registry: types hosted here; more may be registered at any time. invoker: calls other nodes. directory: says where
+    each actor lives. records: keep the state of durable actors; None: this node hosts none, and runs no transactions.
+    coordinators: reaches the transactions of other nodes; None: there are no other nodes. backoff: between the attempts
+    of a call to another node; None: no retries. idempotent: the methods, as `/Type/method`, that are retried even if
+    they may have run.
+
+    deadlocks: finds calls that wait for each other. `start` begins the sweep for idle actors, `drain` and `close`
+    end the system; or use `async with`.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        *,
+        registry: ActorRegistry,
+        invoker: OtherNodes,
+        directory: Homes,
+        records: Records | None = None,
+        coordinators: OtherCoordinators | None = None,
+        config: ActorConfig | None = None,
+        backoff: Backoff | None = FAILOVER,
+        idempotent: Container[str] = (),
+    ) -> None:
+        config = config or ActorConfig()
+        cells: dict[AddressableReference, Cell] = {}
+        tasks, in_flight, transactions = Tasks(), InFlight(config.call_memory_bytes), None
+        if records is not None:
+            transactions = Transactions(
+                node_id, records, coordinators, owner=self, call=self._call_in_transaction, spawn=tasks.spawn
+            )
+        wound = lambda attempt: self.transactions.ask(attempt, wound=True)  # noqa: E731
+        self.deadlocks = DeadlockDetector(node_id, cells, in_flight, coordinators, wound=wound, spawn=tasks.spawn)
+        self._workflows = Workflows(self)
+        around = Surroundings(
+            node_id,
+            self,
+            registry,
+            config,
+            in_flight,
+            Places(config.max_addressables),
+            tasks.spawn,
+            lambda cell: self._population.forget(cell),  # noqa: PLW0108  # it does not exist yet
+            Ownership(node_id, directory),
+            None if transactions is None else transactions.locks,
+            self.deadlocks,
+            records,
+            Queries(records, registry._indexes),
+            self._workflows.serve,
+            None if records is None else Claims(records),
+        )
+        self._population: Population = Population(around, cells, tasks)
+        self._threads = Threads(config.blocking_threads)  # `blocking` finds them through the owner of its call
+        self._sweeper: asyncio.Task[None] | None = None
+        self._streams_cut = 0
+        super().__init__(self._population, transactions, invoker, backoff, idempotent)
+        self._subscribers = Subscribers(self)
+
+    def ref(self, addressable_type: str, key: Key | str | int | None = None) -> ActorRef:
+        """Return a reference to any actor of the cluster; see `Key.of` for plain keys."""
+        return ActorRef(self, AddressableReference.of(addressable_type, key))
+
+    def _expect_homes(self, next_home: Callable[[AddressableReference], NodeId | None], *, may_claim: bool) -> None:
+        """Let new actors get their homes in fewer steps; see `Ownership.next_home` and `Claims.may_be_early`."""
+        around = self._population.around
+        around.ownership.next_home = next_home
+        if around.claims is not None:
+            around.claims.may_be_early = may_claim
+
+    def _subscribe(self, topic: Topic) -> Attempt:
+        """See `ActorCaller`."""
+        return self._subscribers.subscribe(topic)
+
+    async def start(self) -> None:
+        """Start the sweep for idle actors. From now on, calls from other event loops run in this one."""
+        self._home = HomeLoop()
+        if self._sweeper is None and not self._is_draining:
+            self._sweeper = asyncio.create_task(self._sweep(), name=f"sweep actors of {self.node_id}")
+            self._queries.start()
+            self.registry._watchers[self._queries.note_new_type] = None
+
+    async def _sweep(self) -> None:
+        while True:
+            await self._population.is_busy.wait()
+            await asyncio.sleep(self.config.sweep_interval)
+            try:
+                await self.deactivate_idle()
+                await self._population.release_late()
+            except Exception:  # noqa: BLE001  (a defect of ours: log it, the next sweep may succeed)
+                _log.exception("the sweep for idle actors failed; the next one follows")
+
+    async def deactivate_idle(self, *, now: float | None = None) -> int:
+        """Deactivate the actors whose idle timeout has passed, and idle actors that belong to another node now.
+
+        now: the loop time, by which idleness is measured. Returns how many there were.
+        """
+        moment = asyncio.get_running_loop().time() if now is None else now
+        if self._ownership.permit() is None:
+            return 0  # others may run the actors: `give_way` ends them
+        return await self._population.retire(cell for cell in list(self._cells.values()) if self._is_due(cell, moment))
+
+    def _is_due(self, cell: Cell, now: float) -> bool:
+        is_used = cell.has_subscribers or self._workflows.is_working(cell) or self._workflows.is_awaited(cell)
+        limit = None if is_used else cell.actor_type.idle_timeout(self.config)
+        return cell.mailbox.is_idle and ((limit is not None and now - cell.last_used >= limit) or _is_elsewhere(cell))
+
+    async def move_out(self) -> int:
+        """End the actors that belong to another node now, each as soon as its calls are done. Return how many."""
+        return await self._population.leave_where(_is_elsewhere)
+
+    async def move(self, references: Sequence[AddressableReference]) -> int:
+        """End actors after their running call or transaction, and release their homes. Waiting calls follow them.
+
+        Return how many have left. An actor that stays busy for seconds is not counted, and leaves when it is free.
+        Read-only calls wait only for these seconds: the running one may be a long stream, or may wait for them.
+        """
+        moves = {}
+        for reference in references:
+            if (cell := self._cells.get(reference)) is not None and cell.epoch and cell.may_run():
+                if self._workflows.is_working(cell):  # its step would run again
+                    continue
+                moves[cell] = self._population.moving.setdefault(cell, cell.loop.create_future())
+                cell.move()
+        try:
+            if moves:
+                await asyncio.wait(moves.values(), timeout=_MOVE_PATIENCE)
+        finally:
+            for cell in moves:
+                cell.mailbox.holds_readers = False
+                if cell.mailbox.current is not None:
+                    cell.let_read(cell.mailbox.current)
+        return sum(move.done() for move in moves.values())
+
+    async def reactivate(self, references: Sequence[AddressableReference]) -> None:
+        """Deactivate actors, the busy ones after their running call or transaction. They keep their waiting calls."""
+        cells = (cell for reference in references if (cell := self._cells.get(reference)) is not None)
+        while batch := list(islice(cells, HOOKS_AT_ONCE)):
+            for cell in batch:
+                if not (cell.mailbox.is_idle and cell.may_run()):  # without a lease, `on_deactivate` must wait
+                    cell.reactivate()
+            await self._population.retire(cell for cell in batch if cell.may_run())
+
+    async def _step_aside(self, references: Sequence[AddressableReference], limit: float) -> None:
+        """Deactivate durable actors after their running call, and wait for that for at most `limit` seconds."""
+        cells = [cell for reference in references if (cell := self._cells.get(reference)) is not None]
+        active = [(cell, cell.durable) for cell in cells if cell.durable is not None]
+        for cell in cells:
+            cell.step_aside()
+        now = asyncio.get_running_loop().time
+        began = now()
+        while active := [(cell, durable) for cell, durable in active if cell.durable is durable]:
+            # A transaction may be waiting for an actor that has stepped aside, and can run again.
+            if now() - began >= (limit if any(cell.mailbox.holder is None for cell, _ in active) else limit / 10):
+                break
+            await asyncio.sleep(0.002)
+
+    async def _supersede(self, claims: Sequence[tuple[AddressableReference, int | None]]) -> None:
+        """End activations at once that an operator's claims have outdated; see `Cell.supersede`."""
+        for reference, epoch in claims:
+            if (cell := self._cells.get(reference)) is not None:
+                cell.supersede(epoch)
+            if (early := self._population.around.claims) is not None:
+                early.drop(reference)
+
+    async def make_room(self) -> int:
+        """Deactivate the least recently used idle actors, to make room for others: 1% of the limit."""
+        places = self._population.around.places
+        return await self._population.retire(list(islice(places.idle, max(1, places.limit // 100))))
+
+    async def leave(self, timeout: float) -> None:
+        """End all actors, each when its calls are done; wait at most `timeout` seconds. New calls restart them."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                while self._cells:
+                    await self._population.leave_where(lambda _: True)
+
+    async def give_way(self, limit: float = 0.0) -> int:
+        """End the actors that this node may not run any more: cut off their calls, deactivate them.
+
+        limit: seconds until other nodes may run them, and so the time for `on_deactivate`. 0: others may run them
+        already, so `on_deactivate` is skipped: what it would save is out of date. Returns how many there were.
+        """
+        lost = {
+            reference: cell
+            for reference, cell in self._cells.items()
+            if cell.epoch and cell.epoch != self._ownership.epoch_of(reference)
+        }
+        if not lost:
+            return 0
+        for call in self._in_flight:
+            if call.reference in lost:
+                call.cut(f"node {self.node_id} may not run the actor any more", LeaseExpired)
+        if not limit:
+            for cell in lost.values():
+                cell.drop()
+        leaving = [asyncio.create_task(cell.leave()) for cell in lost.values()]
+        _, late = await asyncio.wait(leaving, timeout=max(limit, _CUT_GRACE))
+        for cell in lost.values():
+            cell.drop()  # no effect on those that have ended
+        for task in late:
+            task.cancel()
+        await asyncio.gather(*leaving, return_exceptions=True)
+        for cell in lost.values():
+            if self._cells.get(cell.reference) is cell and cell.mailbox.current is not None:
+                _log.error("%s was cut off and does not end, while its actor may run elsewhere", cell.mailbox.current)
+        return len(lost)
+
+    async def drain(self, timeout: float) -> ActorsDrained:
+        """Refuse new calls, give in-flight calls `timeout` seconds, cut off the rest, and deactivate all actors.
+
+        New calls fail with DrainingError; calls from running methods are still served. `on_deactivate` has its own time
+        limit in addition. Streams are cut off after two seconds.
+        """
+        self._is_draining = self._population.keeps_homes = True
+        self._subscribers.close()
+        sweeper, self._sweeper = self._sweeper, None
+        if sweeper is not None:
+            sweeper.cancel()
+            await asyncio.wait([sweeper])
+        self.registry._watchers.pop(self._queries.note_new_type, None)
+        await self._queries.close()
+        before = self._in_flight.ended
+        await self._quiet(timeout)
+        cut = sum(call.cut("the node is shutting down") for call in self._in_flight)
+        patience = self._loop.time() + self.config.deactivation_timeout
+        if cut:
+            _log.warning("%d actor calls cut off after a drain of %g s", cut, timeout)
+            await self._in_flight.quiet(self.config.deactivation_timeout)
+        await self._threads.quiet(patience - self._loop.time())
+        deactivated = await self._population.retire_all()
+        self._threads.close()
+        for stuck in self._in_flight:
+            _log.error("%s was cut off and does not end", stuck)
+        self._in_flight.close()
+        self.deadlocks.close()
+        if self._transactions is not None:
+            self._transactions.locks.close()
+        finished = self._in_flight.ended - before + len(self._in_flight) - cut
+        streams, self._streams_cut = self._streams_cut, 0
+        return ActorsDrained(max(0, finished - streams), cut + streams, deactivated)
+
+    async def _quiet(self, timeout: float) -> None:
+        """Wait at most `timeout` seconds for the calls here. Streams need not ever end, so they get only a moment."""
+        self._workflows.drain()
+        await self._in_flight.quiet(min(timeout, STREAM_GRACE))
+        if timeout <= STREAM_GRACE:
+            return
+        for call in self._in_flight:
+            actor_type = self.registry.get(call.reference.addressable_type)
+            method = None if actor_type is None else actor_type.methods.get(call.method)
+            if method is not None and method.gives_many and call.caller is None:  # else it is part of another call
+                self._streams_cut += call.cut("the node is shutting down")
+        await self._in_flight.quiet(timeout - STREAM_GRACE)
+
+    async def close(self) -> None:
+        """Stop at once: cut off running calls, deactivate all actors, and wait for every task."""
+        await self.drain(0.0)
+
+    # ------------------------------------------------------------ inspection
+
+    @property
+    def types(self) -> tuple[str, ...]:
+        """Actor types hosted here."""
+        return self.registry.types
+
+    @property
+    def in_flight(self) -> int:
+        """Calls that run or wait here."""
+        return len(self._in_flight)
+
+    def count(self, addressable_type: str | None = None) -> int:
+        """Return the number of actors active here, of one type or of all."""
+        return len(self._cells) if addressable_type is None else self._population.by_type[addressable_type]
+
+    def count_by_type(self) -> dict[str, int]:
+        """Return the number of actors active here, by type."""
+        return {name: count for name, count in self._population.by_type.items() if count}
+
+    async def references(self, addressable_type: str) -> list[AddressableReference]:
+        """Return the actors of a type that are active on this node."""
+        return [reference for reference in self._cells if reference.addressable_type == addressable_type]
+
+    def snapshot(self, addressable_type: str | None = None, limit: int = 100) -> list[ActorView]:
+        """Return at most `limit` of the actors active here, in the order of their activation."""
+        cells = (cell for cell in self._cells.values() if addressable_type in (None, cell.reference.addressable_type))
+        return [_view(cell) for cell in islice(cells, limit)]
+
+    def view(self, reference: AddressableReference) -> ActorView | None:
+        """Return one actor; None: it is not active here."""
+        cell = self._cells.get(reference)
+        return None if cell is None else _view(cell)
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield metrics on served calls, in-flight calls, and the outcomes of transactions coordinated here."""
+        yield from self.stats.samples("orbit_actor", "method")
+        stages = Counter(call.stage for call in self._in_flight)
+        for name, count in self.count_by_type().items():
+            yield Sample("orbit_actor_active", count, {"type": name})
+        yield Sample("orbit_actor_mailbox_depth", stages[Stage.WAITING])
+        yield Sample("orbit_actor_calls_unsaved", stages[Stage.SAVING] + stages[Stage.HELD])
+        yield Sample("orbit_actor_subscribers", self._subscribers.attached)
+        yield from self._threads.samples()
+        if not split_shard(self.node_id)[1]:  # the samples of a node's shards are added up
+            yield from self._queries.samples()
+        if self._transactions is not None:
+            yield from self._transactions.samples()
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    def __repr__(self) -> str:
+        state = "draining" if self._is_draining else "active"
+        return (
+            f"<ActorSystem {self.node_id} {state}, {len(self._cells)} actors, {len(self._in_flight)} calls in flight>"
+        )
+
+
+def _is_elsewhere(cell: Cell) -> bool:
+    """Return whether the actor belongs to another node now. `give_way` ends actors that have an epoch."""
+    return not cell.epoch and not cell.may_run()
+
+
+def _view(cell: Cell) -> ActorView:
+    mailbox, following = cell.mailbox, cell.mailbox.following
+    return ActorView(
+        cell.reference,
+        mailbox.state.value,
+        mailbox.depth,
+        cell.calls,
+        cell.loop.time() - cell.last_used if mailbox.is_idle else 0.0,
+        "" if mailbox.current is None else mailbox.current.method,
+        "" if mailbox.holder is None else mailbox.holder.id,
+        0.0 if following is None else max(0.0, time.time() - following.waits_since),
+    )

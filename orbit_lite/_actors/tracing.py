@@ -1,0 +1,81 @@
+"""Spans for calls of actors and for transactions. A node uses this module only if tracing is on."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+from orbit_lite._actors.calls.call import current_call
+from orbit_lite._actors.system import ActorSystem
+from orbit_lite.model import AddressableReference, InvocationRequest, Json, JsonText
+from orbit_lite.telemetry.tracing import Tracing, moment, span
+
+__all__ = ["in_span", "in_transaction_span", "traced"]
+
+_Result = TypeVar("_Result")
+
+
+class TracedActorSystem(ActorSystem):
+    """Creates a span for each actor call that is part of a trace. Calls from the node's own program may start one."""
+
+    def __init__(self, tracing: Tracing, *arguments: Any, **options: Any) -> None:
+        self._tracing = tracing
+        super().__init__(*arguments, **options)
+
+    def invoke(
+        self,
+        reference: AddressableReference,
+        method: str,
+        args: Sequence[Json],
+        *,
+        timeout: float | None = None,
+        keyed_id: str = "",
+    ) -> Coroutine[Any, Any, Json]:
+        """Call an actor, here or on another node. See `ActorCaller`."""
+        work = super().invoke(reference, method, args, timeout=timeout, keyed_id=keyed_id)
+        return in_span(reference, method, work) if self._wants_span() else work
+
+    def run_transaction(
+        self, function: Callable[..., Awaitable[_Result]], args: Sequence[object], **options: Any
+    ) -> Coroutine[Any, Any, _Result]:
+        """Run a function as a transaction. See `ActorCaller`."""
+        work = super().run_transaction(function, args, **options)
+        return in_transaction_span(function, work) if self._wants_span() else work
+
+    def _wants_span(self) -> bool:
+        return moment() is not None or (current_call.get() is None and self._tracing.begins())
+
+    def handle(self, request: InvocationRequest, **options: Any) -> Coroutine[Any, Any, JsonText]:
+        """Serve a peer's or client's call. See `InvocationHandler`."""
+        work = super().handle(request, **options)
+        return work if moment() is None else in_span(request.reference, request.method, work)
+
+    def run_at_once(self, *call: Any) -> str | None:
+        """See `PassingHandler`. A traced call takes the regular path, which creates spans."""
+        return super().run_at_once(*call) if moment() is None else None
+
+    def pass_on_at_once(self, *call: Any) -> Awaitable[JsonText] | None:
+        """See `run_at_once`."""
+        return super().pass_on_at_once(*call) if moment() is None else None
+
+
+def traced(system: type[ActorSystem], ratio: float | None) -> Callable[..., ActorSystem]:
+    """Return a factory for such an actor system with spans; the class itself if `ratio` is None."""
+    if ratio is None:
+        return system
+    return partial(type(system.__name__, (TracedActorSystem, system), {}), Tracing(ratio))
+
+
+async def in_transaction_span(function: Callable[..., object], work: Awaitable[_Result]) -> _Result:
+    """Run a transaction in a span."""
+    with span(f"transaction {getattr(function, '__name__', '')}".rstrip()):
+        return await work
+
+
+async def in_span(reference: AddressableReference, method: str, work: Awaitable[_Result]) -> _Result:
+    """Do the work of an actor's call in a span."""
+    kind = reference.addressable_type
+    attributes = {"orbit.actor.type": kind, "orbit.actor.key": str(reference.key), "orbit.actor.method": method}
+    with span(f"{kind}.{method}", attributes):
+        return await work

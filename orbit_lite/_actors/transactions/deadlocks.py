@@ -1,0 +1,223 @@
+"""Detects deadlocks between calls, even across nodes, and ends one of the calls.
+
+Two actors that call each other at the same time would both wait until they time out. So when an actor has been busy for
+a while and calls wait for it, this node follows the waits: from the method that runs there to the call that this method
+awaits, to the actor for which that call waits, and so on. If the trail comes back to the first actor, it is a cycle. A
+transaction in it must yield, or else the call that has waited the shortest time fails: it has not run.
+
+Each search is a chain of probes from node to node (Chandy, Misra, Haas 1983). All searches in a cycle choose the same
+victim.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from orbit_lite._actors.calls.call import ActorCall, Stage
+from orbit_lite._actors.calls.in_flight import Forwarded, InFlight
+from orbit_lite._actors.transactions.ports import Lockable, OtherCoordinators
+from orbit_lite.errors import DeadlockError, OrbitError, quote
+from orbit_lite.model import AddressableReference, NodeId, Trail, TransactionContext, Wait
+
+__all__ = ["DeadlockDetector", "victim_of"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Seconds between checks of actors with waiting calls. An actor that runs the same call at two consecutive checks may
+#: be stuck. The interval between further searches doubles, up to `_MOST_LOOKS` checks.
+_LOOK = 0.05
+_MOST_LOOKS = 20
+#: Maximum waits that a search follows.
+_LONGEST = 32
+
+
+def victim_of(cycle: Trail) -> Wait:
+    """Return the wait that has to end: the youngest transaction's, or else the one that began last."""
+    return max(cycle.waits, key=_priority)
+
+
+def _priority(wait: Wait) -> tuple[int, str, float, str, int]:
+    age = (0, "") if wait.transaction is None else wait.transaction.age
+    return (*age, wait.since, str(wait.node_id), wait.number)
+
+
+@dataclass(slots=True)
+class _Look:
+    """An observation of a busy actor: the call that ran, or the transaction that held it.
+
+    count: checks with the same result. next: the count at which we search.
+    """
+
+    culprit: object
+    count: int = 0
+    next: int = 1
+    is_searched: bool = False
+
+
+class DeadlockDetector:
+    """The searches of one node.
+
+    cells: its actors. others: None if there are no other nodes. wound: asks a transaction to yield. spawn: runs a task,
+    and logs its failure.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        cells: Mapping[AddressableReference, Lockable],
+        in_flight: InFlight,
+        others: OtherCoordinators | None,
+        *,
+        wound: Callable[[TransactionContext], Awaitable[object]],
+        spawn: Callable[[Coroutine[Any, Any, None], str], object],
+    ) -> None:
+        self._node_id = node_id
+        self._cells = cells
+        self._in_flight = in_flight
+        self._others = others
+        self._wound = wound
+        self._spawn = spawn
+        self._looks: dict[Lockable, _Look] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._known: dict[object, list[ActorCall | Forwarded]] | None = None
+
+    # ------------------------------------------------------------ actors that may be stuck
+
+    def watch(self, actor: Lockable, call: ActorCall) -> None:
+        """Watch an actor when a call starts waiting for it."""
+        call.waits_since = time.time()
+        if actor not in self._looks:
+            self._looks[actor] = _Look(None)
+            if self._timer is None:
+                self._look_later()
+
+    def _look_later(self) -> None:
+        # Use an empty context, so that the timer does not keep the current call alive.
+        self._timer = asyncio.get_running_loop().call_later(_LOOK, self._look, context=contextvars.Context())
+
+    def _look(self) -> None:
+        self._timer = None
+        for actor, last in list(self._looks.items()):
+            mailbox = actor.mailbox
+            culprit = mailbox.holder or mailbox.current
+            if not mailbox.depth or culprit is None:
+                del self._looks[actor]
+                continue
+            if culprit != last.culprit:
+                self._looks[actor] = _Look(culprit)
+                continue
+            last.count += 1
+            if last.count >= last.next and not last.is_searched and mailbox.has_plain_calls:
+                last.is_searched = True
+                last.next = last.count + min(last.count, _MOST_LOOKS)
+                self._spawn(self._search(actor, last), f"search for a cycle at {actor.reference}")
+        if self._looks:
+            self._look_later()
+
+    async def _search(self, actor: Lockable, look: _Look) -> None:
+        try:
+            cycle = await self._behind(actor, Trail(actor.reference))
+            if cycle is None:
+                return
+            victim = victim_of(cycle)
+            if victim.transaction is not None:
+                await self._wound(victim.transaction)
+            self.end_victim(cycle)
+        except OrbitError as error:
+            _log.info("the search for a cycle at %s failed: %s", quote(str(actor.reference)), error)
+        finally:
+            look.is_searched = False
+
+    def end_victim(self, cycle: Trail) -> None:
+        """End the call that has to fail, if it waits on this node and belongs to no transaction."""
+        victim = victim_of(cycle)
+        if victim.node_id != self._node_id or victim.transaction is not None:
+            return
+        for call in self._in_flight:
+            if id(call) == victim.number and call.stage is Stage.WAITING:
+                call.cut(f"it would wait in a cycle: {cycle}", DeadlockError)
+
+    # ------------------------------------------------------------ the trail
+
+    async def _behind(self, actor: Lockable, trail: Trail) -> Trail | None:
+        """Follow what keeps an actor busy."""
+        if actor.mailbox.holder is not None:
+            return await self.follow_transaction(actor.mailbox.holder, trail)
+        for call in actor.mailbox.running:
+            if (cycle := await self._after(call, trail)) is not None:
+                return cycle
+        return None
+
+    def _calls_of(self, whom: ActorCall | TransactionContext | str) -> Sequence[ActorCall | Forwarded]:
+        """Return the calls that a method awaits, or those of a transaction, or those with an id.
+
+        All searches of one turn of the loop share one pass over the calls: an overloaded node has many of both.
+        """
+        if self._known is None:
+            self._known = {}
+            for call in self._in_flight.all_calls():
+                for key in (call.parent, call.transaction, call.id):
+                    if key:
+                        self._known.setdefault(key, []).append(call)
+            asyncio.get_running_loop().call_soon(self._forget, context=contextvars.Context())
+        return self._known.get(whom, ())
+
+    def _forget(self) -> None:
+        self._known = None
+
+    async def _after(self, call: ActorCall, trail: Trail) -> Trail | None:
+        """Follow the calls that a running method awaits."""
+        for nested in self._calls_of(call):
+            if (cycle := await self._follow(nested, trail)) is not None:
+                return cycle
+        return None
+
+    async def _follow(self, call: ActorCall | Forwarded, trail: Trail) -> Trail | None:
+        if call.away is not None:
+            return None if self._others is None else await self._others.follow(call.away, call.id, trail)
+        if call.stage is Stage.WAITING:
+            wait = Wait(call.reference, call.waits_since, self._node_id, id(call), call.transaction)
+            if wait in trail.waits or len(trail.waits) >= _LONGEST:
+                return None  # a cycle without the actor where the search began
+            actor = self._cells.get(call.reference)
+            if call.is_reading and actor is not None and actor.mailbox.holds_readers:
+                return None  # this wait may end by itself; else a later search finds the cycle
+            if call.reference == trail.goal:
+                if actor is not None and not trail.waits and actor.let_in(call):
+                    return None  # its own method has caused the call, and waits for it
+                return replace(trail, waits=(*trail.waits, wait))
+            trail = replace(trail, waits=(*trail.waits, wait))
+            return None if actor is None else await self._behind(actor, trail)
+        if call.stage is Stage.RUNNING and call.transaction is None:
+            return await self._after(call, trail)
+        return None  # calls that a transaction's methods await belong to it, too
+
+    async def follow(self, call_id: str, trail: Trail) -> Trail | None:
+        """Follow a call that another node has sent here. Return the cycle, if there is one. Raises OrbitError."""
+        for call in self._calls_of(call_id):
+            if (cycle := await self._follow(call, trail)) is not None:
+                self.end_victim(cycle)
+                return cycle
+        return None
+
+    async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
+        """Follow what a transaction waits for. Raises OrbitError."""
+        if transaction.coordinator != self._node_id:
+            return None if self._others is None else await self._others.follow_transaction(transaction, trail)
+        for call in self._calls_of(transaction):
+            if (cycle := await self._follow(call, trail)) is not None:
+                self.end_victim(cycle)
+                return cycle
+        return None
+
+    def close(self) -> None:
+        """Stop checking."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None

@@ -1,0 +1,575 @@
+"""Transactions of one node: it coordinates those that begin here, and keeps all locks on its own actors."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import secrets
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, TypeVar
+
+from orbit_lite._actors.calls.call import ActorCall, current_call
+from orbit_lite._actors.transactions.coordinator import CANCELLED, Coordinator, State, _is_abandoned
+from orbit_lite._actors.transactions.locks import Locks
+from orbit_lite._actors.transactions.ports import Enlisted, OtherCoordinators
+from orbit_lite._actors.transactions.running import Run, run_transaction
+from orbit_lite._actors.turns.scope import Scope, current_scope
+from orbit_lite._values.arguments import parse_result, render_arguments
+from orbit_lite.errors import (
+    CommitRefused,
+    ConfigurationError,
+    Executed,
+    InternalError,
+    InvocationFailed,
+    OrbitError,
+    StateUnknown,
+    TransactionAborted,
+    TransactionInDoubt,
+    UniqueViolation,
+    quote,
+)
+from orbit_lite.model import (
+    AddressableReference,
+    Change,
+    ChangeSet,
+    Held,
+    InvocationRequest,
+    Json,
+    JsonText,
+    NodeId,
+    Outcome,
+    Records,
+    Tentative,
+    TransactionContext,
+    TransactionOperation,
+    TransactionView,
+)
+from orbit_lite.telemetry import Sample
+
+__all__ = ["LocalRun", "Transactions"]
+
+_Result = TypeVar("_Result")
+
+#: Aborted attempts that a coordinator remembers. For older ones, the log says that they are aborted.
+_MOST_ABORTED = 10_000
+#: The states in which the coordinator alone can abort an attempt.
+_OPEN = (State.RUNNING, State.WOUNDED)
+
+#: No node is replaced sooner.
+_LATE_MS = 500
+
+#: Calls an actor, here or on another node: (request, seconds or None) → a Tentative.
+Call = Callable[[InvocationRequest, float | None], Awaitable[JsonText]]
+#: Commits operations outside the cluster's log together with own changes: see `TwoPhaseCommit.commit`.
+CommitOutside = Callable[[Sequence[TransactionOperation], Callable[[Change], Awaitable[None]]], Awaitable[None]]
+
+
+class Transactions:
+    """owner: the caller of actors whose calls join transactions. call: makes their calls. others: the other nodes.
+
+    spawn: runs a task, and logs its failure.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        records: Records,
+        others: OtherCoordinators | None,
+        *,
+        owner: object,
+        call: Call,
+        spawn: Callable[[Coroutine[Any, Any, None], str], object],
+    ) -> None:
+        self.node_id = node_id
+        self.records = records
+        self._others = others
+        self.owner = owner
+        self.call = call
+        self.spawn = spawn
+        #: Set on nodes whose transactions may include databases and other clusters.
+        self.commit_outside: CommitOutside | None = None
+        #: The locks on the actors of this node.
+        self.locks = Locks(records, self.ask, spawn)
+        self._runs: dict[TransactionContext, LocalRun] = {}
+        self._aborted: dict[TransactionContext, None] = {}  # the most recent
+        self._numbers = itertools.count(secrets.randbits(48))
+        #: How many attempts have reached each state.
+        self.tally = Counter[State]()
+
+    async def transact(
+        self,
+        function: Callable[..., Awaitable[_Result]],
+        args: Sequence[object],
+        *,
+        transaction: str | None,
+        timeout: float,
+    ) -> _Result:
+        """Run the function as a transaction; see `ActorCaller.run_transaction`."""
+
+        first: int | None = None
+
+        async def begin(since: int | None) -> Run | Outcome:
+            nonlocal first
+            run = await self.begin(transaction, since, first=first)
+            if first is None and isinstance(run, LocalRun):
+                first = run.attempt.begun
+            return run
+
+        settle = None if transaction is None else partial(self.settle, transaction)
+        return await run_transaction(begin, function, args, id=transaction, settle=settle, timeout=timeout)
+
+    async def begin(
+        self, transaction: str | None, since: int | None = None, *, name: str = "", first: int | None = None
+    ) -> LocalRun | Outcome:
+        """Begin an attempt, or return the outcome if the id has committed.
+
+        transaction: its id; None: the caller needs none. since: when the first attempt began, in Unix ms; None: this is
+        the first. name: an id that nobody has used, for a transaction that needs none; empty: generate one. first: see
+        `Records.begin`.
+        """
+        begun = self.records.index if transaction is None else await self.records.begin(transaction, first)
+        if isinstance(begun, Outcome):
+            return begun
+        name = transaction or name or secrets.token_hex(12)
+        since = time.time_ns() // 1_000_000 if since is None else since
+        attempt = TransactionContext(since, name, begun, self.node_id, next(self._numbers))
+        run = self._runs[attempt] = LocalRun(self, attempt, is_named=transaction is not None)
+        return run
+
+    async def recall(self, transaction: str) -> Outcome | None:
+        """Return the outcome of a transaction that has committed, as far as this node knows."""
+        known = await self.records.recall(transaction)
+        return known if known is not None and known.is_committed else None
+
+    async def outcome(self, transaction: str) -> Outcome:
+        """Return how a transaction ended. If it has not committed by now, neither it nor a retry of it ever does."""
+        return await self.recall(transaction) or await self.records.settle(transaction, is_final=True)
+
+    async def settle(self, transaction: str) -> Outcome:
+        """Like `outcome`, but a retry may still commit."""
+        return await self.recall(transaction) or await self.records.settle(transaction)
+
+    def find(self, attempt: TransactionContext) -> LocalRun:
+        """Return an attempt that this node coordinates. Raises TransactionAborted if it has ended."""
+        run = self._runs.get(attempt)
+        if run is None:
+            raise TransactionAborted(f"transaction {quote(attempt.id)} has ended", retryable=True)
+        return run
+
+    def is_late(self, attempt: TransactionContext | None) -> bool:
+        """Return whether an attempt began so long after the first one that a node may have been lost in between."""
+        return attempt is not None and (run := self._runs.get(attempt)) is not None and run.is_late
+
+    def note_sent(self, attempt: TransactionContext, node_id: NodeId) -> None:
+        """Note that a call of an attempt goes to another node, which may lock an actor even if no reply comes."""
+        if (run := self._runs.get(attempt)) is not None:
+            run.reached[node_id] = None
+
+    def forget(self, attempt: TransactionContext, *, is_aborted: bool) -> None:
+        """Forget an ended attempt. Remember an abort for a while, for nodes that missed it and ask."""
+        self._runs.pop(attempt, None)
+        if is_aborted:
+            self._aborted[attempt] = None
+            if len(self._aborted) > _MOST_ABORTED:
+                del self._aborted[next(iter(self._aborted))]
+
+    async def take_part(
+        self, call: ActorCall, attempt: TransactionContext, run_in_cell: Callable[[ActorCall], Awaitable[JsonText]]
+    ) -> JsonText:
+        """Run a call of a transaction in its cell. The calls that the method makes belong to the transaction, too."""
+        call.caller = None
+        run = self.find(attempt) if attempt.coordinator == self.node_id else RemoteRun(self.owner, self.others, attempt)
+        scope = Scope(run)
+        token, has_returned = current_scope.set(scope), False
+        try:
+            try:
+                result = await run_in_cell(call)
+                has_returned = True
+            finally:
+                scope.end_method(has_returned=has_returned)
+                current_scope.reset(token)
+                if attempt in self._aborted:  # the message of the attempt's end has overtaken this call
+                    self.locks.roll_back(attempt)
+        except asyncio.CancelledError:
+            if isinstance(run, RemoteRun):  # no reply tells the coordinator of the lock
+                self.locks.ask_now(attempt)
+            raise
+        except OrbitError as error:
+            if scope.is_released and not isinstance(error, InvocationFailed):
+                # The method has returned, so its actor is not rolled back. Without `Held` the attempt cannot commit.
+                error.details = tuple(detail for detail in error.details if not isinstance(detail, Held))
+                error.executed = Executed.MAYBE
+            if isinstance(run, RemoteRun) and run.flaw:
+                error.details = tuple(
+                    replace(held, flaw=run.flaw) if isinstance(held, Held) else held for held in error.details
+                )
+            raise
+        if isinstance(run, RemoteRun) and run.flaw:
+            if run.flaw == CANCELLED and isinstance(result, Tentative):
+                return Tentative.of(result, replace(result.held, flaw=CANCELLED))
+            raise TransactionAborted(run.flaw, retryable=False)
+        return result
+
+    @property
+    def others(self) -> OtherCoordinators:
+        """Access to other nodes. Raises ConfigurationError if there are none."""
+        if self._others is None:
+            raise ConfigurationError(f"node {self.node_id} knows no other nodes that run transactions")
+        return self._others
+
+    async def ask(self, attempt: TransactionContext, wound: bool) -> State | None:
+        """Return the attempt's state from its coordinator, here or elsewhere; see `OtherCoordinators.ask`."""
+        if attempt.coordinator != self.node_id:
+            return await self.others.ask(attempt, wound=wound)
+        return self.answer(attempt, wound=wound)
+
+    def answer(self, attempt: TransactionContext, *, wound: bool) -> State | None:
+        """Answer `ask` for an attempt that this node coordinates."""
+        run = self._runs.get(attempt)
+        if run is None:
+            return State.ABORTED if attempt in self._aborted else None
+        if wound:
+            run.wound()
+        return run.state
+
+    def release(self, attempt: TransactionContext) -> bool:
+        """Release the attempt's locks on the actors of this node; see `Locks.roll_back`."""
+        self.forget(attempt, is_aborted=True)
+        return self.locks.roll_back(attempt)
+
+    async def roll_back(self, homes: Collection[NodeId], attempt: TransactionContext) -> bool:
+        """Release the attempt's locks on these nodes. Return whether each node held them until now."""
+        others = [home for home in homes if home != self.node_id]
+        was_held = self.locks.roll_back(attempt) or self.node_id not in homes
+        try:
+            answers = await asyncio.gather(*(self._roll_back(home, attempt) for home in others))
+        except asyncio.CancelledError:
+            self.undo_elsewhere(others, attempt)
+            raise
+        return was_held and all(answers)
+
+    async def _roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
+        try:
+            return await self.others.roll_back(home, attempt)
+        except OrbitError:
+            return False  # the node will ask for the outcome itself
+
+    def undo(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
+        """Like `roll_back`, but in the background for other nodes."""
+        self.locks.roll_back(attempt)
+        self.undo_elsewhere(homes, attempt)
+
+    def undo_elsewhere(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
+        """Like `undo`, but only for other nodes."""
+        if others := [home for home in homes if home != self.node_id]:
+            self.spawn(self._undo(others, attempt), f"roll back {attempt.id}")
+
+    async def _undo(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
+        await asyncio.gather(*(self._roll_back(home, attempt) for home in homes))
+
+    def finish(self, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        """Apply the attempt's committed changes to this node's actors; see `Locks.commit`."""
+        self.locks.commit(attempt, changes)
+
+    def report(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        """Let a node `finish` an attempt, in the background if it is another one."""
+        if home == self.node_id:
+            self.finish(attempt, changes)
+        else:
+            self.spawn(self._report(home, attempt, changes), f"finish {attempt.id}")
+
+    async def _report(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        with suppress(OrbitError):  # the node will ask for the outcome itself
+            await self.others.finish(home, attempt, changes)
+
+    # ------------------------------------------------------------ inspection
+
+    def views(self) -> Iterator[TransactionView]:
+        """Yield the attempts that this node coordinates, then those that hold its actors. One may be both."""
+        for run in self._runs.values():
+            yield run.view()
+        yield from self.locks.views()
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield the outcome counts of attempts coordinated here. Wounded ones also count as aborted."""
+        for state in (State.COMMITTED, State.ABORTED, State.WOUNDED):
+            yield Sample(f"orbit_tx_{state.value}_total", self.tally[state])
+
+
+class LocalRun:
+    """An attempt that this node coordinates. Implements Run, for the function and for clients and actors elsewhere."""
+
+    def __init__(self, transactions: Transactions, attempt: TransactionContext, *, is_named: bool) -> None:
+        self.owner = transactions.owner
+        self.attempt = attempt
+        self.since = attempt.since
+        self.is_late = time.time_ns() // 1_000_000 - attempt.since > _LATE_MS
+        #: The nodes to which calls were sent.
+        self.reached: dict[NodeId, None] = {}
+        self._transactions = transactions
+        self._is_named = is_named
+        self._coordinator = Coordinator(attempt, transactions.tally)
+        self._enlisted: Enlisted | None = None
+        self._callers: list[asyncio.Task[Any]] = []
+        self._cut: set[asyncio.Task[Any]] = set()
+        self._outside: list[TransactionOperation] = []
+
+    @property
+    def state(self) -> State:
+        """The attempt's state."""
+        return self._coordinator.state
+
+    def view(self) -> TransactionView:
+        """Return the attempt as operators see it."""
+        return TransactionView.of(self.attempt, self.state.value, self._coordinator.actors)
+
+    def enlist(self, actor: Enlisted, held: Held) -> None:
+        """Enlist the actor whose method began the transaction, and which is locked for it."""
+        self._enlisted = actor
+        self._coordinator.hold(held)
+
+    def include(self, target: AddressableReference, operation: str, data: Json) -> None:
+        """Let a participant outside the cluster's log carry out an operation when the attempt commits."""
+        if self._transactions.commit_outside is None:
+            raise ConfigurationError("only nodes with consensus can include others in a transaction")
+        self._outside.append(TransactionOperation(str(len(self._outside) + 1), target, operation, data))
+
+    # ------------------------------------------------------------ calls
+
+    async def invoke(
+        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+    ) -> Json:
+        """See `Joined.invoke`."""
+        request = InvocationRequest(reference, method, render_arguments(args), transaction=self.attempt)
+        return parse_result(await self.call(request, timeout=timeout), method=method)
+
+    async def call(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
+        """Make a call of the attempt, and return its result. Raises OrbitError."""
+        if self._enlisted is not None:
+            self._enlisted.before_call(request.reference)
+        self._coordinator.begin_call()
+        held, flaw = None, CANCELLED
+        try:
+            result = await self._call_interruptibly(request, timeout)
+            held, flaw = result.held if isinstance(result, Tentative) else None, ""
+            return result
+        except OrbitError as error:
+            if isinstance(error, TransactionAborted) and not error.retryable:
+                self._coordinator.spoil(error.message)
+            held = next((detail for detail in error.details if isinstance(detail, Held)), None)
+            is_certain = held is not None or error.executed is Executed.NO
+            flaw = "" if is_certain else f"a call of it may have run: {error}"
+            error.details = tuple(detail for detail in error.details if detail is not held)
+            raise
+        finally:
+            if self._coordinator.end_call(held, flaw) and held is not None:
+                self._transactions.undo([held.home], self.attempt)
+
+    async def nest(self, transaction: str, result: str | None) -> Outcome:
+        """See `Joined.nest`."""
+        if result is not None:
+            self._coordinator.end_nested(transaction, result)
+            return Outcome(is_committed=False)
+        begun = await self._transactions.records.begin(transaction)
+        return begun if isinstance(begun, Outcome) else self._coordinator.begin_nested(transaction, begun)
+
+    async def _call_interruptibly(self, request: InvocationRequest, timeout: float | None) -> JsonText:
+        """Make the call. If `wound` cancels it, undo the cancellation and raise the reason."""
+        task = asyncio.current_task()
+        if task is None:
+            raise RuntimeError("a transaction's calls need a task")
+        cancels = task.cancelling()
+        self._callers.append(task)
+        try:
+            return await self._transactions.call(request, timeout)
+        except asyncio.CancelledError:
+            if task in self._cut:
+                self._cut.discard(task)
+                if task.uncancel() <= cancels:
+                    raise self._coordinator.refusal() from None
+            raise
+        finally:
+            self._callers.remove(task)
+
+    # ------------------------------------------------------------ the end
+
+    def spoil(self, flaw: str) -> None:
+        """See `Joined.spoil`."""
+        self._coordinator.spoil(flaw)
+
+    def wound(self) -> None:
+        """End the attempt for an older transaction, unless its commit is proposed. Its function runs again."""
+        if self._coordinator.wound():
+            self._cut_calls()
+            self._undo()
+
+    def _cut_calls(self) -> None:
+        for task in self._callers:
+            if task not in self._cut:
+                self._cut.add(task)
+                task.cancel()
+
+    def _undo(self) -> None:
+        """Release all locks that the attempt may hold, without waiting."""
+        self._transactions.undo({**self._coordinator.homes, **self.reached}, self.attempt)
+
+    async def commit(self, result: str) -> Outcome:
+        """See `Run.commit`."""
+        try:
+            return await self._commit(result)
+        except TransactionAborted:
+            await self.abandon()
+            await self._check_nested()
+            raise
+
+    async def _check_nested(self) -> None:
+        """Raise TransactionAborted, not retryable, if `outcome` has denied the id of a nested transaction meanwhile."""
+        for inner in self._coordinator.nested.values():
+            await self._transactions.records.begin(inner.id, inner.begun)
+
+    async def _commit(self, result: str) -> Outcome:
+        has_ids = self._is_named or bool(self._coordinator.nested)
+        if self._enlisted is not None and self._coordinator.is_running:
+            is_commit = has_ids or bool(self._outside) or self._coordinator.has_changed
+            self._coordinator.hold(self._enlisted.written(is_commit=is_commit))
+        changes = self._coordinator.propose(result)
+        if self._outside:
+            proposal = asyncio.ensure_future(self._commit_outside(changes))
+        elif not has_ids and all(change.version == change.read for change in changes.changes):
+            return await self._end_reading(result)
+        else:
+            proposal = asyncio.ensure_future(self._transactions.records.commit(changes))
+        proposal.add_done_callback(self._decided)
+        return await self._learn(proposal, changes)
+
+    async def _commit_outside(self, changes: ChangeSet) -> None:
+        """Commit the changes once all external participants are ready. Raises as `Records.commit`."""
+        commit = self._transactions.commit_outside
+        if commit is None:
+            raise InternalError("somebody outside takes part, and nobody can tell them")
+
+        violations: list[UniqueViolation] = []
+
+        async def own(marker: Change) -> None:
+            try:
+                await self._transactions.records.commit(replace(changes, changes=(*changes.changes, marker)))
+            except UniqueViolation as violation:
+                violations.append(violation)
+                raise
+
+        try:
+            await commit(self._outside, own)
+        except TransactionAborted as error:
+            if violations:
+                raise violations[0] from None
+            raise CommitRefused(error.message, retryable=error.retryable) from error
+        except TransactionInDoubt as error:
+            raise StateUnknown(error.message) from error
+
+    async def _learn(self, proposal: asyncio.Future[None], changes: ChangeSet) -> Outcome:
+        name = changes.transaction
+        try:
+            await asyncio.shield(proposal)  # the caller may leave; the proposal continues
+        except CommitRefused as error:
+            with suppress(OrbitError):  # the next attempt asks again
+                if self._is_named and (known := await self._transactions.recall(name)) is not None:
+                    return known
+            if isinstance(error, UniqueViolation):
+                raise
+            raise TransactionAborted(error.message, retryable=error.retryable) from error
+        except StateUnknown as error:
+            problem = f"nobody knows whether transaction {quote(name)} has committed; ask for its outcome"
+            raise TransactionInDoubt(f"{problem}: {error.message}") from error
+        if (call := current_call.get()) is not None:
+            call.has_counted = True
+        return Outcome(is_committed=True, result=changes.result)
+
+    def _decided(self, proposal: asyncio.Future[None]) -> None:
+        error = StateUnknown("the node was stopped") if proposal.cancelled() else proposal.exception()
+        if error is None or isinstance(error, CommitRefused):
+            self._coordinator.decide(is_committed=error is None)
+        self._transactions.forget(self.attempt, is_aborted=self.state is State.ABORTED)
+        if self.state is State.ABORTED:
+            self._undo()
+        elif error is None and not self._transactions.records.reports_commits:
+            for home in self._coordinator.homes:
+                self._transactions.report(home, self.attempt, self._coordinator.changes_at(home))
+
+    async def _end_reading(self, result: str) -> Outcome:
+        """End an attempt that has changed nothing. Its reads are consistent if all locks lasted until now."""
+        self._transactions.forget(self.attempt, is_aborted=True)
+        is_whole = await self._transactions.roll_back(self._coordinator.homes, self.attempt)
+        self._coordinator.decide(is_committed=is_whole)
+        if not is_whole:
+            raise _lost_lock()
+        return Outcome(is_committed=True, result=result)
+
+    async def roll_back(self) -> None:
+        """See `Run.roll_back`."""
+        if self.state not in _OPEN:
+            return
+        refusal = self._coordinator.doubt()
+        self._transactions.forget(self.attempt, is_aborted=True)
+        if self._coordinator.give_up():
+            homes = self._coordinator.homes
+            self._cut_calls()
+            if unsure := [node_id for node_id in self.reached if node_id not in homes]:
+                self._transactions.undo_elsewhere(unsure, self.attempt)
+            if not await self._transactions.roll_back(homes, self.attempt):
+                refusal = refusal or _lost_lock()
+        await self._check_nested()
+        if refusal is not None:
+            raise refusal
+
+    async def abandon(self) -> None:
+        """See `Run.abandon`."""
+        if self.state in _OPEN:
+            self._transactions.forget(self.attempt, is_aborted=True)
+            if self._coordinator.give_up():
+                self._cut_calls()
+                self._undo()
+        enlisted, self._enlisted = self._enlisted, None
+        if enlisted is not None:
+            enlisted.leave()
+
+
+def _lost_lock() -> TransactionAborted:
+    return TransactionAborted("an actor that the transaction had read lost its lock", retryable=True)
+
+
+class RemoteRun:
+    """Another node's attempt, for the calls that an actor of this node makes within it."""
+
+    def __init__(self, owner: object, others: OtherCoordinators, attempt: TransactionContext) -> None:
+        self.owner = owner
+        #: Why the transaction must not commit; empty: it may.
+        self.flaw = ""
+        self._attempt = attempt
+        self._others = others
+
+    async def invoke(
+        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+    ) -> Json:
+        """See `Joined.invoke`."""
+        request = InvocationRequest(reference, method, render_arguments(args), transaction=self._attempt)
+        try:
+            result = await self._others.join(request, timeout=timeout)
+        except BaseException as error:
+            if _is_abandoned(error):
+                self.flaw = self.flaw or CANCELLED
+            raise
+        return parse_result(result, method=method)
+
+    async def nest(self, transaction: str, result: str | None) -> Outcome:
+        """See `Joined.nest`."""
+        return await self._others.nest(self._attempt, transaction, result)
+
+    def spoil(self, flaw: str) -> None:
+        """See `Joined.spoil`. The coordinator learns it with the method's result or error."""
+        if self.flaw in ("", CANCELLED):
+            self.flaw = flaw

@@ -1,0 +1,221 @@
+"""The locks that transactions hold on the actors of one node, and how each of them ends.
+
+Usually the log reports a commit, or the coordinator reports an abort. If neither arrives, because the coordinator or
+the message is lost, this node asks. If the coordinator does not know the attempt, or stays silent, a log entry aborts
+the attempt.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import itertools
+import logging
+import secrets
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from typing import Any
+
+from orbit_lite._actors.transactions.coordinator import State
+from orbit_lite._actors.transactions.ports import Lockable
+from orbit_lite.errors import OrbitError, quote
+from orbit_lite.model import ANSWERS_KEPT, Change, Records, TransactionContext, TransactionEnd, TransactionView
+
+__all__ = ["Locks"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Seconds between checks of all locks.
+_LOOK = 0.05
+#: An older transaction gives a younger one this multiple of the usual duration to finish, within these limits in
+#: seconds. That is nearly always enough: only a cycle of waiting transactions has to be broken.
+_PATIENCE, _LEAST, _MOST = 4.0, 0.05, 1.0
+#: Seconds between questions whether an attempt still runs: when anybody waits for its locks, and when nobody does.
+#: Every pause needs such a limit: locks age while they wait for each other, so pauses that grow with age compound.
+_SHORT, _LONG = 0.25, 5.0
+#: A coordinator may be silent for this share of a lock's age, `_MOST` at most: a long attempt costs more to repeat.
+_SILENCE = 0.25
+#: Seconds for which the records surely remember a commit.
+_REMEMBERED = ANSWERS_KEPT / 2
+
+
+class _Holding:
+    """The actors that one attempt has locked here.
+
+    patience: the age until which we leave it alone. asked: the age at which we last asked about it. lost: the age
+    at which we stop waiting for its silent coordinator; None: it answered the last question.
+    """
+
+    __slots__ = ("asked", "began", "cells", "is_asked", "is_in_doubt", "lost", "number", "patience")
+
+    def __init__(self, number: int, began: float, patience: float) -> None:
+        self.number = number
+        self.cells: dict[Lockable, None] = {}
+        self.began = began
+        self.patience = patience
+        self.asked = 0.0
+        self.lost: float | None = None
+        self.is_asked = self.is_in_doubt = False
+
+
+class Locks:
+    """ask: asks an attempt's coordinator, as `OtherCoordinators.ask`. spawn: runs a task, and logs its failure."""
+
+    def __init__(
+        self,
+        records: Records,
+        ask: Callable[[TransactionContext, bool], Coroutine[Any, Any, State | None]],
+        spawn: Callable[[Coroutine[Any, Any, None], str], object],
+    ) -> None:
+        #: Called with the id of each transaction that begins to hold actors here.
+        self.on_first_lock: Callable[[str], None] | None = None
+        self._records = records
+        self._ask = ask
+        self._spawn = spawn
+        self._held: dict[str, dict[TransactionContext, _Holding]] = {}
+        #: They start at a random value, so none is reused after a restart.
+        self._numbers = itertools.count(secrets.randbits(48))
+        self._usual = _LEAST / _PATIENCE  # half of all transactions end sooner
+        self._timer: asyncio.TimerHandle | None = None
+        records.on_transaction(self._ended, self._held)
+
+    def __len__(self) -> int:
+        return sum(len(holding.cells) for attempts in self._held.values() for holding in attempts.values())
+
+    def views(self) -> Iterator[TransactionView]:
+        """Yield the attempts that hold actors here, as operators see them."""
+        for attempts in self._held.values():
+            for attempt, holding in attempts.items():
+                waiting = sum(cell.mailbox.depth for cell in holding.cells)
+                yield TransactionView.of(attempt, "", tuple(cell.reference for cell in holding.cells), waiting)
+
+    def add(self, cell: Lockable, attempt: TransactionContext) -> None:
+        """Note that an attempt has locked an actor."""
+        attempts = self._held.setdefault(attempt.id, {})
+        if (holding := attempts.get(attempt)) is None:
+            patience = min(_MOST, max(_LEAST, self._usual * _PATIENCE))
+            holding = attempts[attempt] = _Holding(next(self._numbers), asyncio.get_running_loop().time(), patience)
+            if self.on_first_lock is not None:
+                self.on_first_lock(attempt.id)
+        holding.cells[cell] = None
+        if self._timer is None:
+            self._look_later()
+
+    def has(self, cell: Lockable, attempt: TransactionContext) -> bool:
+        """Return whether the attempt has locked the actor."""
+        holding = self._held.get(attempt.id, {}).get(attempt)
+        return holding is not None and cell in holding.cells
+
+    def number(self, attempt: TransactionContext) -> int:
+        """Return the number of the attempt's locks here; see `Held`."""
+        holding = self._held.get(attempt.id, {}).get(attempt)
+        return 0 if holding is None else holding.number
+
+    # ------------------------------------------------------------ ends
+
+    def roll_back(self, attempt: TransactionContext) -> bool:
+        """Undo what an attempt did here. Return False if it had lost a lock, so that its reads may be stale."""
+        if (holding := self._remove(attempt)) is None:
+            return False
+        were_held = [cell.unlock(attempt, None) for cell in holding.cells]
+        return all(were_held)
+
+    def commit(self, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        """Apply the committed changes to the attempt's actors, and unlock them. No effect if its locks have ended."""
+        if (holding := self._remove(attempt)) is None:
+            return
+        self._usual *= 1.05 if asyncio.get_running_loop().time() - holding.began > self._usual else 0.95
+        by_actor = {change.actor: change for change in changes}
+        for cell in holding.cells:
+            cell.unlock(attempt, by_actor.get(cell.reference))
+
+    def _remove(self, attempt: TransactionContext) -> _Holding | None:
+        attempts = self._held.get(attempt.id, {})
+        holding = attempts.pop(attempt, None)
+        if not attempts:
+            self._held.pop(attempt.id, None)
+        return holding
+
+    def _ended(self, end: TransactionEnd) -> None:
+        for attempt in list(self._held.get(end.transaction, ())):
+            if end.changes is not None:
+                self.commit(attempt, end.changes)  # only the attempt that held an actor's lock can have changed it
+            elif attempt.begun < end.index:
+                self._settled(attempt, is_committed=False)
+
+    def _settled(self, attempt: TransactionContext, *, is_committed: bool) -> None:
+        """Unlock the attempt's actors. If they may have missed its commit, they read their records again.
+
+        They miss it if the coordinator's message is lost, or the entry comes in a snapshot. And a commit that is
+        forgotten looks like an abort.
+        """
+        if (holding := self._held.get(attempt.id, {}).get(attempt)) is None:
+            return
+        if is_committed or asyncio.get_running_loop().time() - holding.began >= _REMEMBERED:
+            for cell in holding.cells:
+                cell.end_activation()
+        self.roll_back(attempt)
+
+    # ------------------------------------------------------------ stuck locks
+
+    def ask_now(self, attempt: TransactionContext) -> None:
+        """Ask about an attempt without the usual pause, because the message of its end may have come too early."""
+        if (holding := self._held.get(attempt.id, {}).get(attempt)) is not None and not holding.is_asked:
+            holding.is_asked = True
+            self._spawn(self._follow_up(attempt, holding, False), f"ask for {attempt.id}")
+
+    def _look_later(self) -> None:
+        # Use an empty context, so that the timer does not keep the current call alive.
+        self._timer = asyncio.get_running_loop().call_later(_LOOK, self._look, context=contextvars.Context())
+
+    def _look(self) -> None:
+        self._timer = None
+        now = asyncio.get_running_loop().time()
+        for attempts in self._held.values():
+            for attempt, holding in attempts.items():
+                age = now - holding.began
+                if holding.is_asked or age < holding.patience:
+                    continue
+                is_wanted = any(cell.mailbox.is_wanted for cell in holding.cells)
+                if is_wanted:
+                    holding.patience = age + min(age, _SHORT)
+                is_urgent = holding.lost is not None or any(
+                    cell.mailbox.depth or cell.mailbox.is_moving for cell in holding.cells
+                )
+                if is_wanted or age >= holding.asked + (_SHORT if is_urgent else _LONG):
+                    holding.is_asked, holding.asked = True, age
+                    self._spawn(self._follow_up(attempt, holding, is_wanted), f"ask for {attempt.id}")
+        if self._held:
+            self._look_later()
+
+    async def _follow_up(self, attempt: TransactionContext, holding: _Holding, wound: bool) -> None:
+        """Ask the coordinator about an attempt. If it does not know the attempt, the log decides."""
+        try:
+            state = await self._state_of(attempt, holding, wound)
+            if state is State.ABORTED:
+                self.roll_back(attempt)
+            elif state is None:
+                self._settled(attempt, is_committed=(await self._records.settle(attempt.id)).is_committed)
+        except OrbitError as error:
+            if not holding.is_in_doubt:
+                _log.warning("transaction %s holds actors here, and is in doubt: %s", quote(attempt.id), error)
+            holding.is_in_doubt = True
+        finally:
+            holding.is_asked = False
+
+    async def _state_of(self, attempt: TransactionContext, holding: _Holding, wound: bool) -> State | None:
+        """Return the attempt's state; None if its coordinator does not know it, or has been silent for too long."""
+        try:
+            state = await self._ask(attempt, wound)
+        except OrbitError as error:
+            if holding.lost is None:
+                _log.info("the coordinator of %s does not answer: %s", quote(attempt.id), error)
+                holding.lost = holding.asked + min(holding.asked * _SILENCE, _MOST)
+            return State.RUNNING if asyncio.get_running_loop().time() - holding.began < holding.lost else None
+        holding.lost = None
+        return state
+
+    def close(self) -> None:
+        """Stop checking the locks."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None

@@ -1,0 +1,251 @@
+"""Runs a transaction's function until one of its attempts commits: for nodes and clients alike."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import random
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import lru_cache
+from types import SimpleNamespace
+from typing import Any, Protocol, TypeVar, cast, get_args, get_origin, get_type_hints
+
+from orbit_lite._actors.turns.scope import Joined, Scope, current_scope
+from orbit_lite._values.arguments import parse_result, render_json
+from orbit_lite._values.forms import Form, form_of
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import OrbitError, StateUnavailable, TransactionAborted, TransactionInDoubt
+from orbit_lite.model import Outcome
+from orbit_lite.model._limits import outcome_problem
+
+__all__ = ["Run", "run_nested", "run_transaction"]
+
+_Result = TypeVar("_Result")
+_Value = TypeVar("_Value")
+
+_RESULT = "the transaction's result"
+
+#: Pauses between two attempts: long enough for the older transaction to proceed.
+_PAUSE = Backoff(0.004, longest=0.25, growth=2.0, low=0.25, high=1.0)
+
+
+class Run(Joined, Protocol):
+    """One attempt of a transaction, for the code that runs its function.
+
+    `commit` and `roll_back` raise TransactionAborted if nothing has changed, and the function must run again if it is
+    retryable.
+    """
+
+    @property
+    def since(self) -> int | None:
+        """When the first attempt began; None: it has called nobody yet."""
+        ...
+
+    async def commit(self, result: str) -> Outcome:
+        """Commit what the function has done. result: what it returned, as JSON text.
+
+        Return the outcome of the transaction's id: an earlier one if it has committed before. May raise
+        TransactionInDoubt.
+        """
+        ...
+
+    async def roll_back(self) -> None:
+        """Undo the attempt, because its function raised. If this returns, the function had seen the right data."""
+        ...
+
+    async def abandon(self) -> None:
+        """End the attempt without waiting, and undo it unless its commit is proposed. This is always called last."""
+        ...
+
+
+async def run_transaction(
+    begin: Callable[[int | None], Awaitable[Run | Outcome]],
+    function: Callable[..., Awaitable[_Result]],
+    args: Sequence[object],
+    *,
+    id: str | None = None,
+    settle: Callable[[], Awaitable[Outcome]] | None = None,
+    timeout: float,
+    may_retry: Callable[[int], bool] = lambda _: True,
+    queued: Callable[[], float] = lambda: 0.0,
+) -> _Result:
+    """Return what the function returned in the attempt that committed.
+
+    begin: starts an attempt; takes `since` of the first one. id, settle: the caller's id, if it chose one, and the
+    `Records.settle` for it. Then the cluster keeps the result, and returns it when the same id comes again. timeout:
+    seconds for all attempts. may_retry: takes the number of attempts that have failed. queued: returns the seconds
+    that the last `begin` has waited for its turn, which do not count.
+    """
+    is_named = settle is not None
+    form = _result_form(function) if is_named else None
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + timeout
+    since: int | None = None
+    attempts = 0
+    while True:
+        run = await _begin(begin, since, deadline)
+        if isinstance(run, Outcome):
+            return cast(_Result, _read(run.result, form))
+        deadline += queued()
+        try:
+            try:
+                result = await _call(run, id, function, args, deadline)
+                written = _write(result, form) if is_named else "null"
+                outcome = await _end(run.commit(written))
+            finally:
+                await run.abandon()
+            return result if outcome.result == written else cast(_Result, _read(outcome.result, form))
+        except _Again as again:
+            attempts, since = attempts + 1, run.since
+            pause = _PAUSE.after(attempts, random.random())
+            if loop.time() + pause >= deadline or not may_retry(attempts):
+                problem = f"the transaction did not commit in {timeout:g} s and {attempts} attempts"
+                failure = TransactionAborted(f"{problem}: {again}", retryable=True)
+                failure.__cause__ = again.__cause__
+                return cast(_Result, await _last_word(failure, settle, form))
+        except Exception as error:  # noqa: BLE001  # it is raised again
+            return cast(_Result, await _last_word(error, settle, form))
+        await asyncio.sleep(pause)
+
+
+async def run_nested(
+    outer: Scope,
+    function: Callable[..., Awaitable[_Result]],
+    args: Sequence[object],
+    *,
+    id: str | None,
+    timeout: float | None,
+) -> _Result:
+    """Run a function as a part of the transaction around it. Unless it returns, that one cannot commit."""
+    outer.check("a transaction")
+    run, limit = outer.run, asyncio.timeout(timeout)
+    outer.nested += 1
+    outer.has_nested = True
+    try:
+        async with limit:
+            if id is None or outer.is_within(id):
+                return await _run_in(Scope(run, None, outer), function, args)
+            form = _result_form(function)
+            if (known := await outer.in_loop(run.nest(id, None))).is_committed:
+                return cast(_Result, _read(known.result, form))
+            result = await _run_in(Scope(run, id, outer), function, args)
+            await outer.in_loop(run.nest(id, _write(result, form)))
+            return result
+    except BaseException as error:
+        if limit.expired() and isinstance(error, builtins.TimeoutError):
+            run.spoil(problem := f"a nested transaction did not end in {timeout:g} s")
+            raise TransactionAborted(problem, retryable=False) from error
+        if not (isinstance(error, TransactionAborted) and error.retryable):  # else the attempt has ended already
+            run.spoil(f"a part of it raised {type(error).__name__}")
+        raise
+    finally:
+        outer.nested -= 1
+
+
+async def _run_in(scope: Scope, function: Callable[..., Awaitable[_Result]], args: Sequence[object]) -> _Result:
+    token, has_returned = current_scope.set(scope), False
+    try:
+        result = await function(*args)
+        has_returned = True
+        return result
+    finally:
+        scope.end(has_returned=has_returned)
+        current_scope.reset(token)
+
+
+async def _begin(
+    begin: Callable[[int | None], Awaitable[Run | Outcome]], since: int | None, deadline: float
+) -> Run | Outcome:
+    """Begin an attempt. Wait for a database that must tell whether the id has committed."""
+    while True:
+        try:
+            return await begin(since)
+        except StateUnavailable:
+            if asyncio.get_running_loop().time() + _PAUSE.longest >= deadline:
+                raise
+        await asyncio.sleep(_PAUSE.longest)
+
+
+async def _last_word(error: Exception, settle: Callable[[], Awaitable[Outcome]] | None, form: Form | None) -> Any:
+    """Raise the error, or return the result of an earlier run under the same id.
+
+    That run may have committed without this node's knowledge, and so have caused the error. If it has not committed
+    yet, it never will, because the caller learns that nothing has changed.
+    """
+    if settle is None or isinstance(error, TransactionInDoubt):
+        raise error
+    try:
+        earlier = await settle()
+    except OrbitError as doubt:
+        problem = f"it raised {type(error).__name__}, and nobody knows whether it had committed before"
+        raise TransactionInDoubt(f"{problem}: {doubt}") from error
+    if not earlier.is_committed:
+        raise error
+    return _read(earlier.result, form)
+
+
+class _Again(Exception):
+    """The attempt has changed nothing, and the next one may commit."""
+
+
+async def _call(
+    run: Run, id: str | None, function: Callable[..., Awaitable[_Result]], args: Sequence[object], deadline: float
+) -> _Result:
+    """Run the function once. Raises what it raises, once the attempt is undone, or _Again."""
+    limit = asyncio.timeout_at(deadline)
+    try:
+        async with limit:
+            return await _run_in(Scope(run, id), function, args)
+    except Exception as error:
+        if limit.expired() and isinstance(error, builtins.TimeoutError):
+            raise _Again("its function ran out of time") from error
+        await _end(run.roll_back())
+        if _is_passing(error):
+            raise _Again(str(error)) from error  # for example, an actor's node died and it will get another
+        raise
+
+
+def _is_passing(error: BaseException) -> bool:
+    """Return whether another attempt may avoid the error, or all errors of a TaskGroup."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_passing, error.exceptions))
+    return isinstance(error, OrbitError) and error.retryable and not isinstance(error, builtins.TimeoutError)
+
+
+async def _end(work: Awaitable[_Value]) -> _Value:
+    """End an attempt. Raises _Again if the function must run again."""
+    try:
+        return await work
+    except TransactionAborted as error:
+        if error.retryable:
+            raise _Again(error.message) from error
+        raise
+
+
+def _result_form(function: Callable[..., object]) -> Form | None:
+    """Return how the function's result travels as JSON, by its annotation; None: as it is."""
+    try:
+        return _form_in(function.__module__, function.__annotations__.get("return", Any))
+    except (AttributeError, NameError, TypeError):  # not a plain function, or it uses local names
+        return None
+
+
+@lru_cache(256)
+def _form_in(module: str, annotation: Any) -> Form | None:
+    """Return the form of an annotation, which may be text that names things of this module."""
+    names = {"Json": Any, **getattr(sys.modules.get(module), "__dict__", {})}
+    hint = get_type_hints(SimpleNamespace(__annotations__={"return": annotation}), names)["return"]
+    return form_of(get_args(hint)[-1] if get_origin(hint) in (Awaitable, Coroutine) else hint)
+
+
+def _write(result: object, form: Form | None) -> str:
+    written = render_json(result if form is None else form.dump(result, _RESULT), _RESULT)
+    if problem := outcome_problem(written):
+        raise TransactionAborted(problem)
+    return written
+
+
+def _read(text: str, form: Form | None) -> Any:
+    value = parse_result(text)
+    return value if form is None else form.load(value, _RESULT)

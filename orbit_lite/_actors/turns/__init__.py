@@ -1,0 +1,1 @@
+"""Turns: what user code does to a durable actor is committed as a whole, or leaves nothing."""

@@ -1,0 +1,157 @@
+"""One activation of a durable actor: the state and rows that its methods build on, and what must be committed.
+
+It only makes decisions: `DurableTurn` runs the methods, writes the state to bytes, and sends the changes to the
+cluster's records. A call that has succeeded takes three steps:
+
+    keep(state)             the next method builds on this state
+    change = change(…)      all that the calls since the last change did
+    accept(change, now=…)   it is on its way to the log, and the next change builds on it
+
+A call outside of a transaction takes them in one go. A transaction keeps the state of each of its calls, and takes the
+other two steps at its end, or `roll_back`. `state` is always what the next method sees, and what the actor returns to
+when a method raises.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from orbit_lite._actors.queries.indexes import ActorKeys
+from orbit_lite._actors.turns.buffer import NO_CHANGES, WriteBuffer
+from orbit_lite.errors import InvocationFailed
+from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, AddressableReference, Change, LaterCall, Life
+from orbit_lite.model._limits import schedule_problem
+
+__all__ = ["Activation"]
+
+_NOTHING: Mapping[str, str] = {}
+
+
+class Activation:
+    """claimed: what the claim returned. state: the same state as the actor's class writes it today."""
+
+    __slots__ = (
+        "_kept",
+        "_later",
+        "_repeated",
+        "_totals",
+        "actor",
+        "buffer",
+        "epoch",
+        "keys",
+        "saved",
+        "state",
+        "version",
+    )
+
+    def __init__(self, actor: AddressableReference, claimed: Life, state: bytes, *, now: float) -> None:
+        self.actor = actor
+        self.epoch = claimed.epoch
+        #: The record's version once the last accepted change is committed.
+        self.version = claimed.version
+        #: The state that the next method sees; None: the last one deleted the record.
+        self.state: bytes | None = state
+        #: The state of the last accepted change.
+        self.saved: bytes | None = state
+        #: The changes to its rows, which take the same steps.
+        self.buffer = WriteBuffer(claimed.spaces)
+        #: What the calls since the last accepted change have recorded, and the names of calls that they have cancelled.
+        self._later: list[LaterCall | str] = []
+        self._totals = [(0, 0)]  # for each length of that list: its calls, and the bytes of their arguments
+        #: Its keys in the indexes of its type; None if that has none.
+        self.keys: ActorKeys | None = None
+        self._kept = 0  # this many are from successful calls
+        self._repeated = {call: (now, answer) for call, answer in claimed.repeated.items()}
+
+    @property
+    def has_changed(self) -> bool:
+        """Whether the calls since the last accepted change did anything that must be saved."""
+        return self.state != self.saved or bool(self._later) or self.buffer.has_pending
+
+    def record(self, call: LaterCall | str) -> None:
+        """Record a call, or cancel the recorded call of this name, if the running method succeeds.
+
+        Raises InvocationFailed past the limits for one change.
+        """
+        del self._totals[len(self._later) + 1 :]
+        calls, size = self._totals[-1]
+        if not isinstance(call, str):
+            calls, size = calls + 1, size + len(call.arguments.encode())
+            if problem := schedule_problem(calls, size):
+                raise InvocationFailed.because(problem)
+        self._totals.append((calls, size))
+        self._later.append(call)
+
+    def new_name(self) -> str:
+        """Return a name for a call to record: the version is new in each change."""
+        return f"{self.epoch}-{self.version}-{len(self._later)}"
+
+    def has_written(self) -> bool:
+        """Return whether the running method has changed a row, or recorded or cancelled a call."""
+        return len(self._later) > self._kept or self.buffer.has_written
+
+    def count_recorded(self) -> int:
+        """Return how many calls were recorded or cancelled since the last accepted change."""
+        return len(self._later)
+
+    def forget_recorded(self, keep: int = 0) -> None:
+        """Drop what the running method has recorded, because it failed. keep: an earlier `count_recorded`."""
+        del self._later[max(keep, self._kept) :]
+
+    def keep(self, state: bytes | None) -> None:
+        """Note the state after a call that succeeded. None: the call deleted the record."""
+        self.state = state
+        self._kept = len(self._later)
+        self.buffer.keep()
+
+    def take_back(self) -> None:
+        """Undo `keep` for a method that still runs. What it has recorded stays."""
+        self.state, self._kept, self.buffer.kept = self.saved, 0, NO_CHANGES
+
+    def roll_back(self) -> None:
+        """Undo all calls since the last accepted change."""
+        self.state = self.saved
+        self._later, self._kept = [], 0
+        self.buffer.roll_back()
+
+    def change(self, answers: Mapping[str, str] = _NOTHING, repeated: Mapping[str, str] = _NOTHING) -> Change:
+        """Return what the calls since the last accepted change did. If they only read, the version stays the same.
+
+        answers, repeated: see `Change`.
+        """
+        is_new = self.has_changed or answers or repeated
+        version = self.version + 1 if is_new else self.version
+        keys = self.keys.of(self.state) if self.keys is not None and is_new and self.state is not None else ()
+        spaces = NO_CHANGES if self.state is None else self.buffer.kept
+        later: tuple[LaterCall, ...] = ()
+        cancelled: tuple[str, ...] = ()
+        if self._later:
+            last = {item if isinstance(item, str) else item.name: item for item in self._later}.values()
+            later = tuple([item for item in last if not isinstance(item, str)])
+            cancelled = tuple([item for item in last if isinstance(item, str)])
+        return Change(
+            self.actor, self.epoch, self.version, version, self.state, answers, repeated, later, cancelled, spaces, keys
+        )
+
+    def accept(self, change: Change, *, now: float) -> None:
+        """Build on a change that is on its way to the log. If it gets lost, the activation ends."""
+        self.version = change.version
+        self.saved = self.state = change.state
+        if self.keys is not None:
+            self.keys.accept(change.state)
+        self._later, self._kept = self._later[self._kept :], 0
+        if change.state is not None and self.buffer.kept:
+            self.buffer.accept(change.version)
+        if change.repeated:
+            self._repeated.update({call: (now, answer) for call, answer in change.repeated.items()})
+            oldest = now - ANSWERS_KEPT
+            while len(self._repeated) > MOST_REPEATED or next(iter(self._repeated.values()))[0] < oldest:
+                del self._repeated[next(iter(self._repeated))]
+
+    def answer(self, call: str) -> str | None:
+        """Return the answer to a call that came more than once; None: it is new, or came once."""
+        told = self._repeated.get(call)
+        return None if told is None else told[1]
+
+    def __repr__(self) -> str:
+        return f"<Activation of {self.actor}, epoch {self.epoch}, version {self.version}>"

@@ -1,0 +1,352 @@
+"""The state of a durable actor as bytes: JSON for a class with fields, its own form for a message.
+
+What is written can be read again, and is then equal. The converters see to that; where reading runs the user's code,
+such as a validator, a state that has changed is read back before anyone may commit it.
+
+A record outlives the class that wrote it, and during an upgrade old and new nodes run side by side. One rule covers
+both: a class keeps the fields that it does not know, and a name never gets another meaning.
+
+- A field that was added takes its default in older records.
+- A field that was removed stays in the record, unused.
+- Everything else is an upgrade: a function that turns old fields into new ones. The record counts its upgrades, and a
+  node whose class has fewer refuses it.
+"""
+
+from __future__ import annotations
+
+import inspect
+import math
+import warnings
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from types import CodeType
+from typing import Any, get_origin
+
+from orbit_lite._values.base import STATE, Run, placed, refused
+from orbit_lite._values.build import Conversion, conversion_of
+from orbit_lite._values.defaults import has_constant_hooks, instructions, is_constant
+from orbit_lite._values.fields import annotations_of, fields_of, hint_of, hooks_of, is_record
+from orbit_lite._values.messages import MessageCodec, codec_of
+from orbit_lite._values.methods import Method
+from orbit_lite._values.notes import detach, difference
+from orbit_lite._values.plain import Misfit, name_of, shown
+from orbit_lite._values.purity import is_pure
+from orbit_lite._values.record import UPGRADES, Upgrade, pack, unpack, upgraded
+from orbit_lite._values.snapshot import Snapshot, snapshot_of
+from orbit_lite._values.unknown import inherit
+from orbit_lite.errors import ClusterError, ConfigurationError, SerializationError, quote
+from orbit_lite.fast import FAST
+from orbit_lite.model.json import parse_strictly, write_json
+
+__all__ = ["BadState", "StateCodec", "StateType", "Upgrade", "sets_state", "show_state", "state_type"]
+
+#: A state of this many bytes gets a snapshot while it is read. A smaller one is not worth the memory.
+_LARGE = 4_096 if FAST else math.inf
+
+
+#: The record of an actor whose import or rename has not made its last commit. No state begins with this byte.
+UNFINISHED = b"\x01an import has not finished"
+
+
+class BadState(SerializationError):
+    """A state cannot be written or read. The message names the field, and is meant for the actor's caller."""
+
+
+@dataclass(frozen=True, slots=True)
+class StateType:
+    """How the states of one actor class are made, written and read.
+
+    new: returns the state of an actor without a record. default: the bytes of that state; None: they may differ from
+    run to run. is_init_constant: the actor's `__init__` does the same in every run.
+
+    The values of a collection are saved in the same way, with their own `name` and `upgrades_in` for messages, and
+    their own way to apply an upgrade, `upgraded`.
+    """
+
+    cls: type
+    new: Callable[[], Any]
+    form: Conversion | MessageCodec
+    upgrades: tuple[Upgrade, ...] = ()
+    default: bytes | None = None
+    is_init_constant: bool = False
+    name: str = "the state"
+    upgrades_in: str = "`@actor(…, upgrades=[…])`"
+    upgraded: Callable[[dict[str, Any], Upgrade], dict[str, Any]] | None = None
+
+    def dump(self, state: Any) -> bytes:
+        """See `StateCodec.write`."""
+        return StateCodec(self).write(state, None)
+
+    def load(self, record: bytes) -> Any:
+        """See `StateCodec.read`."""
+        return StateCodec(self).read(record)
+
+
+class StateCodec:
+    """Reads and writes the state of one active actor, and keeps the fields that its classes do not know.
+
+    has_snapshots: it may keep a snapshot of a large state, and with that a reference to each of its parts.
+    """
+
+    __slots__ = (
+        "_has_snapshots",
+        "_has_unknown_notes",
+        "_is_active",
+        "_is_read",
+        "_previous",
+        "_run",
+        "_snapshot",
+        "_type",
+        "_written",
+    )
+
+    def __init__(self, states: StateType, *, has_snapshots: bool = False) -> None:
+        self._type = states
+        self._has_snapshots = has_snapshots
+        self._run = Run(STATE)
+        self._previous: Any = None  # the JSON that was last written, while there are unknown fields
+        self._has_unknown_notes = self._is_active = False
+        self._snapshot: Snapshot | None = None  # of the state whose bytes are `_written`
+        self._written = b""
+        self._is_read = False  # the snapshot has been of use
+
+    @property
+    def has_unknown(self) -> bool:
+        """Whether it keeps fields that the classes do not know."""
+        return bool(self._run.unknown)
+
+    def begin(self, record: bytes | None, initial: object) -> tuple[Any, bytes | None]:
+        """Return the actor's first state, and its bytes; None instead of them: it must be saved before anyone sees it.
+
+        record: the saved state, if any. initial: the value that the actor's `__init__` has given to `state`, if any.
+        """
+        states = self._type
+        if record is not None:
+            state = self.read(record)
+            is_generated = self._run.has_generated
+            written = self.write(state, record)
+            is_lasting = written == record or not is_generated
+        elif isinstance(initial, states.cls):
+            written = self.write(initial, states.default)
+            state = self.read(written)  # a copy, since actors may share that object
+            is_lasting = written == states.default or states.is_init_constant
+        else:
+            state = states.new()
+            written = self.write(state, states.default)
+            is_lasting = written == states.default
+        self._is_active = True
+        return state, written if is_lasting else None
+
+    def read(self, record: bytes | None) -> Any:
+        """Return the state that these bytes stand for; None stands for a new one.
+
+        Raises SerializationError, or ClusterError if a newer class wrote them. After `begin` it is a rollback, which
+        succeeds even if a validator has changed its mind, as one may that looks at the clock.
+        """
+        states, form = self._type, self._type.form
+        run = self._run = Run(STATE)
+        run.is_forced = self._is_active
+        self._previous, self._has_unknown_notes, self._snapshot = None, False, None
+        if record is None:
+            return states.new()
+        if record == UNFINISHED:
+            problem = "an operator's import or rename of the actor has not finished; `orbit-lite actors audit` shows it"
+            raise ClusterError(problem, retryable=True)
+        if not isinstance(form, Conversion):
+            return form.decode(states.cls, record)
+        try:
+            fields = self._fields(record)
+        except Misfit as error:
+            raise BadState(refused(self._type.name, error).message) from error
+        try:
+            return self._load(form, fields)
+        except Exception as error:  # the constructors of users' classes may raise anything
+            hint = f"to repair it, change its fields by a function in {states.upgrades_in}"
+            raise BadState(f"{refused(self._type.name, error).message}; {hint}") from error
+
+    def _load(self, form: Conversion, fields: dict[str, Any]) -> Any:
+        run = self._run
+        state = form.load(fields, run)
+        if run.unknown:
+            self._has_unknown_notes = run.has_notes and any(detach(kept) for _, kept in run.unknown.values())
+            self._previous = form.dump(state, run)
+        return state
+
+    def _fields(self, record: bytes) -> dict[str, Any]:
+        """Return the record's fields as today's class has them."""
+        cls, upgrades, run = self._type.cls, self._type.upgrades, self._run
+        fields, done = unpack(record, run)
+        if done > len(upgrades):
+            problem = f"{cls.__name__} has had {done} upgrades, and this node knows {len(upgrades)}: update the node"
+            raise ClusterError(problem, retryable=True)
+        for upgrade in upgrades[done:]:
+            if self._type.upgraded is not None:
+                fields = self._type.upgraded(fields, upgrade)
+            else:
+                fields = upgraded(fields, upgrade, [field.name for field in fields_of(cls)])
+            run.has_generated |= not is_constant(upgrade)
+        return fields
+
+    def write(self, state: Any, last: bytes | None) -> bytes:
+        """Return the bytes of a state, the same for equal states whose dicts have the same order.
+
+        last: the bytes of the state before it. Raises SerializationError if it would not be read back equal.
+        """
+        if self._snapshot is not None and self._snapshot.matches(state):
+            self._is_read = True
+            return self._written
+        self._snapshot = None
+        written = self._write(state, last)
+        if len(written) >= _LARGE and self._has_snapshots and self._is_active:
+            if written == last:
+                written, self._is_read = last, True  # the same object, so comparing them again takes no time
+            if self._is_read:  # an actor that is only written pays for no snapshots
+                self._snapshot, self._written, self._is_read = snapshot_of(state, 4 * len(written)), written, False
+        return written
+
+    def is_safe_from(self, method: Method) -> bool:
+        """Return whether the method certainly cannot change the state that was last written."""
+        if self._snapshot is None or method.may_wait or not is_pure(method.function, self._snapshot.classes):
+            return False
+        self._is_read = True
+        return all(form is None or form.plain is not None for _, form in method.takes)
+
+    def drop_snapshot(self) -> None:
+        """Let the next `write` convert the state. A snapshot misses what a thread changes while it is taken."""
+        self._snapshot = None
+
+    def _write(self, state: Any, last: bytes | None) -> bytes:
+        states, form = self._type, self._type.form
+        if not isinstance(form, Conversion):
+            if not isinstance(state, states.cls):
+                raise BadState(f"{self._type.name} must be {states.cls.__name__}, not {shown(state)}")
+            return form.encode(state)
+        try:
+            written = self._dump(form, state)
+        except Exception as error:  # a value of another class may raise anything
+            raise BadState(refused(self._type.name, error).message) from error
+        return self._checked(form, state, written, last) if form.has_hooks and written != last else written
+
+    def _dump(self, form: Conversion, state: Any) -> bytes:
+        run = self._run
+        run.has_notes, run.depth = self._has_unknown_notes, 0
+        if not run.unknown:
+            fields = form.dump(state, run)
+        if run.unknown:  # also if they have just come with an argument
+            run.seen = set()
+            fields = form.dump(state, run)
+            if len(run.seen) < len(run.unknown) and inherit(self._previous, fields, run):
+                fields = form.dump(state, run)
+            self._previous = fields
+        return pack(fields, len(self._type.upgrades), run)
+
+    def _checked(self, form: Conversion, state: Any, written: bytes, last: bytes | None) -> bytes:
+        """Read the bytes back, and return them, or others if the state's constructors must not change its fields."""
+        other = StateCodec(self._type)
+        try:
+            back = other._dump(form, other._load(form, unpack(written, other._run)[0]))
+            if back != written and self._run.is_verbatim:
+                place = [*_changes(written, back), ""][0]
+                raise placed(Misfit("would be changed by its class when it is read"), place)
+        except Exception as error:  # the constructors of users' classes may raise anything
+            changed = quote(", ".join(place[1:] for place in _changes(last, written)), 200) if last else ""
+            raise BadState(refused(self._type.name, error).message + (changed and f" (changed: {changed})")) from error
+        if back == written:
+            return written
+        self._run.is_verbatim = True
+        return self._write(state, last)
+
+
+def _changes(one: bytes, other: bytes) -> list[str]:
+    return difference(unpack(one, Run(STATE))[0], unpack(other, Run(STATE))[0])
+
+
+def show_state(data: bytes, states: StateType | None) -> str:
+    """Return a saved state as JSON text; empty if it cannot be read. states: its StateType; None: unknown here."""
+    if states is not None and not isinstance(states.form, Conversion):
+        return write_json(states.form.to_json(states.load(data)))
+    try:
+        fields = parse_strictly(data)
+    except (ValueError, RecursionError):
+        return ""  # a message, whose class nobody here knows
+    if isinstance(fields, dict) and fields.get(UPGRADES) == 0:
+        del fields[UPGRADES]
+    return write_json(fields)
+
+
+def state_type(
+    actor: type, upgrades: Sequence[Upgrade] = (), given: Mapping[str, Any] | None = None
+) -> StateType | None:
+    """Return the StateType for an actor class's `state`; None: it has none, or one that is a plain attribute.
+
+    given: the arguments of its constructor. A `state` that cannot be saved is a plain attribute, with a warning.
+    Raises ConfigurationError instead if the class can only have meant it to be saved.
+    """
+    if not any("state" in annotations_of(base) for base in actor.__mro__):
+        value = getattr(actor, "state", None)
+        cls = value if isinstance(value, type) else type(value)
+        if is_record(cls):
+            _warn(actor, f"it has no annotation, such as `state: {cls.__name__}`")
+        return None
+    annotation = None
+    try:
+        annotation = hint_of(actor, "state")
+        return _saved(actor, annotation, tuple(upgrades), given or {})
+    except ConfigurationError as error:
+        members = [member for base in actor.__mro__ for member in vars(base).values()]
+        is_own = sets_state(members) or any("state" in vars(base) for base in actor.__mro__)
+        may_be_durable = annotation is None or is_record(get_origin(annotation) or annotation)
+        if upgrades or (may_be_durable and not is_own):
+            raise
+        _warn(actor, error.message)
+        return None
+
+
+def _warn(actor: type, reason: str) -> None:
+    warnings.warn(
+        f"{actor.__name__}.state is a plain attribute, and is lost when the actor ends: {reason}", stacklevel=2
+    )
+
+
+def sets_state(functions: Iterable[Any]) -> bool:
+    """Return whether one of these functions assigns to an attribute `state`."""
+    codes = [
+        getattr(inspect.unwrap(function), "__code__", None) for function in functions if inspect.isfunction(function)
+    ]
+    return any(("STORE_ATTR", "state") in instructions(code) for code in codes if isinstance(code, CodeType))
+
+
+def _saved(actor: type, annotation: Any, upgrades: tuple[Upgrade, ...], given: Mapping[str, Any]) -> StateType:
+    cls = get_origin(annotation) or annotation
+    is_init_constant = not given and has_constant_hooks(actor)
+    if (codec := codec_of(cls)) is not None:
+        if upgrades:
+            raise ConfigurationError(f"{actor.__name__}: a message has no upgrades; it evolves by its schema's rules")
+        return StateType(cls, cls, codec, default=b"", is_init_constant=is_init_constant)
+    if not is_record(cls):
+        kinds = "a dataclass, an attrs class, a pydantic model or a protobuf message"
+        raise ConfigurationError(f"the state of {actor.__name__} must be {kinds}, not {name_of(annotation)}")
+    conversion = conversion_of(annotation)
+    if getattr(cls, "__pydantic_root_model__", False):
+        conversion = _as_field(conversion)
+    states = StateType(cls, cls, conversion, upgrades, is_init_constant=is_init_constant)
+    try:
+        first = cls()
+    except (TypeError, ValueError) as error:
+        if sets_state(hooks_of(actor)):
+            return replace(states, new=lambda: actor(**given).state)
+        problem = f"{cls.__name__}: every field of a state needs a default, or {actor.__name__}.__init__ must set it"
+        raise ConfigurationError(f"{problem} ({quote(str(error), 200)})") from error
+    with suppress(BadState):  # each activation will say so
+        return replace(states, default=states.dump(first) if is_constant(cls) else None)
+    return states
+
+
+def _as_field(whole: Conversion) -> Conversion:
+    """Make an object of a state whose JSON may be anything."""
+    return Conversion(
+        lambda state, run: {"root": whole.dump(state, run)},
+        lambda fields, run: whole.load(fields["root"], run),
+        whole.has_hooks,
+    )

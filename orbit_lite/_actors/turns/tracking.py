@@ -1,0 +1,263 @@
+"""Notices changes that user code makes in place to the values of collections.
+
+A value that was read or put in is tracked with its bytes. While its turn lasts it is *live*: as in a plain dict or
+list, a change to it is a change to its row. Afterwards it is *kept*: a change can no longer be saved or rolled back
+with the turn, so it is an error, unless the value is put in again. A value that is part of the state belongs to the
+state from then on, as it would after a new activation.
+
+Tracking ends when nobody else refers to the value or to a mutable part of it. Reference counts tell that. PyPy has
+none, so there a turn that may write tracks its values until it ends, and only the latest kept ones follow.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections import deque
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from functools import cache
+from itertools import islice
+from typing import Any, TypeAlias, cast
+
+from orbit_lite._actors.collections.declared import Declared
+from orbit_lite._actors.turns.state import BadState, StateCodec, StateType
+from orbit_lite._values.base import Run
+from orbit_lite._values.fields import fields_of, is_record
+from orbit_lite._values.messages import codec_of
+from orbit_lite._values.snapshot import Snapshot, snapshot_of
+from orbit_lite.model._limits import LARGEST_ROW
+from orbit_lite.model._rows import SpaceChange
+
+__all__ = ["Kept", "Live", "Tracked"]
+
+#: A space and a key.
+_Row: TypeAlias = tuple[str, bytes]
+
+_HAS_COUNTS = hasattr(sys, "getrefcount")
+#: Bytes that tracking a value costs besides its own, and the bytes after which unused live values are dropped.
+_PER_VALUE, _SWEEP_BYTES = 1_000, 1 << 20
+#: Rows whose kept values each turn compares, besides those that the last turns have added.
+_WATCHED = 64
+_CONTAINERS = (list, dict, set, deque, bytearray, Mapping, StateCodec, Run)
+
+
+class Tracked:
+    """The value of a row. written: its bytes when it was last compared. may_be_in_state: or a part of it."""
+
+    __slots__ = ("codec", "declared", "key", "may_be_in_state", "value", "written")
+
+    def __init__(self, declared: Declared, key: bytes, value: Any, codec: StateCodec, written: bytes = b"") -> None:
+        self.declared = declared
+        self.key = key
+        self.value = value
+        self.codec = codec
+        self.written = written
+        self.may_be_in_state = False
+
+    def __str__(self) -> str:
+        return self.declared.row_name(self.key)
+
+    @property
+    def can_change(self) -> bool:
+        """Whether the value has a mutable part."""
+        return not _is_immutable(self.value)
+
+    def dump(self) -> bytes:
+        """Return the value's bytes. Raises BadState if it cannot be saved."""
+        written = self.codec.write(self.value, self.written or None)
+        if len(written) > LARGEST_ROW:
+            raise BadState(f"{self} would have {len(written):,} bytes, which is past the limit of {LARGEST_ROW:,}")
+        return written
+
+    def take_change(self) -> bool:
+        """Return whether the value has changed since it was last compared."""
+        before = self.written
+        try:
+            self.written = self.dump()
+        except BadState:
+            self.written = b""
+        return self.written != before
+
+
+class Live:
+    """The values that turns in progress use, one for each row."""
+
+    __slots__ = ("_has_new", "_room", "_snapshot", "values")
+
+    def __init__(self) -> None:
+        self.values: dict[_Row, Tracked] = {}
+        self._room = _SWEEP_BYTES
+        self._has_new = False
+        self._snapshot: tuple[list[Any], Snapshot | None] | None = None
+
+    def add(self, tracked: Tracked) -> None:
+        """Track a value, if it can change or its successor must inherit fields that its class does not know."""
+        if tracked.can_change or tracked.codec.has_unknown:
+            self.values[tracked.declared.space, tracked.key] = tracked
+            self._room -= len(tracked.written) + _PER_VALUE
+            self._has_new, self._snapshot = True, None
+
+    def make_room(self, save: Callable[[Tracked], None], *, is_reading: bool = False) -> None:
+        """If enough values were added, `save` and drop those that nobody uses any more.
+
+        is_reading: no change would be saved anyway, so PyPy may drop values that are still used.
+        """
+        if self._room < 0:
+            self._snapshot = None
+            for row in list(self.values):
+                if (is_reading and not _HAS_COUNTS) or not _used_parts(self.values[row]):
+                    save(self.values[row])
+                    del self.values[row]
+            self._room = _SWEEP_BYTES + sum([len(each.written) + _PER_VALUE for each in self.values.values()])
+
+    def flush(self, save: Callable[[Tracked], None]) -> None:
+        """`save` all values that may have changed, and drop those that nobody uses any more."""
+        if self._snapshot is not None and (snapshot := self._snapshot[1]) and snapshot.matches(self._snapshot[0]):
+            return
+        if not self._has_new:  # as in a stream that yields what it has read: it flushes for each value
+            values = [tracked.value for tracked in self.values.values()]
+            self._snapshot = values, snapshot_of(values, sum([len(each.written) for each in self.values.values()]))
+        try:
+            for tracked in self.values.values():
+                save(tracked)
+        except BaseException:
+            self._snapshot = None
+            raise
+        if self._has_new:
+            self._has_new = False
+            self.values = {row: tracked for row, tracked in self.values.items() if _used_parts(tracked)}
+
+    def forget(self, space: str, change: SpaceChange) -> None:
+        """Stop tracking the values that a change replaces or deletes."""
+        _forget(self.values, space, change)
+
+
+class Kept:
+    """The values that somebody may still use after their turn."""
+
+    __slots__ = ("_added", "_new", "_values", "_watched")
+
+    def __init__(self) -> None:
+        self._values: dict[_Row, list[Tracked]] = {}  # in the order in which they are compared
+        self._new: dict[_Row, None] = {}
+        self._watched: list[_Row] = []
+        self._added = 0
+
+    @property
+    def has_new(self) -> bool:
+        """Whether values were added since the last `sweep`."""
+        return bool(self._new)
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether a task should not add more before a `sweep`."""
+        return self._added > _WATCHED
+
+    def add(self, values: Iterable[Tracked]) -> None:
+        """Keep values whose turn has ended."""
+        for tracked in values:
+            self._values.setdefault(row := (tracked.declared.space, tracked.key), []).append(tracked)
+            self._new[row] = None
+            self._added += 1
+
+    def forget(self, space: str, change: SpaceChange) -> None:
+        """Stop tracking the values that a change replaces or deletes."""
+        _forget(self._values, space, change)
+
+    def sweep(self, state: object, *, is_last: bool = False) -> list[Tracked]:
+        """Return the values that have changed, and drop those that are unused or part of the state.
+
+        It looks at the new values and some others in turn, so that its cost follows what the last turns have touched.
+        """
+        if not self._values and not self._new:
+            return []
+        rows = self._new | dict.fromkeys(islice(self._values, None if is_last else _WATCHED + len(self._new)))
+        changed: list[Tracked] = []
+        in_state: set[int] | None = None
+        seen = {frozenset[int]()}  # if many values share one part, one of them is enough to notice its change
+        for row in rows:
+            used = []
+            for tracked in self._values.pop(row, ()):
+                parts = _used_parts(tracked)
+                if parts and tracked.may_be_in_state:
+                    in_state = set(_parts(state)[0]) if in_state is None else in_state
+                    tracked.may_be_in_state = not in_state.isdisjoint(_parts(tracked.value)[0])
+                    if tracked.may_be_in_state and (parts <= in_state or not _HAS_COUNTS):
+                        continue
+                if tracked.take_change():
+                    changed.append(tracked)
+                if parts not in seen:
+                    seen.add(parts)
+                    used.append(tracked)
+            if used:
+                self._values[row] = used if _HAS_COUNTS else used[-2:]
+        if not _HAS_COUNTS:
+            for row in [row for row in self._values if row not in self._new][: max(0, len(self._values) - _WATCHED)]:
+                del self._values[row]
+        self._new, self._added, self._watched = {}, 0, [row for row in rows if row in self._values]
+        return changed
+
+    def changed(self) -> list[Tracked]:
+        """Return the values that have changed since the last `sweep`, of those that it saw and the newer ones."""
+        rows = [*self._watched, *self._new]
+        return [tracked for row in rows for tracked in self._values.get(row, ()) if tracked.take_change()]
+
+
+def _forget(values: dict[_Row, Any], space: str, change: SpaceChange) -> None:
+    if not values:
+        return
+    for key in change.rows:
+        values.pop((space, key), None)
+    if change.is_cleared or change.floor:
+        for row in [row for row in values if row[0] == space and (change.is_cleared or row[1] < change.floor)]:
+            del values[row]
+
+
+# ------------------------------------------------------------ who refers to a value
+
+
+def _is_immutable(value: Any) -> bool:
+    mutable, names = _nature(cast(Hashable, type(value)))
+    if names is not None:
+        return all(_is_immutable(getattr(value, name, None)) for name in names)
+    return all(map(_is_immutable, value)) if isinstance(value, tuple | frozenset) else not mutable
+
+
+@cache
+def _nature(cls: Any) -> tuple[bool, list[str] | None]:
+    """Return whether values of a class can change, and the fields of a frozen dataclass."""
+    if cls is StateType:  # all codecs of a collection share it
+        return False, None
+    if getattr(getattr(cls, "__dataclass_params__", None), "frozen", False):
+        return False, [field.name for field in fields_of(cls)]
+    return issubclass(cls, _CONTAINERS) or is_record(cls) or codec_of(cls) is not None, None
+
+
+def _parts(*roots: object) -> tuple[dict[int, object], dict[int, int]]:
+    """Return by id the objects through which these can be changed, and how often each occurs in the others or here."""
+    parts: dict[int, object] = {}
+    counts: dict[int, int] = {}
+    waiting = list(roots)
+    for part in waiting:
+        if (identity := id(part)) in counts:
+            counts[identity] += 1
+        elif not _is_immutable(part):
+            parts[identity], counts[identity] = part, 1
+            waiting += gc.get_referents(part)
+    return parts, counts
+
+
+def _references(parts: dict[int, object]) -> Iterator[tuple[int, int]]:
+    return zip(parts, map(sys.getrefcount, parts.values()), strict=True)
+
+
+#: What `_references` says of an object to which nothing else refers.
+_OWN_REFERENCES = next(_references({0: []}))[1] if _HAS_COUNTS else 0
+
+
+def _used_parts(tracked: Tracked) -> frozenset[int]:
+    """Return the ids of the value's parts to which something else refers."""
+    if not _HAS_COUNTS:
+        return frozenset([id(tracked.value)])
+    parts, counts = _parts(tracked.value, tracked.codec) if tracked.codec.has_unknown else _parts(tracked.value)
+    return frozenset([part for part, count in _references(parts) if count - _OWN_REFERENCES > counts[part]])

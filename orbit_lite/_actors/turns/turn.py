@@ -1,0 +1,355 @@
+"""Runs the methods and hooks of a durable actor as turns, and commits what each has done.
+
+Methods do not wait for the disk; their callers do. Outgoing calls and replies wait for earlier commits, and a reply
+also waits for its own, so nobody observes a state that is later lost. If a commit is lost anyway, the activation ends:
+the calls that depend on it fail, and the calls in the mailbox get a new activation.
+
+One kind of commit may be refused in normal operation: one that takes a unique key. Nothing may build on it, so its call
+keeps the actor until the store has decided, and fails alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
+from contextlib import aclosing, closing
+from dataclasses import replace
+from typing import Any
+
+from orbit_lite._actors.queries.indexes import ActorKeys
+from orbit_lite._actors.turns.host import Call, Host
+from orbit_lite._actors.turns.state import StateType
+from orbit_lite._actors.turns.state_attribute import StateAttribute
+from orbit_lite._actors.turns.working_state import WorkingState
+from orbit_lite._actors.turns.writers import Turn, Turns, current_turn
+from orbit_lite._store.prepared import prepare
+from orbit_lite._values.arguments import parse_result, render_json
+from orbit_lite._values.methods import Method
+from orbit_lite.errors import (
+    Executed,
+    IdempotencyKeyReused,
+    IndexNotReady,
+    InvocationFailed,
+    OrbitError,
+    UniqueViolation,
+)
+from orbit_lite.model import Change, ChangeSet, Life, Records
+from orbit_lite.model._answers import Failure, failure_in
+from orbit_lite.model._idempotency import is_from_key, key_mark
+from orbit_lite.model.records import delivery_of
+
+__all__ = ["DurableTurn"]
+
+#: The result of a stream at its end.
+_NO_VALUE = object()
+
+
+class DurableTurn:
+    """The durable side of one activation. It gives the host's new instance the claimed state, or raises OrbitError.
+
+    cls: the actor's class. owner: the actor system, whose transactions the actor takes part in.
+    """
+
+    __slots__ = ("_activation", "_state", "turns")
+
+    def __init__(
+        self,
+        host: Host,
+        cls: type,
+        states: StateType,
+        claimed: Life,
+        records: Records,
+        *,
+        keys: ActorKeys | None,
+        owner: object,
+    ) -> None:
+        state = self._state = WorkingState(host, StateAttribute.of(cls), states, claimed)
+        self._activation = state.activation
+        self._activation.keys = keys
+        self.turns = host.instance.context.recorder = Turns(host, state, records, owner)
+        if state.must_save:
+            self._activation.keep(state.written())
+            self.turns.commit(self._activation.change())
+
+    # ------------------------------------------------------------ turns
+
+    def perform(self, call: Call, method: Method, begin: Callable[[], Any], *, is_locked: bool) -> Any:
+        """Return the coroutine or async generator that runs a method as a turn.
+
+        begin: returns the method's own. is_locked: the call's transaction has called the actor before.
+        """
+        self.turns.check_alive()
+        if not is_locked:
+            self.turns.compare()
+        if method.gives_many:
+            return self._perform_many(call, method, begin())
+        if call.id and call.transaction is None and (call.attempt or self._activation.answer(call.id) is not None):
+            return self._perform_once(call, method, begin())
+        return self.run(call, method, begin())
+
+    async def run(self, call: Call, method: Method | None, work: Awaitable[object]) -> object:
+        """Run a method, or else a hook, and commit the state that it leaves. If it raises, the state is as before."""
+        turns = self.turns
+        turn = Turn(turns, call, method)
+        token = current_turn.set(turn)
+        try:
+            try:
+                result = await work
+                turn.has_returned = True
+                if turns.enlistment is not None:
+                    await turns.finish_transactions(turn)
+            finally:
+                current_turn.reset(token)  # before the commit, whose callbacks would keep the turn alive
+            self._keep(turn, call, result)
+            if turns.undecided is not None:
+                await self._decision(turn)
+        except BaseException as error:
+            if (aborted := self._fail(turn, error)) is not error:
+                raise aborted from error
+            raise
+        turns.end(turn, has_failed=False)
+        if self._state.rows is not None and turns.is_congested:
+            await turns.make_room()  # the next call waits
+        return result
+
+    async def _perform_once(self, call: Call, method: Method, work: Coroutine[Any, Any, object]) -> object:
+        """Like `run`, but if an earlier attempt has taken effect, return its answer instead."""
+        with closing(work):
+            if (answer := await self._recall(call)) is None:
+                return await self.run(call, method, work)
+        if (failure := failure_in(answer)) is None:
+            return method.read_result(parse_result(answer))
+        if failure.violation:
+            index, actor, holder = failure.violation
+            raise UniqueViolation(failure.message, index=index, actor=actor, holder=holder)
+        call.refused = error = InvocationFailed(failure.message)
+        error.complete()
+        error.raised = failure.raised
+        raise error
+
+    async def _recall(self, call: Call) -> str | None:
+        """Return the answer of an attempt that took effect; None: none did. Raises IdempotencyKeyReused."""
+        if (mark := key_mark(call.id)) is not None and call.is_reading:
+            return None
+        if (answer := self._activation.answer(call.id)) is not None:
+            return answer
+        try:
+            await self.turns.saved()  # then the records know the answers of all calls before this one
+            records, actor = self.turns.records, self._activation.actor
+            answer = await records.answer(actor, call.id)
+            if answer is None and mark is not None and await records.answer(actor, mark) is not None:
+                reason = "its idempotency key was used before, for another method or other arguments"
+                raise IdempotencyKeyReused.of(call.method, actor.addressable_type, reason)
+            return answer
+        except OrbitError as error:
+            call.refused = error  # the method has not failed: it has not run
+            raise
+
+    def keep_failure(self, call: Call, error: BaseException) -> None:
+        """Commit the error of a repeated call as its answer, so that a delayed earlier attempt cannot run."""
+        if not (call.id and call.attempt and self.turns.is_alive) or (call.is_reading and key_mark(call.id)):
+            return
+        if isinstance(error, InvocationFailed) and error is not call.refused:
+            if not self._activation.version and is_from_key(call.id):
+                self._activation.keep(None)  # as without a key, the actor gets no record, which queries would find
+            self.turns.commit(self._change(call, Failure(error.message, error.raised).to_answer()))
+        elif isinstance(error, UniqueViolation) and self._activation.answer(call.id) is None:
+            if not self._activation.version:
+                self._activation.keep(None)  # a refused actor gets no record, which queries would find
+            failure = Failure(error.message, violation=(error.index, error.actor, error.holder))
+            self.turns.commit(self._change(call, failure.to_answer()))
+
+    async def _perform_many(
+        self, call: Call, method: Method, values: AsyncGenerator[object, None]
+    ) -> AsyncGenerator[object, None]:
+        """Run a streaming method. Each `yield` commits; a failure undoes only what came after the last one."""
+        turns = self.turns
+        turn = Turn(turns, call, method)
+        token = current_turn.set(turn)
+        try:
+            async with aclosing(values):
+                async for value in values:
+                    await self._keep_so_far(turn, value)
+                    yield value
+            turn.has_returned = True
+            await self._keep_so_far(turn, _NO_VALUE)
+        except BaseException as error:
+            self._fail(turn, error)
+            raise
+        finally:
+            current_turn.reset(token)
+        turns.end(turn, has_failed=False)
+
+    async def _keep_so_far(self, turn: Turn, value: object) -> None:
+        await self.turns.finish_transactions(turn)
+        self._keep(turn, None, value)
+        await self._decision(turn)
+
+    async def _decision(self, turn: Turn) -> None:
+        """Wait until the store has decided on the turn's unique keys. Raises its refusal."""
+        try:
+            if self.turns.undecided is not None:
+                await asyncio.shield(self.turns.undecided)
+                if turn.has_returned:
+                    self.turns.save()  # what its tasks have done meanwhile, while it still tracks their values
+        except OrbitError as error:
+            if isinstance(error, IndexNotReady):
+                error.executed = Executed.YES
+            elif error.retryable:  # the method has run: the actors that it called must recognise a retry
+                error.executed = Executed.MAYBE
+            if turn.method is not None:  # a hook fails as if it had raised the error
+                turn.call.refused = error
+            raise
+
+    def _fail(self, turn: Turn, error: BaseException) -> BaseException:
+        """End a turn and undo it. Return the error for the caller: a TaskGroup's is unwrapped if it only yielded."""
+        if turn.aborted and turn.method is not None:
+            leaves = _leaves(error)
+            if all(any(leaf is aborted for aborted in turn.aborted) for leaf in leaves):
+                turn.call.refused = error = leaves[0]
+        self.turns.catch_up()
+        self.turns.end(turn, has_failed=True)
+        if not turn.call.jobs:
+            self.turns.restore()
+        return error
+
+    async def deactivate(self, call: Call, *, has_hook: bool) -> None:
+        """Commit what tasks have left, run the actor's last hook if it has one, and wait until all is durable."""
+        turns, activation = self.turns, self._activation
+        try:
+            self._state.codec.drop_snapshot()
+            turns.save()
+            if has_hook:
+                await self.run(call, None, turns.host.instance.on_deactivate())
+            if turns.is_alive and not activation.version:
+                # The record holds only a claim. Delete it, or every key ever requested would stay there.
+                turns.records.commit(ChangeSet((Change(activation.actor, activation.epoch, 0, 1),)))
+        finally:
+            if turns.last_commit is not None:
+                await asyncio.wait([turns.last_commit])
+
+    # ------------------------------------------------------------ transactions
+
+    def tentative(self, *, has_returned: bool) -> Change:
+        """Return what the transaction that has locked the actor has done to it. Raises CommitRefused.
+
+        has_returned: else its call has failed or still runs, and the change only says which version it has read.
+        """
+        self.turns.check_alive()
+        activation = self._activation
+        if has_returned and activation.has_changed:
+            return activation.change()
+        return Change(activation.actor, activation.epoch, activation.version, activation.version)
+
+    def propose(self, turn: Turn, *, is_commit: bool) -> Change:
+        """Return what the turn has done to the actor up to now, for its own transaction; see `Enlisted.written`."""
+        call = turn.call
+        state = self._checked(turn)
+        if turn.prepares and (state != self._activation.state or self._activation.has_written()):
+            turn.flaw = "an operation of a two-phase commit cannot save its actor in a transaction of its own"
+            raise InvocationFailed.because(turn.flaw)
+        self._activation.keep(state)
+        if not call.id or not (is_commit or self._activation.has_changed):
+            return self.tentative(has_returned=True)
+        # From now on the call has taken effect, although its method has not ended.
+        if delivery_of(call.id) is not None:
+            return self._change(call, "null")  # after a failure it would be made again
+        name = self._activation.actor.addressable_type
+        lost = InvocationFailed.of(call.method, name, "its answer was lost after a transaction of it")
+        return self._change(call, Failure(lost.message).to_answer())
+
+    # ------------------------------------------------------------ state
+
+    def _checked(self, turn: Turn) -> bytes | None:
+        """Return the state that a turn has left so far. Raises OrbitError if the turn must not save it."""
+        turns, activation = self.turns, self._activation
+        turns.check_alive()
+        turns.catch_up()
+        if turn.flaw:
+            raise InvocationFailed.because(turn.flaw)
+        if (rows := self._state.rows) is not None and turn.has_returned:
+            rows.check(turn if turn.is_read_only else None)
+        if turn.is_read_only and turn.method is not None and self._state.codec.is_safe_from(turn.method):
+            turn.is_pure = True
+            if len(turns.running) == 1 and not turns.has_threads():  # else it may have seen another reader's change
+                return activation.state
+        state = self._state.written()
+        if turn.is_read_only and (state != activation.state or activation.has_written()):
+            problem = "a read-only method has changed the state"
+            if turns.has_tasks and turn.method is not None and turn.method.may_wait:
+                problem = (
+                    "the state changed during a read-only method: by it, or by a task that keeps a reference to it"
+                )
+            for reader in turns.running:  # they may have seen the change
+                reader.flaw = problem
+            raise InvocationFailed.because(problem)
+        return state
+
+    def _keep(self, turn: Turn, call: Call | None, result: object) -> None:
+        """Commit the state if it has changed. call: the one whose result is committed with it.
+
+        A repeated call always stores its result, so that a delayed earlier attempt cannot run. So does a call that has
+        taken effect through a committed transaction.
+        """
+        if turn.call.jobs:
+            raise InvocationFailed.because(turn.flaw or "it ended before a blocking method that it began: await that")
+        if not self.turns.is_alive and (turn.method is None or self._state.is_blank()):
+            return  # an earlier commit has deleted the state
+        activation, state = self._activation, self._checked(turn)
+        if turn.is_read_only:
+            return
+        has_changed = state != activation.state or activation.has_written()
+        if turn.call.transaction is not None:
+            if has_changed:
+                _answer(turn, result)  # a result that cannot be sent undoes the call
+            activation.keep(state)  # the transaction commits it
+            if state is None:
+                self._state.clear()
+        elif turn.prepares:
+            activation.keep(state)
+            self.turns.commit(self._prepared(turn, self._change(call, _answer(turn, result))), may_wait=True)
+        elif has_changed or (call and call.id and (call.attempt or call.has_counted)):
+            answer = _answer(turn, result)
+            has_record = has_changed or activation.version or not is_from_key(turn.call.id)
+            activation.keep(state if has_record else None)
+            self.turns.commit(self._change(call, answer), may_wait=True)
+
+    def _prepared(self, turn: Turn, change: Change) -> Change:
+        """Return the change that prepares what the turn has done. Raises InvocationFailed, and drops that."""
+        activation, before = self._activation, self._activation.saved or b""
+        keys = activation.keys
+        change = replace(change, version=change.read + 1)  # also if the operations have only read
+        if keys is not None and change.state is not None:
+            change = replace(change, index_keys=keys.of(change.state))
+        try:
+            return prepare(change, turn.prepares, before, () if keys is None else keys.of(before))
+        except InvocationFailed:
+            activation.roll_back()
+            raise
+
+    def _change(self, call: Call | None, answer: str) -> Change:
+        """Return what the actor's calls did since the last change, with the answer of this one."""
+        if call is None or not call.id:
+            return self._activation.change()
+        answers = {call.id: answer}
+        if (mark := key_mark(call.id)) is not None:  # each attempt asks the records, so no activation need inherit them
+            return self._activation.change({**answers, mark: "null"})
+        return self._activation.change(repeated=answers) if call.attempt else self._activation.change(answers)
+
+
+def _answer(turn: Turn, result: object) -> str:
+    """Return the text of a result. Raises InvocationFailed."""
+    if result is _NO_VALUE or turn.method is None:
+        return ""
+    try:
+        return turn.method.write_result(result, render_json)
+    except InvocationFailed as error:
+        turn.call.refused = error
+        raise
+
+
+def _leaves(error: BaseException) -> list[BaseException]:
+    """Return the errors in a group at any depth, or else the error itself."""
+    if not isinstance(error, BaseExceptionGroup):
+        return [error]
+    return [leaf for inner in error.exceptions for leaf in _leaves(inner)]

@@ -1,0 +1,170 @@
+"""The rows of one activation as its methods see them: Python objects over the write buffer.
+
+All turns that may write share their live values, as they share the state. Each read-only turn has its own, and is named
+as the `reader`; None stands for the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from contextvars import Context
+from typing import Any
+
+from orbit_lite._actors.collections.declared import Declared, Misuse
+from orbit_lite._actors.turns.buffer import WriteBuffer
+from orbit_lite._actors.turns.host import Host
+from orbit_lite._actors.turns.state import StateCodec
+from orbit_lite._actors.turns.tracking import Kept, Live, Tracked
+from orbit_lite.errors import InvocationFailed, quote
+from orbit_lite.model._rows import SpaceChange
+
+__all__ = ["WorkingRows"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Seconds after a turn at which its result has been sent, so that the values in it can be dropped.
+_SWEEP_PAUSE = 0.05
+
+
+class WorkingRows:
+    """host: None for an instance that no node hosts, whose rows stay in the buffer. state: returns the actor's state.
+
+    unawaited: the changes that wait for an `await`, as a program writes them. reads: counts those from the store.
+    """
+
+    __slots__ = ("_host", "_kept", "_live", "_state", "_timer", "buffer", "reads", "unawaited")
+
+    def __init__(self, buffer: WriteBuffer, host: Host | None = None, state: Callable[[], object] = object) -> None:
+        self.buffer = buffer
+        self.unawaited: dict[object, str] = {}
+        self.reads = 0
+        self._host = host
+        self._state = state
+        self._live: dict[object, Live] = {}
+        self._kept = Kept()
+        self._timer: asyncio.TimerHandle | None = None
+
+    # ------------------------------------------------------------ values. The caller holds the buffer's lock.
+
+    def live(self, reader: object) -> Live:
+        """Return the values that a turn uses."""
+        if reader not in self._live:
+            self._live[reader] = Live()
+        return self._live[reader]
+
+    def track(self, tracked: Tracked, reader: object) -> None:
+        """Track a value for a turn. Raises OrbitError if an earlier one was changed and cannot be saved."""
+        live = self.live(reader)
+        live.make_room(self._save if reader is None else _refuse_change, is_reading=reader is not None)
+        live.add(tracked)
+
+    def keep(self, tracked: Tracked) -> None:
+        """Track a value for a task that may not change the actor."""
+        if self._kept.is_crowded:
+            self._sweep()
+        self._kept.add([tracked] if tracked.can_change else [])
+
+    def encode(self, declared: Declared, key: bytes, value: Any) -> Tracked:
+        """Return a value to put in, with its bytes. Raises BadState."""
+        earlier = self.live(None).values.get((declared.space, key))
+        inherits = earlier is not None and earlier.codec.has_unknown
+        tracked = Tracked(declared, key, value, earlier.codec if earlier and inherits else StateCodec(declared.values))
+        tracked.written = tracked.dump()
+        return tracked
+
+    def write(self, space: str, change: SpaceChange, values: Sequence[Tracked] = ()) -> None:
+        """Make a change. values: those that it puts in. Raises InvocationFailed past the limits of a turn."""
+        self.live(None).make_room(self._save)
+        self._write(space, change)
+        self._kept.forget(space, change)
+        for live in self._live.values():
+            live.forget(space, change)
+        for tracked in values:
+            self.live(None).add(tracked)
+
+    def _write(self, space: str, change: SpaceChange) -> None:
+        if self._host is not None and (problem := self.buffer.problem_with(space, change)):
+            raise InvocationFailed.because(f"{problem}: spread the changes over several calls")
+        self.buffer.write(space, change)
+
+    def _save(self, tracked: Tracked) -> None:
+        if (written := tracked.dump()) != tracked.written:
+            self._write(tracked.declared.space, SpaceChange({tracked.key: written}))
+            tracked.written = written
+
+    # ------------------------------------------------------------ turns
+
+    def begin(self) -> None:
+        """Note that a turn begins. It is to blame for the changes to kept values from now on."""
+        with self.buffer.lock:
+            self.unawaited.clear()
+            self._retire(None)  # those of tasks
+            self._sweep()
+
+    def flush(self) -> None:
+        """Write the values that were changed in place. Raises OrbitError if one cannot be saved."""
+        if (live := self._live.get(None)) is not None:
+            with self.buffer.lock:
+                live.flush(self._save)
+
+    def check(self, reader: object) -> None:
+        """Raise OrbitError if a turn whose method has returned has made a change that would be lost."""
+        with self.buffer.lock:
+            if changed := self._kept.changed():
+                raise Misuse(_too_late(changed))
+            if reader is None and self.unawaited:
+                text = next(iter(self.unawaited.values()))
+                raise Misuse(f"`{text}` has done nothing: write `await {text}`")
+            if reader is not None and reader in self._live:
+                for tracked in self._live[reader].values.values():
+                    _refuse_change(tracked)
+
+    def end(self, reader: object, *, has_failed: bool) -> None:
+        """Note that a turn has ended, or that what it did is rolled back."""
+        with self.buffer.lock:
+            if has_failed and reader in self._live:
+                for tracked in self._live[reader].values.values():
+                    tracked.take_change()
+            self._retire(reader)
+        if self._kept.has_new and self._timer is None and self._host is not None:
+            self._timer = self._host.loop.call_later(_SWEEP_PAUSE, self._after_pause, context=Context())
+
+    def _retire(self, reader: object) -> None:
+        if (live := self._live.pop(reader, None)) is not None:
+            for tracked in live.values.values():
+                tracked.may_be_in_state = reader is None
+            self._kept.add(live.values.values())
+
+    def _after_pause(self) -> None:
+        self._timer = None
+        self.look()
+
+    def look(self) -> None:
+        """Log changes to kept values and drop the unused ones, unless a turn will."""
+        if self._host is not None and self._host.is_idle:
+            with self.buffer.lock:
+                self._sweep()
+
+    def close(self) -> None:
+        """Look at all kept values, because the activation ends."""
+        with self.buffer.lock:
+            self._sweep(is_last=True)
+
+    def _sweep(self, *, is_last: bool = False) -> None:
+        if (changed := self._kept.sweep(self._state(), is_last=is_last)) and self._host is not None:
+            _log.error("a change of %s is not saved: %s", quote(str(self._host.reference)), _too_late(changed))
+
+
+def _refuse_change(tracked: Tracked) -> None:
+    if tracked.dump() != tracked.written:
+        raise InvocationFailed.because(f"a read-only method has changed the value of {tracked}: change a copy")
+
+
+def _too_late(changed: Iterable[Tracked]) -> str:
+    row = next(iter(changed))
+    return (
+        f"the value of {row} was changed in place, but the call that read it or put it in had ended or was rolled "
+        f"back. Read it again, or save it with `{row} = value`, or keep a copy instead"
+    )

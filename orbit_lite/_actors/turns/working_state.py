@@ -1,0 +1,180 @@
+"""The state of one activation as its methods see it: a Python object, which can be written, compared and put back."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cache
+from typing import Any, NamedTuple, Protocol
+
+from orbit_lite._actors.subscriptions.events import EVENTS
+from orbit_lite._actors.turns.activation import Activation
+from orbit_lite._actors.turns.buffer import Changes
+from orbit_lite._actors.turns.frozen import thaw
+from orbit_lite._actors.turns.host import Host
+from orbit_lite._actors.turns.state import StateCodec, StateType
+from orbit_lite._actors.turns.working_rows import WorkingRows
+from orbit_lite._store.prepared import prepared_state
+from orbit_lite.errors import InvocationFailed, OrbitError
+from orbit_lite.model import Life
+from orbit_lite.model._limits import LARGEST_STATE
+from orbit_lite.model._rows import SpaceChange
+
+__all__ = ["Savepoint", "WorkingState"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+
+class Attribute(Protocol):
+    """Where an instance keeps its state."""
+
+    def get(self, instance: Any) -> Any: ...
+
+    def set(self, instance: Any, state: Any) -> None: ...
+
+
+class Savepoint(NamedTuple):
+    """What a running method has done so far: its state, how many calls it has recorded, and its changes to rows.
+
+    rows: None for those of the calls that have succeeded.
+    """
+
+    state: bytes | None
+    recorded: int
+    rows: Changes | None = None
+
+
+class WorkingState:
+    """Gives the host's new instance the state of the claimed record. Raises OrbitError if that does not load.
+
+    activation: what has been committed. must_save: the next activation would begin with other defaults. rows: None
+    until a collection is used. last_events: those that were not yet committed when the state was last deleted.
+    """
+
+    __slots__ = ("_attribute", "_blank", "_host", "_type", "activation", "codec", "last_events", "must_save", "rows")
+
+    def __init__(self, host: Host, attribute: Attribute, states: StateType, claimed: Life) -> None:
+        self._host = host
+        self._attribute = attribute
+        self._type = states
+        self.codec = StateCodec(states, has_snapshots=True)
+        self._blank: bytes | None = None
+        self.rows: WorkingRows | None = None
+        self.last_events: SpaceChange | None = None
+        state, written = self.codec.begin(claimed.state, self.value)
+        attribute.set(host.instance, state)
+        self.activation = Activation(host.reference, claimed, written or b"", now=host.loop.time())
+        self.must_save = written is None
+
+    @property
+    def value(self) -> Any:
+        """The actor's `state`; None if it has deleted it."""
+        return self._get(None)
+
+    def _get(self, default: object) -> Any:
+        try:
+            return self._attribute.get(self._host.instance)
+        except AttributeError:
+            return default
+
+    def open_rows(self, declared: Sequence[str]) -> WorkingRows:
+        """Return `rows`. declared: the spaces of the class's collections."""
+        with (buffer := self.activation.buffer).lock:
+            saved = [name for name in buffer.names() if name.isidentifier()]  # the others are no collections
+            if (unknown := sorted({*saved} - {*declared})) and (empty := sorted({*declared} - {*saved})):
+                _warn_of_rename(self._host.reference.addressable_type, ", ".join(unknown), ", ".join(empty))
+            self.rows = self.rows or WorkingRows(buffer, self._host, lambda: self.value)
+        return self.rows
+
+    def delete_rows(self) -> None:
+        """Clear all collections, because the running method has deleted the state."""
+        with (buffer := self.activation.buffer).lock:
+            self.last_events = buffer.savepoint().get(EVENTS)
+            for space in buffer.names():
+                (self.rows or buffer).write(space, SpaceChange(is_cleared=True))
+
+    def written(self) -> bytes | None:
+        """Return the state in the form in which it is saved; None: the actor has deleted it. Raises OrbitError.
+
+        Values of collections that were changed in place are written to the buffer.
+        """
+        if self.rows is not None:
+            self.rows.flush()
+        if (state := self._get(self)) is self:
+            if self.rows is not None and (names := self.activation.buffer.names()):
+                problem = f"it has written to `{names[0]}` after `del self.state`, which deletes the whole actor"
+                raise InvocationFailed.because(f"{problem}: assign a new `self.state`, or use `clear()` instead")
+            return None
+        written = self.codec.write(state, self.activation.state)
+        if self.activation.state is None and written == self._blank and not self.activation.buffer.names():
+            return None  # nothing was done since it was deleted
+        if len(written) > LARGEST_STATE:
+            problem = f"the state would have {len(written):,} bytes, and at most {LARGEST_STATE:,} are possible"
+            raise InvocationFailed.because(f"{problem}: keep what grows in a DurableList or a DurableDict")
+        if self.activation.keys is not None and written != self.activation.state:
+            self.activation.keys.note(state, written)
+        return written
+
+    def savepoint(self) -> Savepoint:
+        """Return what the running method has done so far. Raises OrbitError if that cannot be saved."""
+        return Savepoint(self.written(), self.activation.count_recorded(), self.activation.buffer.savepoint())
+
+    def try_savepoint(self) -> Savepoint | None:
+        """Like `savepoint`, but return None if the state cannot be saved as it is."""
+        try:
+            return self.savepoint()
+        except OrbitError:
+            return None
+
+    def return_to(self, savepoint: Savepoint) -> None:
+        """Undo what the running method has done since a savepoint."""
+        self.activation.forget_recorded(savepoint.recorded)
+        self.last_events = None
+        self.activation.buffer.return_to(self.activation.buffer.kept if savepoint.rows is None else savepoint.rows)
+        if self.rows is not None:
+            self.rows.end(None, has_failed=True)
+        self._attribute.set(self._host.instance, self.codec.read(savepoint.state))
+
+    def is_changed(self) -> bool:
+        """Return whether anything was done since the last call that succeeded."""
+        now = self.try_savepoint()
+        return now is None or now.state != self.activation.state or self.activation.has_written()
+
+    def clear(self) -> None:
+        """Give the instance a new state, for `on_deactivate` or the next call of the transaction that deletes it."""
+        self._attribute.set(self._host.instance, blank := self._type.new())
+        self._blank = self.bytes_of(blank)
+
+    def is_blank(self) -> bool:
+        """Return whether the record is deleted, and nothing was done since."""
+        return self.activation.saved is None and self.written() in (None, self._blank)
+
+    def bytes_of(self, state: object) -> bytes | None:
+        """Return the bytes of any state of the actor's class; None if it has none."""
+        try:
+            return self._type.dump(state)
+        except OrbitError:
+            return None
+
+    def thaw(self) -> None:
+        """Replace the parts of frozen copies that a task has put into the state."""
+        with suppress(RecursionError):  # `written` refuses a state that contains itself
+            if (state := self.value) is not (thawed := thaw(state)):
+                self._attribute.set(self._host.instance, thawed)
+
+    def saved_copy(self) -> Any:
+        """Return the last committed state as an object that belongs to nobody."""
+        saved = self.activation.saved
+        return self._type.new() if saved is None or prepared_state(saved) else self._type.load(saved)
+
+
+@cache  # once for each process
+def _warn_of_rename(actor_type: str, unknown: str, empty: str) -> None:
+    _log.warning(
+        "actors of the type %s have saved collections that their class lacks (%s), and others are empty (%s). If one "
+        "was renamed, give it its old name, as in `new: DurableList[str] = DurableList(saved_as='old')`",
+        actor_type,
+        unknown,
+        empty,
+    )

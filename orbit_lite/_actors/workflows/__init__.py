@@ -1,0 +1,14 @@
+"""Workflows: methods whose progress is saved step by step, so that they survive crashes and can wait for days.
+
+    handle      a caller's side of a run
+    declaring   `@workflow`, and the calls that it adds to an actor
+    service     serves those calls in ordinary turns, and starts executions
+    execution   one run while it is in memory: decides what happens next, and saves it
+    activation  gives executions their turns and scheduled calls
+    attempts    runs steps
+    replay      runs the workflow's own code against the saved steps. It does no I/O.
+    requests    what that code can wait for
+    loop        its event loop
+
+`orbit_lite._actors.workflows.runs` has the rows.
+"""

@@ -1,0 +1,301 @@
+"""Makes one attempt at a step, and saves how it has ended.
+
+An attempt begins only when all earlier steps are durable. A step of the cluster's own writes its row with its changes,
+so whatever goes wrong, the row says whether it has taken effect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import inspect
+import logging
+import random
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, Protocol
+
+from orbit_lite._actors.calls.call import ActorCall, current_call
+from orbit_lite._actors.collections.declared import Misuse
+from orbit_lite._actors.raised import write_exception
+from orbit_lite._actors.stalls.threads import Job
+from orbit_lite._actors.turns.writers import current_workflow
+from orbit_lite._actors.workflows.activation import Observer, RunHost
+from orbit_lite._actors.workflows.replay import Request
+from orbit_lite._actors.workflows.requests import Place, Step, text_of
+from orbit_lite._actors.workflows.runs import RunRow, StepRow
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import (
+    AddressableNotFound,
+    InvocationFailed,
+    OrbitError,
+    SerializationError,
+    TimeoutError,
+    TransactionInDoubt,
+    UniqueViolation,
+    quote,
+)
+from orbit_lite.model import Attempt
+from orbit_lite.model._limits import LONGEST_SHARED_STEP
+from orbit_lite.model.messages import WORKFLOW
+
+__all__ = ["StepAttempt", "step_key", "texts_of"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+_current_key: ContextVar[str | None] = ContextVar("orbit_lite.step_key", default=None)
+
+#: Milliseconds before a step runs again that the cluster could not serve, at least and at most.
+_SHORTEST_PAUSE, _LONGEST_PAUSE = 100, 60_000
+#: Seconds between two attempts at most, unless `backoff` itself is longer.
+_LONGEST_BACKOFF = 3_600.0
+#: Retries of a transaction that has met the default time limit: a node may have hung.
+_AFTER_SILENCE = 2
+#: Seconds for a step's transaction and its calls. The step's own limit comes first.
+_PATIENCE = 2 * LONGEST_SHARED_STEP
+
+
+def step_key() -> str:
+    """Return a key for the running step of a workflow: the same in each attempt, and in no other step of any run.
+
+    Give it to outside services as their idempotency key. Raises TypeError outside of a step.
+    """
+    if (key := _current_key.get()) is None:
+        raise Misuse("`step_key()` works only in a function that a workflow runs by `self.context.step`")
+    return key
+
+
+def texts_of(error: BaseException) -> tuple[str, str]:
+    """Return an exception as the `problem` and the `error` of a StepRow."""
+    problem = quote(f"{type(error).__name__}: {error}".removesuffix(": "), 500)
+    return problem, write_exception(error, Exception) if isinstance(error, Exception) else ""
+
+
+_INTERRUPTED = texts_of(InvocationFailed("the step was interrupted after a transaction of it had committed"))
+
+
+class Owner(Protocol):
+    """The step's `Execution`."""
+
+    run: RunRow
+    activation: RunHost
+    observer: Observer
+    doubtful: set[Request]
+    savers: dict[str, Any]
+
+    def key_of(self, request: Request) -> str: ...
+
+    def is_pending(self, request: Request) -> bool: ...
+
+    def row_for(self, request: Request, status: str = ...) -> StepRow: ...
+
+    def poke(self) -> None: ...
+
+    def reserve(self, request: Request) -> None: ...
+
+    def settle(self, request: Request, row: StepRow | None) -> None: ...
+
+
+class _StepCall(ActorCall):
+    """The caller of the calls that a step makes beside its actor. It holds no turn, so they may come back to it."""
+
+    __slots__ = ()
+
+    def add_job(self, job: Job) -> None:
+        """Keep no job: nothing waits for a thread that outlives the step."""
+
+
+class _Unsaved(SerializationError):
+    """The step has run, and its result cannot be saved. Another attempt would only repeat its effect."""
+
+
+class StepAttempt:
+    """`run` needs a task of its own."""
+
+    def __init__(self, owner: Owner, request: Request) -> None:
+        self._owner = owner
+        self._activation = owner.activation
+        self._request = request
+        self._step: Step = request.work
+        self._number = 1 + (0 if request.row is None else request.row.attempts)
+        self._key = owner.key_of(request)
+        self._row: StepRow | None = None  # the last one that it has written
+        self._entries = 0  # how often its transaction has begun
+        self._raised: BaseException | None = None  # in its turn
+
+    async def run(self) -> StepRow | None:
+        """Make the attempt, and return its row. Raises OrbitError or Moved if the actor cannot save that."""
+        owner, activation, step = self._owner, self._activation, self._step
+        await activation.saved()
+        call = _StepCall(activation.system, activation.cell.reference, owner.run.method)
+        self._identify(call)
+        current_call.set(call)
+        current_workflow.set(activation.turns)
+        _current_key.set(self._key)
+        limit = asyncio.timeout(None)
+        try:
+            with owner.observer.attempt(activation.cell.reference, owner.run, self._request.name):
+                if step.place is Place.OUTSIDE:
+                    result = await self._outside(call, limit)
+                elif step.place is Place.CALL:
+                    async with limit:
+                        await self._beside_turn(limit)
+                else:
+                    async with limit:
+                        await activation.turn(lambda turn: self._in_turn(turn, limit), is_durable=True)
+        except (KeyboardInterrupt, GeneratorExit):
+            raise
+        except BaseException as error:
+            if (task := asyncio.current_task()) is None or task.cancelling() or not self._is_own(error, limit):
+                raise
+            failure = self._late() if limit.expired() and isinstance(error, builtins.TimeoutError) else error
+            await activation.turn(lambda _: self._save_failure(failure, is_late=limit.expired()))
+        else:
+            if step.place is Place.OUTSIDE:
+                await activation.save(partial(self._save_result, result))
+        finally:
+            call.end()
+        return self._row
+
+    def _identify(self, call: ActorCall) -> None:
+        """Give the step's own calls the ids that they had before a crash, as a retried method does."""
+        call.id = f"{self._key}/{self._number}"
+        call.attempt = Attempt.AGAIN if self._request in self._owner.doubtful else Attempt.FIRST
+
+    def _start(self, limit: asyncio.Timeout) -> None:
+        self._entries += 1
+        if limit.when() is None:
+            limit.reschedule(self._activation.cell.loop.time() + (self._step.timeout or LONGEST_SHARED_STEP))
+
+    def _text_of(self, result: object) -> str:
+        request = self._request
+        try:
+            return text_of(result, request.form, request.result_name)
+        except SerializationError as error:
+            advice = "" if request.form else "; annotate what its function returns, or return JSON values"
+            raise _Unsaved(error.message + advice) from error
+
+    def _write(self, result: str = "", error: tuple[str, str] | None = None) -> None:
+        """Write the step's outcome in the running turn."""
+        self._owner.reserve(self._request)
+        row = self._owner.row_for(self._request, "completed" if error is None else "failed")
+        row.attempts, row.result = self._number, result
+        if error is not None:
+            row.problem, row.error = error
+        self._activation.rows.save_step(self._owner.run, row, self._row or self._request.row)
+        self._row = row
+
+    # ------------------------------------------------------------ the four places
+
+    async def _outside(self, call: ActorCall, limit: asyncio.Timeout) -> str:
+        work = self._step.call if self._step.is_async else partial(self._on_thread, call)
+        if self._step.timeout is None:
+            return self._text_of(await work())
+        async with limit:
+            self._start(limit)
+            return self._text_of(await work())
+
+    async def _on_thread(self, call: ActorCall) -> object:
+        job = self._activation.system._threads.submit(call, self._step.call)
+        try:
+            await asyncio.shield(job.done)
+        finally:
+            job.abandon()
+        result = job.result()
+        return await result if inspect.isawaitable(result) else result
+
+    def _save_result(self, result: str) -> None:
+        if self._owner.is_pending(self._request):
+            self._owner.poke()  # the code then goes on before the commit leaves, and the run's end can join that
+            self._write(result)
+
+    async def _in_turn(self, call: ActorCall, limit: asyncio.Timeout) -> None:
+        try:
+            if self._step.place is Place.TRANSACTION:
+                await self._transact(limit, self._save_in_transaction)
+                return
+            self._start(limit)
+            self._row = None  # an earlier run of this turn was rolled back
+            # A transaction of the method commits this row, and with it that the method must not run again.
+            self._write(error=_INTERRUPTED)
+            self._identify(call)
+            result = self._step.call()
+            self._write(self._text_of(await result if inspect.isawaitable(result) else result))
+        except Exception as error:
+            self._raised = call.refused = error  # the workflow gets it as it is
+            raise
+        finally:
+            call.id, call.attempt = "", Attempt.FIRST  # the row is its answer
+
+    async def _beside_turn(self, limit: asyncio.Timeout) -> None:
+        activation, savers = self._activation, self._owner.savers
+        token = f"{self._key}/{activation.turns.activation.epoch}/{id(self)}"
+
+        async def save(result: str) -> None:
+            savers[token] = lambda: self._save_in_transaction(result)
+            await activation.system.invoke(activation.cell.reference, WORKFLOW, ["save", token], timeout=_PATIENCE)
+
+        try:
+            await self._transact(limit, save)
+        finally:
+            savers.pop(token, None)
+
+    async def _transact(self, limit: asyncio.Timeout, save: Any) -> None:
+        async def step() -> None:
+            self._start(limit)
+            self._owner.settle(self._request, None)
+            self._row = None
+            await save(self._text_of(await self._step.call()))
+
+        await self._activation.system.run_transaction(step, (), timeout=_PATIENCE)
+
+    async def _save_in_transaction(self, result: str) -> None:
+        if not self._owner.is_pending(self._request):
+            raise InvocationFailed.because("the workflow no longer waits for this step")
+        self._write(result)
+
+    # ------------------------------------------------------------ failures
+
+    def _is_own(self, error: BaseException, limit: asyncio.Timeout) -> bool:
+        """Return whether the step has failed, and not its actor or node."""
+        if self._step.place in (Place.OUTSIDE, Place.CALL) or error is self._raised or limit.expired():
+            return True
+        return isinstance(error, InvocationFailed | UniqueViolation)
+
+    def _late(self) -> TimeoutError:
+        problem = f"the {self._request} did not end in {self._step.timeout or LONGEST_SHARED_STEP:g} s"
+        return TimeoutError(problem, retryable=False)
+
+    def _is_passing(self, error: BaseException, *, is_late: bool) -> bool:
+        """Return whether the cluster could not serve a transaction, which so has not counted as an attempt."""
+        if self._step.place not in (Place.CALL, Place.TRANSACTION):
+            return False
+        if is_late:
+            return self._step.timeout is None and self._entries > 1
+        if isinstance(error, TransactionInDoubt | AddressableNotFound):
+            return self._step.timeout is None or isinstance(error, TransactionInDoubt)
+        return isinstance(error, OrbitError) and error.retryable and not isinstance(error, TimeoutError)
+
+    async def _save_failure(self, error: BaseException, *, is_late: bool) -> None:
+        owner, request, step, now = self._owner, self._request, self._step, self._activation.now()
+        if self._row is not None:
+            self._row = await self._activation.rows.step(owner.run, self._row.number)
+        if (self._row is not None and self._row.status == "completed") or not owner.is_pending(request):
+            return
+        request.cause, retries = error, step.retries
+        if is_late and step.timeout is None and step.place is not Place.TURN:
+            retries = max(retries, _AFTER_SILENCE)
+        if is_passing := self._is_passing(error, is_late=is_late):
+            pause = min(max((now - request.began) // 2, _SHORTEST_PAUSE), _LONGEST_PAUSE)
+        elif self._number <= retries and self._row is None and not isinstance(error, _Unsaved | Misuse):
+            pauses = Backoff(step.backoff, max(step.backoff, _LONGEST_BACKOFF), growth=2.0)
+            pause = int(1000 * pauses.after(self._number, random.random()))
+        else:
+            self._write(error=texts_of(SerializationError(error.message) if isinstance(error, _Unsaved) else error))
+            return
+        row = self._row = owner.row_for(request, "retrying")
+        row.attempts, row.due = self._number - is_passing, now + pause
+        row.problem = texts_of(error)[0]
+        self._activation.rows.save_step(owner.run, row, request.row)
+        where = quote(str(self._activation.cell.reference)), quote(owner.run.id)
+        _log.info("%s, run %s: the %s is tried again in %.1f s: %s", *where, request, pause / 1000, row.problem)

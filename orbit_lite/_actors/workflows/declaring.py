@@ -1,0 +1,97 @@
+"""`@workflow`, and the calls that it adds to its actor.
+
+For a workflow `fulfil`, callers use `fulfil$start`, `$status`, `$wait`, `$cancel` and `$resume`. No method of a class
+has such a name, and the rules for callers treat them all as `fulfil`. Nodes use WORKFLOW for their own work.
+"""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextvars import ContextVar
+from functools import partial, wraps
+from typing import Any, TypeVar, cast, overload
+
+from orbit_lite._actors.collections.declared import Misuse
+from orbit_lite._values.methods import Method
+from orbit_lite.config import Duration, seconds_of
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.model.messages import WORKFLOW
+
+__all__ = ["is_workflow", "is_workflow_code", "keep_of", "workflow", "workflow_calls"]
+
+_Function = TypeVar("_Function", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+_MARK = "__orbit_workflow__"
+#: Seconds for which an ended run is kept by default.
+_KEEP = 7 * 86_400.0
+
+#: Whether the running code is a workflow's own. There, another workflow of the actor is a plain part of it.
+is_workflow_code: ContextVar[bool] = ContextVar("orbit_lite.workflow_code", default=False)
+
+
+@overload
+def workflow(function: _Function, /) -> _Function: ...
+
+
+@overload
+def workflow(*, keep: Duration = ...) -> Callable[[_Function], _Function]: ...
+
+
+def workflow(function: Any = None, /, *, keep: Duration = _KEEP) -> Any:
+    """Make an actor's `async def` method a workflow: each run of it survives crashes, and may wait for any time.
+
+    Its code runs again from the top after each wait and crash, and gets the saved results of its steps. So it does all
+    its work through `self.context.step`, `sleep` and `wait`.
+
+    keep: how long an ended run keeps its result and its id. Raises ConfigurationError.
+    """
+    if not 0 < (seconds := seconds_of(keep, "keep")) < math.inf:
+        raise ConfigurationError(f"keep={keep!r}: must be more than 0, and finite")
+    if function is None:
+        return partial(workflow, keep=seconds)
+    if not inspect.iscoroutinefunction(function) or not inspect.iscoroutinefunction(inspect.unwrap(function)):
+        name = getattr(function, "__qualname__", repr(function))
+        raise ConfigurationError(f"@workflow takes an `async def` without `yield` or @blocking, and {name} is none")
+
+    @wraps(function)
+    async def in_workflow(*args: Any, **named: Any) -> Any:
+        if not is_workflow_code.get():
+            raise Misuse(
+                f"`{function.__name__}` is a workflow, for which its own actor cannot wait: write "
+                f"`await self.context.launch(self.{function.__name__}, …)`"
+            )
+        return await function(*args, **named)
+
+    setattr(in_workflow, _MARK, seconds)
+    return in_workflow
+
+
+def is_workflow(function: object) -> bool:
+    """Return whether a method, or a proxy's stub for it, is a workflow."""
+    return hasattr(function, _MARK)
+
+
+def keep_of(method: Method | None) -> float:
+    """Return the seconds for which the ended runs of a workflow are kept. method: None if the class has lost it."""
+    return _KEEP if method is None else cast(float, getattr(method.function, _MARK, _KEEP))
+
+
+def workflow_calls(owner: str, methods: Mapping[str, Method]) -> Iterator[Method]:
+    """Yield the calls to add to a durable actor. One without workflows may have the runs of an older class."""
+    yield Method(owner, WORKFLOW, _serve, "operation, *arguments", 1, math.inf)
+    for name, method in methods.items():
+        if is_workflow(method.function):
+            yield Method(owner, f"{name}$start", partial(_serve_caller, "start", name), "id, arguments, waits", 2, 3)
+            for operation in ("status", "wait", "cancel", "resume"):
+                serve, is_read_only = partial(_serve_caller, operation, name), operation in ("status", "wait")
+                yield Method(owner, f"{name}${operation}", serve, "id", 1, 1, is_read_only=is_read_only)
+
+
+def _serve(instance: Any, operation: Any, *arguments: Any) -> Any:
+    return instance.context._runs().serve(operation, *arguments)
+
+
+def _serve_caller(operation: str, method: str, instance: Any, *arguments: Any) -> Any:
+    return instance.context._runs().serve_caller(operation, method, *arguments)

@@ -1,0 +1,577 @@
+"""One run while it is in memory: it replays the saved steps, and then does what the workflow asks for.
+
+All that it saves goes through turns of its actor, and only it changes the run's row. It holds no turn in between, and
+leaves memory when the run only waits. If anything of its own fails, it just ends: the run's scheduled call begins
+another execution from the rows.
+
+The workflow must see outcomes in the order of their numbers. So an outcome takes a slot when it gets its number, and
+waits there for the earlier ones, whose transactions may not be decided yet.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from contextvars import Context
+from hashlib import sha256
+from typing import Any, Protocol, cast
+
+from orbit_lite._actors.calls.call import RUNNING, ActorCall
+from orbit_lite._actors.calls.failures import method_failed
+from orbit_lite._actors.calls.routing import Moved
+from orbit_lite._actors.scheduled.schedule import first_time
+from orbit_lite._actors.workflows.activation import CANCEL, Observer, RunHost
+from orbit_lite._actors.workflows.attempts import StepAttempt, texts_of
+from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
+from orbit_lite._actors.workflows.handle import failure_of
+from orbit_lite._actors.workflows.loop import workflow_context
+from orbit_lite._actors.workflows.replay import Replay, Request
+from orbit_lite._actors.workflows.requests import check_size
+from orbit_lite._actors.workflows.runs import CHILD, ENDED, MOST_WAITS, RunRow, Signal, StepRow
+from orbit_lite._values.arguments import render_json
+from orbit_lite.errors import InvocationFailed, OrbitError, quote
+from orbit_lite.model import Json
+from orbit_lite.model._actor_text import actor_to_text
+from orbit_lite.model._limits import LARGEST_RUN_VALUE
+
+__all__ = ["Execution"]
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Milliseconds for which a run waits in memory, instead of scheduling a call.
+_SHORT_WAIT = 1_000
+#: A waiting run with at least so many steps stays in memory for so many seconds per step: a replay costs as they grow.
+_LONG_RUN, _STAY_PER_STEP = 50, 0.05
+#: Outcomes that are replayed before other tasks get their turn.
+_IN_A_ROW = 200
+#: Executions in a row that may be lost without a new step. Then the run pauses: it may be what ends the nodes.
+_MOST_LOSSES = 10
+
+
+class Siblings(Protocol):
+    """The actor's `Runs`."""
+
+    executions: dict[str, Execution]
+    savers: dict[str, Any]
+
+    @property
+    def is_draining(self) -> bool: ...
+
+    async def distribute(self) -> None: ...
+
+    def announce(self, run: RunRow) -> None: ...
+
+    def rest(self) -> None: ...
+
+
+class _Presence(ActorCall):
+    """Counts an execution among the node's calls, so that a drain waits for its steps, and then cuts it off."""
+
+    __slots__ = ("stop",)
+
+    stop: Callable[[], None]
+
+    def _end(self, kind: type[OrbitError], how: str) -> bool:
+        self.stop()
+        return True
+
+
+class Execution:
+    """It begins at once. is_new: the run has no steps. was_lost: the last execution has ended without a word.
+
+    since: when it last began to run. is_parked: its row does not say that the run runs.
+    """
+
+    run: RunRow
+    _replay: Replay
+
+    def __init__(
+        self, activation: RunHost, siblings: Siblings, observer: Observer, id: str, *, is_new: bool, was_lost: bool
+    ) -> None:
+        self.activation = activation
+        self.observer = observer
+        self.savers = siblings.savers
+        self.since = activation.now()
+        self.is_parked = False
+        self._siblings = siblings
+        self._id = id
+        self._is_new, self._was_lost = is_new, was_lost
+        #: The steps that an earlier execution may have begun.
+        self.doubtful: set[Request] = set()
+        self._was_paused = self._is_stopped = False
+        self._history: Sequence[StepRow] | None = None
+        self._next = 0  # the number of the next row
+        self._slots: dict[Request | None, StepRow | None] = {}
+        self._attempts: dict[Request, asyncio.Task[None]] = {}
+        self._unread = {} if is_new else {CANCEL: None}  # the names under which the run may have a signal
+        self._unsaved: list[Request] = []  # children to start, and rows to mark as cancelled
+        self._news: asyncio.Future[None] | None = None
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._name = f"run {id} of {activation.cell.reference}"
+        self._spawn(self._live)
+
+    def _spawn(self, work: Callable[..., Awaitable[None]], *arguments: object) -> asyncio.Task[None]:
+        """Like `Tasks.spawn`, without its two callbacks for each step."""
+        task = self.activation.cell.loop.create_task(
+            self._guarded(work, *arguments), name=self._name, context=Context()
+        )
+        self._tasks[task] = None
+        return task
+
+    async def _guarded(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
+        task = cast("asyncio.Task[None]", asyncio.current_task(self.activation.cell.loop))
+        try:
+            await work(*arguments)
+        except Exception as error:  # noqa: BLE001  # nobody awaits the task
+            self.stop()
+            if isinstance(error, OrbitError | Moved):
+                _log.debug("= run %s of %s is left to its recovery: %s", quote(self._id), self._actor, error)
+            else:
+                _log.exception("run %s of %s is left to its recovery", quote(self._id), self._actor)
+        finally:
+            self._tasks.pop(task, None)
+
+    @property
+    def _actor(self) -> str:
+        return quote(str(self.activation.cell.reference))
+
+    @property
+    def has_attempts(self) -> bool:
+        """Whether a step runs now."""
+        return bool(self._attempts)
+
+    def poke(self, signal: str | None = None) -> None:
+        """Have the execution look at the time, and for a signal of this name."""
+        if signal is not None:
+            self._unread[signal] = None
+        if self._news is not None and not self._news.done():
+            self._news.set_result(None)
+
+    def stop(self) -> None:
+        """End at once. While the node drains, stay listed, so that the activation's end hands the run over."""
+        self._is_stopped = True
+        for task in self._tasks:
+            if task is not asyncio.current_task():
+                task.cancel()
+        if not self._siblings.is_draining:
+            self._leave()
+
+    def _leave(self) -> None:
+        if self._siblings.executions.get(self._id) is self:
+            del self._siblings.executions[self._id]
+
+    # ------------------------------------------------------------ its life
+
+    async def _live(self) -> None:
+        activation, in_flight = self.activation, self.activation.cell.around.in_flight
+        presence = _Presence(activation.system, activation.cell.reference, f"run {self._id}")
+        presence.stop, presence.stage = self.stop, RUNNING
+        in_flight.add(presence)
+        try:
+            if self._is_new and (run := activation.rows.accepted_run(self._id)) is not None:
+                self._take_up(run, [])
+            else:
+                await activation.turn(self._load, is_durable=self._was_lost)
+            while self._history is not None:
+                history, self._history = self._history, None
+                await self._play(history)
+        finally:
+            in_flight.remove(presence)
+            del presence.stop
+            self.stop()
+        self._siblings.rest()
+
+    async def _load(self, _: object) -> None:
+        rows = self.activation.rows
+        if (run := await rows.run(self._id)) is None or run.status in ENDED:  # its start was rolled back
+            self._leave()
+            return
+        self._take_up(run, [] if self._is_new else await rows.steps(run))
+        if self._was_lost:
+            run.losses, run.lost_at = run.losses + 1 if run.lost_at == self._next else 1, self._next
+            rows.save(run)
+
+    def _take_up(self, run: RunRow, history: Sequence[StepRow]) -> None:
+        self.run, self._history = run, history
+        self._was_paused, self.is_parked = run.status == "paused", run.status != "running"
+        self._next = history[-1].number + 1 if history else run.first
+
+    async def _play(self, history: Sequence[StepRow]) -> None:
+        """Run the workflow's code until the run ends, starts over, pauses or waits."""
+        try:
+            replay = self._replay = self._new_replay(history)
+        except OrbitError as error:
+            await self._pause(error.message)
+            return
+        try:
+            await _catch_up(replay)
+            if replay.unasked() is not None and not await _has_only_new_steps(self._new_replay(history)):
+                replay.note_unasked()
+            if not self._is_new and self.run.status == "running":
+                self.doubtful = {*replay.pending}
+            if not await self._drive():
+                return
+            await self._end_attempts()
+            replay.note_unasked()
+            if replay.misfit:
+                await self._pause(f"the code no longer fits: {replay.misfit}")
+            elif replay.next_arguments is not None:
+                await self._start_over(replay.next_arguments)
+            else:
+                self._note_outcome()
+                await self._finish()
+        finally:
+            replay.close()
+
+    def _new_replay(self, history: Sequence[StepRow]) -> Replay:
+        """Begin the workflow's code. Raises OrbitError with the reason for a pause."""
+        run, cell = self.run, self.activation.cell
+        if run.losses >= _MOST_LOSSES and run.lost_at == self._next:
+            raise InvocationFailed(f"it was lost {run.losses} times without a new step, and may be what ends its node")
+        if (method := cell.actor_type.methods.get(run.method)) is None or not is_workflow(method.function):
+            raise InvocationFailed(f"the code no longer fits: the class has no workflow `{run.method}`")
+        return Replay(method, cell.instance, run, history, workflow_context(self.activation.turns))
+
+    async def _drive(self) -> bool:
+        """Do what the code asks for. Return True once it asks for no more, and False to leave memory."""
+        replay, activation = self._replay, self.activation
+        while not self._is_stopped:
+            self._deliver()
+            if replay.main.done() or replay.misfit or replay.flaw:
+                return True
+            if replay.advance():
+                continue
+            self._note_requests()
+            now, due = activation.now(), 0
+            ready: list[Request] = []
+            for one in replay.pending:
+                if one not in self._attempts and one not in self._slots:
+                    due = min(due or one.due, one.due or due)
+                    if one.kind == "step" and one.due <= now:
+                        ready.append(one)
+            if self._siblings.is_draining:
+                if not self._attempts:
+                    break
+                await self._wait(None)
+            elif self._unread or self._unsaved or (0 < due <= now and (self.is_parked or self._expired(now))):
+                await (self._wait(None) if self._slots else activation.turn(self._poll))
+            elif ready and self.is_parked:
+                self._unread[CANCEL] = None  # the turn that looks for it also notes that the run runs
+            elif ready:
+                for one in ready:
+                    self._attempts[one] = self._spawn(self._attempt, one)
+                if not due:  # else the earliest time may have been one of theirs
+                    await self._wait(None)
+            elif self._attempts or self._slots or (0 < due <= now + _SHORT_WAIT and not self.is_parked):
+                await self._wait((due - now) / 1000 if due else None)
+            elif not await self._park(due):
+                break
+        return False
+
+    def _deliver(self) -> None:
+        while self._slots:
+            request, row = next(iter(self._slots.items()))
+            if row is None:
+                return
+            del self._slots[request]
+            self._replay.offer(request, row)
+
+    def _note_requests(self) -> None:
+        replay = self._replay
+        for request in replay.fresh:
+            if request.kind in ("wait", "child") and request in replay.pending:
+                self._unread[self._signal_of(request)] = None
+                if request.kind == "child" and (request.row is None or request.row.status == "cancelled"):
+                    self._unsaved.append(request)
+        for request in replay.dropped:
+            self._cancel_attempt(request)
+            if request.row is not None and request.row.status != "cancelled":
+                self._unsaved.append(request)
+        replay.fresh.clear()
+        replay.dropped.clear()
+
+    async def _wait(self, seconds: float | None) -> bool:
+        """Wait for a `poke`. Return False if none has come in so many seconds."""
+        self._news = self.activation.cell.loop.create_future()
+        if seconds is None:
+            await self._news
+        else:
+            await asyncio.wait([self._news], timeout=max(seconds, 0.001))
+        return self._news.done()
+
+    # ------------------------------------------------------------ steps
+
+    async def _attempt(self, request: Request) -> None:
+        self.settle(request, await StepAttempt(self, request).run())
+        self._attempts.pop(request, None)
+
+    def _cancel_attempt(self, request: Request) -> None:
+        """Cancel a step, unless it may have taken effect in the cluster."""
+        if request in self._attempts and request not in self._slots:
+            task = self._attempts.pop(request)
+            task.add_done_callback(lambda _: self._tasks.pop(task, None))  # it may never begin
+            task.cancel()
+
+    async def _end_attempts(self) -> None:
+        """Give up all requests, because the code has ended. Wait for the steps that may still take effect."""
+        replay = self._replay
+        if not replay.misfit:
+            replay.dropped += replay.pending
+            replay.pending.clear()
+            self._note_requests()
+        for request in list(self._attempts):
+            self._cancel_attempt(request)
+        while None in self._slots.values():
+            await self._wait(None)
+        self._slots.clear()
+
+    def key_of(self, request: Request) -> str:
+        """Return the `step_key` of a request."""
+        name = f"{self.run.uid} {self.run.first} {request.kind} {request.count} {request.name}"
+        return sha256(name.encode()).hexdigest()[:32]
+
+    def is_pending(self, request: Request) -> bool:
+        """Return whether the code still waits for a request."""
+        return request in self._replay.pending and not self._is_stopped
+
+    def row_for(self, request: Request, status: str = "completed") -> StepRow:
+        """Return the next row, for a request."""
+        self._next += 1
+        row = StepRow(request.kind, request.name, request.count, self._next - 1, status, request.digest)
+        row.began, row.at = request.began, self.activation.now()
+        return row
+
+    def reserve(self, request: Request) -> None:
+        """Give a request the last slot, because its outcome gets the next number."""
+        self._slots.pop(request, None)
+        self._slots[request] = None
+
+    def settle(self, request: Request, row: StepRow | None) -> None:
+        """Note the row that an attempt has left, if any."""
+        if row is not None and row.is_outcome and request in self._slots:
+            self._slots[request], request.row = row, None
+        else:
+            self._slots.pop(request, None)
+            if row is not None:
+                request.row, request.due = row, row.due
+        self.poke()
+
+    # ------------------------------------------------------------ signals, times and children
+
+    def _signal_of(self, request: Request) -> str:
+        return request.name if request.kind == "wait" else CHILD + self.key_of(request)
+
+    def _expired(self, now: int) -> Request | None:
+        """Return the sleep or wait whose time was up first."""
+        timed = (one for one in self._replay.pending if one.kind != "step" and 0 < one.due <= now)
+        return min(timed, key=lambda request: request.due, default=None)
+
+    async def _poll(self, _: object) -> None:
+        """Save the one thing that has happened first, if any: a cancellation, a signal, or the end of a time."""
+        activation, rows, run = self.activation, self.activation.rows, self.run
+        if self._slots:  # an outcome that the code has not seen may cancel a wait, which then must take no signal
+            return
+        if self.is_parked:
+            run.status, run.due, run.waits, run.problem = "running", 0, [], ""
+            self.is_parked, self.since = False, activation.now()
+            rows.save(run)
+            activation.guard(run.id, self.since)
+        self._save_requests()
+        if rows.inbox:
+            await self._siblings.distribute()
+        expired = None if rows.inbox else self._expired(activation.now())
+        found = await self._first_signal()
+        if found is not None and (expired is None or found[0] is None or found[2].at <= expired.due):
+            request, key, signal = found
+            rows.take_signal(key)
+            self._save_outcome(request, signal.value)
+        elif expired is not None:
+            self._save_outcome(expired, "")
+
+    async def _first_signal(self) -> tuple[Request | None, bytes, Signal] | None:
+        waiting: dict[str, Request | None] = {} if self._replay.is_cancelled else {CANCEL: None}
+        for one in self._replay.pending:
+            if one.kind in ("wait", "child"):
+                waiting.setdefault(self._signal_of(one), one)
+        first: tuple[Request | None, bytes, Signal] | None = None
+        for name in sorted(self._unread, key=lambda name: (name != CANCEL, name.startswith(CHILD))):
+            if name not in waiting or (found := await self.activation.rows.first_signal(self.run, name)) is None:
+                del self._unread[name]
+                continue
+            if first is None or found[1].at < first[2].at:
+                first = waiting[name], *found
+            if name.startswith("\0"):  # thousands of children may have ended, so they come last
+                break
+        return first
+
+    def _save_outcome(self, request: Request | None, value: str) -> None:
+        if request is None:
+            self._next += 1
+            row = StepRow("cancel", "cancel", 1, self._next - 1, at=self.activation.now())
+        else:
+            row = self.row_for(request)
+            row.result = value
+            if request.kind == "child":
+                view = json.loads(value)
+                row.result = view["result"]
+                if view["status"] != "completed":
+                    row.status = "failed"
+                    row.problem, row.error = texts_of(failure_of(view, request.work.target.errors))
+        self.activation.rows.save_step(self.run, row, None if request is None else request.row)
+        self._slots[request] = row
+
+    def _save_requests(self) -> None:
+        """Start the new children, and mark what the code has cancelled."""
+        unsaved, self._unsaved = self._unsaved, []
+        for request in dict.fromkeys(unsaved):
+            is_cancelled = request not in self._replay.pending
+            if is_cancelled and request.row is None:
+                continue
+            self._save_progress(request, "cancelled" if is_cancelled else "started")
+            if request.kind == "child":
+                key, target = self.key_of(request), request.work.target
+                parent: Json = [actor_to_text(self.activation.cell.reference), self.run.id, self._signal_of(request)]
+                call = target.method.name, f"{request.name[:64]}-{key}", request.work.arguments, parent, is_cancelled
+                self.activation.schedule(f"child {key}", self.activation.now(), "child", *call, to=target.reference)
+
+    def _save_progress(self, request: Request, status: str) -> None:
+        row = self.row_for(request, status)
+        row.due = request.due
+        if request.row is not None:
+            row.attempts, row.problem = request.row.attempts, request.row.problem
+        self.activation.rows.save_step(self.run, row, request.row)
+        request.row = row
+
+    # ------------------------------------------------------------ leaving memory
+
+    async def _park(self, due: int) -> bool:
+        """Save that the run waits. Return whether the execution goes on."""
+        run, steps = self.run, self._next - self.run.first
+
+        def park() -> None:
+            if self._unread:
+                return
+            for request in self._replay.pending:
+                if request.row is None:
+                    self._save_progress(request, "started")
+            failed = (one for one in self._replay.pending if one.row is not None and one.row.status == "retrying")
+            problems = (f"the {one} is tried again: {cast(StepRow, one.row).problem}" for one in failed)
+            run.status, run.due, run.problem = "waiting", due, next(problems, "")
+            run.waits = sorted({one.name for one in self._replay.pending if one.kind == "wait"})[:MOST_WAITS]
+            self.activation.rows.save(run)
+            self.activation.schedule_run("wake", run.id, due)
+            self.is_parked = True
+            if steps < _LONG_RUN:
+                self._leave()
+
+        await self.activation.save(park)
+        if not self.is_parked or self._siblings.executions.get(run.id) is not self:
+            return not self.is_parked
+        return bool(self._unread) or self._siblings.is_draining or await self._wait(steps * _STAY_PER_STEP)
+
+    async def _pause(self, problem: str) -> None:
+        run, activation = self.run, self.activation
+        is_cancelled = False
+
+        async def pause(_: object) -> None:
+            nonlocal is_cancelled
+            is_cancelled = self._was_paused and await activation.rows.first_signal(run, CANCEL) is not None
+            if not is_cancelled:
+                run.status, run.problem, run.due, run.waits = "paused", quote(problem, 1000), 0, []
+                activation.rows.save(run)
+                activation.park(run.id)
+                self._leave()
+
+        await activation.turn(pause, is_durable=True)
+        if is_cancelled:
+            self._note_cancellation(" while it was paused, so its `finally` blocks have not run")
+            await self._finish()
+        else:
+            _log.error("run %s of %s is paused: %s", quote(run.id), self._actor, run.problem)
+            self.observer.run_changed(activation.cell.reference, run)
+
+    # ------------------------------------------------------------ the end
+
+    async def _start_over(self, arguments: str) -> None:
+        run, rows = self.run, self.activation.rows
+        is_purged = False
+
+        async def start_over(_: object) -> None:
+            self._save_requests()
+            self._next += 1  # the keys of steps must differ, also after a round without any
+            run.arguments, run.first, run.began = arguments, self._next, self.activation.now()
+            rows.save(run)
+            await purge(_)
+
+        async def purge(_: object) -> None:
+            nonlocal is_purged
+            is_purged = await rows.purge(run)
+
+        await self.activation.turn(start_over, is_durable=True)
+        while not is_purged:
+            await self.activation.turn(purge, is_durable=True)
+        self._history, self._unread[CANCEL], self._is_new = [], None, True
+
+    def _note_cancellation(self, how: str = "") -> None:
+        run = self.run
+        reason = f"run {quote(run.id)!r} was cancelled{how}"
+        run.status = "cancelled"
+        run.problem = InvocationFailed.of(run.method, self.activation.cell.actor_type.name, reason).message
+
+    def _note_outcome(self) -> None:
+        """Put into the run's row how its code has ended."""
+        run, cell, replay = self.run, self.activation.cell, self._replay
+        if replay.flaw is None and replay.main.cancelled():
+            self._note_cancellation()
+            return
+        error = replay.flaw or replay.main.exception()
+        if error is None:
+            try:
+                text = cell.actor_type.methods[run.method].write_result(replay.main.result(), render_json)
+                run.status, run.result, run.problem = "completed", check_size(text, "the result"), ""
+                return
+            except OrbitError as unsaved:
+                error = InvocationFailed(getattr(unsaved, "reason", unsaved.message))
+        failed = method_failed(cell.actor_type, cell.reference, run.method, error)
+        run.status, run.problem, run.raised = "failed", quote(failed.message, 2000), failed.raised
+
+    async def _finish(self) -> None:
+        run, activation = self.run, self.activation
+        method = activation.cell.actor_type.methods.get(run.method)
+
+        def finish() -> None:
+            self._save_requests()
+            run.ended, run.waits = activation.now(), []
+            run.due = first_time(run.ended, keep_of(method), None, "")
+            if len(run.arguments.encode()) + len(run.result.encode()) > LARGEST_RUN_VALUE:
+                run.arguments = ""
+            activation.rows.save(run)
+            activation.schedule_run("expire", run.id, run.due)
+            activation.tell_parent(run)
+            self._leave()
+
+        await activation.save(finish, is_durable=True)
+        self._siblings.announce(run)
+        self.observer.run_changed(activation.cell.reference, run)
+
+
+async def _catch_up(replay: Replay, *, may_guess: bool = False) -> None:
+    count = 0
+    while replay.advance() or (may_guess and replay.unasked() is not None and replay.guess()):
+        count += 1
+        if not count % _IN_A_ROW:
+            await asyncio.sleep(0)
+
+
+async def _has_only_new_steps(trial: Replay) -> bool:
+    """Return whether the code goes on to ask for all saved steps, once its unsaved ones have returned None.
+
+    That tells an added step from a renamed one, which must not run, before either has any effect.
+    """
+    try:
+        await _catch_up(trial, may_guess=True)
+        return not trial.misfit and trial.unasked() is None
+    finally:
+        trial.close()

@@ -1,0 +1,195 @@
+"""A caller's side of a run. It makes only ordinary calls, so it is the same for nodes, clients and actors."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar, cast
+from uuid import UUID
+
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.raised import read_exception
+from orbit_lite._actors.scheduled.schedule import arguments_for
+from orbit_lite._actors.turns.writers import current_turn
+from orbit_lite._actors.workflows.runs import ENDED
+from orbit_lite._values.arguments import json_copy, parse_result
+from orbit_lite._values.methods import Method
+from orbit_lite.config import Duration, limit_of
+from orbit_lite.errors import Executed, InvocationFailed, ParseError, TimeoutError, WorkflowCancelled, quote
+from orbit_lite.model import AddressableReference
+from orbit_lite.model._idempotency import keyed_id
+from orbit_lite.model._limits import LONGEST_RUN_ID
+
+__all__ = ["RunStatus", "Target", "WorkflowRun", "failure_of", "run_id"]
+
+_Result = TypeVar("_Result")
+
+#: Seconds for one call that waits for a run, at first and at most. The node answers after half of them.
+_FIRST_WAIT, _LONGEST_WAIT = 60.0, 3_600.0
+
+
+def run_id(id: object) -> str:
+    """Return the text of a run's id. Raises OrbitError."""
+    if isinstance(id, UUID) or type(id) is int:
+        id = str(id)
+    if not isinstance(id, str) or not id:
+        raise ParseError(f"a run's id is a UUID, an integer, or text that is not empty: got {quote(repr(id))}")
+    text = cast(str, json_copy(id, "a run's id"))
+    if (size := len(text.encode())) > LONGEST_RUN_ID:
+        raise ParseError(f"{size:,} bytes in a run's id are past the limit of {LONGEST_RUN_ID:,}")
+    return text
+
+
+def failure_of(view: Mapping[str, Any], errors: Sequence[type[Exception]]) -> BaseException:
+    """Return the exception for a run that has ended without a result. errors: those that its actor registers."""
+    failed = (WorkflowCancelled if view["status"] == "cancelled" else InvocationFailed)(view["problem"])
+    failed.complete()
+    failed.raised = view["raised"]
+    if (raised := read_exception(failed.raised, errors)) is None:
+        return failed
+    object.__setattr__(raised, "__cause__", failed)
+    return raised
+
+
+class RunStatus(str):
+    """One of "running", "waiting", "paused", "completed", "failed" and "cancelled".
+
+    problem: why the run is paused, has failed, or waits to try a step again.
+    """
+
+    __slots__ = ("problem",)
+
+    problem: str
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A workflow of one actor. errors: the exceptions that its class registers. timeout, key: those of the proxy."""
+
+    caller: ActorCaller
+    reference: AddressableReference
+    method: Method
+    errors: Sequence[type[Exception]] = ()
+    timeout: float | None = None
+    key: str = ""
+
+    def own_runs(self) -> Any:
+        """Return the actor's `Runs` if the caller is in one of its turns, where a call would wait for itself."""
+        turn = current_turn.get()
+        context = None if turn is None or turn.instance is None else turn.instance.context
+        if context is not None and context.reference == self.reference and context._way() is self.caller:
+            return context._runs()
+        return None
+
+    async def start(self, id: str | None, arguments: str, call_id: str = "", *, waits: bool = False) -> dict[str, Any]:
+        """Start a run, unless there is one of this id, and return `RunRow.view`.
+
+        call_id: that of an idempotency key. waits: for a moment, so that a short run needs no second call.
+        """
+        name = f"{self.method.name}$start"
+        if self.key:
+            call_id = keyed_id(self.key, name, f"[{json.dumps(id)},{arguments}]")
+        args = (id, arguments, True) if waits else (id, arguments)
+        view = await self.caller.invoke(self.reference, name, args, timeout=self.timeout, keyed_id=call_id)
+        return cast("dict[str, Any]", view)
+
+    async def ask(self, operation: str, id: str, *, timeout: float | None = None) -> dict[str, Any]:
+        """Make one of the workflow's calls, and return `RunRow.view`."""
+        if operation != "wait" and (runs := self.own_runs()) is not None:
+            return cast("dict[str, Any]", await runs.serve_caller(operation, self.method.name, id))
+        name = f"{self.method.name}${operation}"
+        view = await self.caller.invoke(self.reference, name, (id,), timeout=timeout or self.timeout)
+        return cast("dict[str, Any]", view)
+
+    async def call(self, args: Sequence[object]) -> Any:
+        """Start a run, and return its result."""
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        view = await self.start(None, arguments_for(self.method, args), waits=True)
+        if view["status"] in ENDED:
+            return self.result_of(view)
+        return await WorkflowRun[Any](self, view["id"])._result(self.timeout, spent=clock() - began)
+
+    def result_of(self, view: Mapping[str, Any]) -> Any:
+        """Return the result of a run that has ended, or raise its exception."""
+        if view["status"] != "completed":
+            raise failure_of(view, self.errors)
+        return self.method.read_result(parse_result(view["result"]))
+
+    async def end_of(self, id: str) -> dict[str, Any]:
+        """Wait until a run has ended, and return `RunRow.view`."""
+        limit, clock = _FIRST_WAIT, asyncio.get_running_loop().time
+        while True:
+            began = clock()
+            try:
+                if (view := await self.ask("wait", id, timeout=limit))["status"] in ENDED:
+                    return view
+            except TimeoutError:  # the call needs a turn, and a step may keep the actor busy for longer
+                if clock() - began < 0.9 * limit:  # an outer limit has ended it
+                    raise
+            limit = min(2 * limit, _LONGEST_WAIT)
+
+
+class WorkflowRun(Generic[_Result]):
+    """One run of a workflow; `launch` and `get_run` return it. id: its name among the runs of its actor.
+
+    Each method raises InvocationFailed (NOT_FOUND) if there is no such run, or it has expired.
+    """
+
+    __slots__ = ("_target", "id")
+
+    def __init__(self, target: Target, id: str) -> None:
+        self._target = target
+        self.id = id
+
+    async def result(self, timeout: Duration | None = None) -> _Result:
+        """Wait until the run has ended, and return its result. timeout: None = for any time.
+
+        Raises what a call of the method would, WorkflowCancelled, or TimeoutError, after which the run goes on.
+        """
+        seconds = limit_of(timeout)
+        if seconds is not None and seconds <= 0:  # the caller only looks
+            view = await self._target.ask("status", self.id)
+            if view["status"] in ENDED:
+                return cast(_Result, self._target.result_of(view))
+        return await self._result(seconds, spent=0)
+
+    async def _result(self, seconds: float | None, *, spent: float) -> _Result:
+        limit = asyncio.timeout(None if seconds is None else seconds - spent)
+        try:
+            async with limit:
+                view = await self._target.end_of(self.id)
+        except builtins.TimeoutError as error:
+            if not limit.expired():
+                raise
+            problem = f"{self._name} did not end in {seconds:g} s, and goes on"
+            raise TimeoutError(problem, executed=Executed.YES, retryable=False) from error
+        return cast(_Result, self._target.result_of(view))
+
+    async def status(self) -> RunStatus:
+        """Return how far the run is."""
+        view = await self._target.ask("status", self.id)
+        status = RunStatus(view["status"])
+        status.problem = view["problem"]
+        return status
+
+    async def cancel(self) -> None:
+        """Have the workflow raise `asyncio.CancelledError` where it waits. Return once that is saved.
+
+        It has no effect on a run that has ended.
+        """
+        await self._target.ask("cancel", self.id)
+
+    async def resume(self) -> None:
+        """Let a paused run try again, with the code that is deployed now."""
+        await self._target.ask("resume", self.id)
+
+    @property
+    def _name(self) -> str:
+        return f"run {quote(self.id)!r} of {quote(str(self._target.reference))}.{self._target.method.name}"
+
+    def __repr__(self) -> str:
+        return f"<WorkflowRun: {self._name}>"

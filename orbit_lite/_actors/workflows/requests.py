@@ -1,0 +1,283 @@
+"""What a workflow's code can wait for: `ActorContext.step`, `sleep` and `wait`. Their arguments are checked here."""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import inspect
+import math
+from collections.abc import Callable, Coroutine, Sequence
+from copy import copy
+from dataclasses import dataclass
+from datetime import date, time, timedelta
+from decimal import Decimal
+from functools import partial
+from hashlib import sha256
+from typing import Any, NoReturn, cast
+from uuid import UUID
+
+from orbit_lite._actors.collections.declared import Misuse
+from orbit_lite._actors.collections.pending import Pending
+from orbit_lite._actors.proxy import Proxy, target_of
+from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
+from orbit_lite._actors.transactions.running import _result_form
+from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.handle import Target
+from orbit_lite._actors.workflows.loop import running_workflow
+from orbit_lite._actors.workflows.replay import Replay, Request, StartOver
+from orbit_lite._actors.workflows.runs import Signal
+from orbit_lite._values.arguments import json_copy, render_json
+from orbit_lite._values.fields import fields_of, is_record
+from orbit_lite._values.forms import Form, form_of
+from orbit_lite.config import Duration, limit_of, seconds_of
+from orbit_lite.errors import ConfigurationError, SerializationError, quote
+from orbit_lite.model._limits import LARGEST_RUN_VALUE, LONGEST_NAME, LONGEST_SHARED_STEP
+
+__all__ = [
+    "Child",
+    "Place",
+    "Step",
+    "check_name",
+    "check_size",
+    "signal",
+    "sleep",
+    "start_over",
+    "step",
+    "text_of",
+    "wait",
+]
+
+#: Levels of an argument that its digest covers.
+_DEPTH = 8
+_SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+
+
+class Place(enum.Enum):
+    """Where a step runs."""
+
+    OUTSIDE = "beside the actor; a later turn saves its result"
+    TURN = "in a turn, which saves its result"
+    TRANSACTION = "in a turn, as a transaction that saves its result"
+    CALL = "beside the actor, as a transaction whose last call saves its result"
+
+
+@dataclass(slots=True)
+class Step:
+    """A function with its arguments. backoff: seconds. timeout: seconds for each attempt, if the workflow gave any."""
+
+    place: Place
+    call: Callable[[], Any]
+    is_async: bool
+    retries: int
+    backoff: float
+    timeout: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class Child:
+    """A run of another workflow."""
+
+    target: Target
+    arguments: str
+
+
+class _Requested(Pending[Any]):
+    """Refuses every use but `await`, and tells the replay if it is dropped without one."""
+
+    __slots__ = ("_replay", "_request")
+
+    _why = "has no result yet"
+    _replay: Replay
+    _request: Request
+
+    def __init__(self, replay: Replay, request: Request, method: str) -> None:
+        super().__init__("context", f"{{}}.{method}(…)", partial(_begin, replay, request))
+        object.__setattr__(self, "_replay", replay)
+        object.__setattr__(self, "_request", request)
+
+    def __del__(self) -> None:
+        self._replay.note_lost(self._request)
+
+
+def _begin(replay: Replay, request: Request) -> Coroutine[Any, Any, Any]:
+    replay.withdraw(request)
+    return _outcome(replay, request)
+
+
+async def _outcome(replay: Replay, request: Request) -> Any:
+    return await replay.submit(request)
+
+
+def running_replay(method: str) -> Replay:
+    """Return the replay to which the running code belongs. Raises Misuse."""
+    if (loop := running_workflow()) is None:
+        raise Misuse(f"`self.context.{method}` works only in a method with @workflow, and not inside one of its steps")
+    return cast(Replay, loop.clock)
+
+
+def check_name(name: object, what: str) -> str:
+    """Return the name of a step or signal. Raises OrbitError."""
+    if not isinstance(name, str) or not 0 < len(name) <= LONGEST_NAME or "\0" in name:
+        raise Misuse(
+            f"the first argument is the {what}'s name, of 1 to {LONGEST_NAME} characters: got {quote(repr(name))}"
+        )
+    return name if type(name) is str and name.isascii() else cast(str, json_copy(name, f"the {what}'s name"))
+
+
+def check_size(text: str, what: str) -> str:
+    """Return the JSON text of a value if a run can save it. Raises SerializationError."""
+    if len(text) > LARGEST_RUN_VALUE // 4 and (size := len(text.encode())) > LARGEST_RUN_VALUE:
+        raise SerializationError(f"{size:,} bytes in {what} are past the limit of {LARGEST_RUN_VALUE:,}")
+    return text
+
+
+def text_of(value: object, form: Form | None, what: str) -> str:
+    """Return the JSON text of a value. Raises SerializationError if a run cannot save it."""
+    return check_size(render_json(value if form is None else form.dump(value, what), what), what)
+
+
+def sleep(duration: Duration) -> Coroutine[Any, Any, None]:
+    """See `ActorContext.sleep`."""
+    replay = running_replay("sleep")
+    due = first_time(replay.now, seconds_of(duration, "duration"), None, "")
+    request = replay.make("sleep", "sleep")
+    request.due = max(1, due)
+    return _Requested(replay, request, "sleep")
+
+
+def wait(name: str, timeout: Duration | None, annotation: Any) -> Coroutine[Any, Any, Any]:
+    """See `ActorContext.wait`."""
+    replay, form, limit = running_replay("wait"), form_of(annotation), limit_of(timeout)
+    due = 0 if limit is None or limit == math.inf else first_time(replay.now, max(0.0, limit), None, "")
+    request = replay.make("wait", check_name(name, "signal"))
+    request.due, request.form = due, form
+    return _Requested(replay, request, "wait")
+
+
+def signal(name: str, value: object, run: str) -> Signal:
+    """Return what `ActorContext.signal` sends. Raises OrbitError."""
+    form = None if isinstance(value, list | tuple | dict | None) else form_of(cast(Any, type(value)))
+    return Signal(check_name(name, "signal"), text_of(value, form, f"the value of the signal {quote(name)!r}"), run=run)
+
+
+def start_over(args: Sequence[object]) -> NoReturn:
+    """See `ActorContext.start_over`."""
+    replay = running_replay("start_over")
+    if asyncio.current_task() is not replay.main:
+        raise Misuse("`self.context.start_over` works only in the workflow's own task")
+    raise StartOver(check_size(arguments_for(replay.method, args), "the arguments of a run"))
+
+
+def step(
+    context: Any,
+    name: str,
+    function: Any,
+    args: Sequence[Any],
+    *,
+    retries: int,
+    backoff: Duration,
+    timeout: float | None,
+) -> Coroutine[Any, Any, Any]:
+    """See `ActorContext.step`."""
+    replay, name = running_replay("step"), check_name(name, "step")
+    named: dict[str, Any] = {}
+    while isinstance(function, partial):
+        function, args, named = function.func, (*function.args, *args), function.keywords | named
+    is_async = inspect.iscoroutinefunction(function)
+    if not is_async and not _is_plain_function(function):
+        if asyncio.iscoroutine(function):
+            function.close()
+        raise Misuse(f"a step takes a function without `yield` and its arguments, as in step({name!r}, charge, 500)")
+    if type(retries) is not int or retries < 0 or (timeout is not None and timeout <= 0):
+        raise Misuse(f"step {name!r}: `retries` is a whole number from 0, and `timeout` more than 0")
+    plain = [_plain(args, _DEPTH - 1), _plain(named, _DEPTH - 1) if named else []]
+    digest = sha256(repr(plain).encode(errors="backslashreplace")).hexdigest()[:12]
+    work: Step | Child
+    if is_workflow(function):
+        if retries or timeout is not None or named:
+            raise Misuse(
+                f"step {name!r}: a child run takes only positional arguments; for a limit, use asyncio.timeout"
+            )
+        target = target_of(function)
+        work = Child(target, check_size(arguments_for(target.method, args), "the arguments of a run"))
+        kind, form = "child", target.method.result
+    else:
+        place = _place_of(context, function)
+        if place in (Place.CALL, Place.TRANSACTION) and (timeout or 0) > LONGEST_SHARED_STEP:
+            raise Misuse(f"step {name!r} is a transaction, whose `timeout` is at most {LONGEST_SHARED_STEP:g} s")
+        kind, form = "step", _form_of_step(name, args[0] if place is Place.TRANSACTION and args else function)
+        if place is Place.CALL:
+            function = _with_time(function)
+        elif place is not Place.OUTSIDE:
+            function = partial(_call_with_copies, function)
+        pause = max(0.0, seconds_of(backoff, "backoff"))
+        work = Step(place, partial(function, *args, **named), is_async, retries, pause, timeout)
+    request = replay.make(kind, name)
+    request.digest, request.form, request.work = digest, form, work
+    return _Requested(replay, request, "step")
+
+
+def _is_plain_function(function: object) -> bool:
+    return callable(function) and not inspect.isasyncgenfunction(function) and not inspect.isgeneratorfunction(function)
+
+
+def _form_of_step(name: str, function: Any) -> Form | None:
+    try:
+        return None if getattr(function, "__qualname__", "") == "ActorRef.invoke" else _result_form(function)
+    except ConfigurationError as error:
+        raise Misuse(f"the result of the step {name!r} cannot be saved: {error.message}") from error
+
+
+def _place_of(context: Any, function: Any) -> Place:
+    owner = getattr(function, "__self__", None)
+    if owner is context:
+        return Place.TRANSACTION if function.__name__ == "transact" else Place.TURN
+    if owner is context.recorder.host.instance:
+        return Place.TURN
+    return Place.CALL if getattr(owner, "_caller", None) is context._caller else Place.OUTSIDE
+
+
+def _with_time(method: Any) -> Any:
+    """Return the method of a proxy or an ActorRef, with the step's time limit instead of a call's default."""
+    if not isinstance(proxy := method.__self__, Proxy):
+        return partial(method, timeout=2 * LONGEST_SHARED_STEP)
+    limit = proxy._timeout or 2 * LONGEST_SHARED_STEP
+    return getattr(type(proxy)(proxy._caller, proxy._reference, limit), method.__name__)
+
+
+def _call_with_copies(function: Any, /, *args: Any, **named: Any) -> Any:
+    """A step may put an argument into the state. The workflow must neither change that nor see it change."""
+    return function(*_copy(args, {}), **_copy(named, {}))
+
+
+def _copy(value: Any, copies: dict[int, Any]) -> Any:
+    """Return a deep copy of collections and records. Other objects, such as proxies and clients, stay themselves."""
+    if type(value) is tuple:
+        return tuple(_copy(item, copies) for item in value)
+    if type(value) in _SCALARS or not (isinstance(value, list | dict | set) or is_record(type(value))):
+        return value
+    if id(value) not in copies:
+        own = copies[id(value)] = copy(value)
+        if isinstance(own, list | dict):
+            for key in list(own) if isinstance(own, dict) else range(len(own)):
+                own[key] = _copy(own[key], copies)
+        elif not isinstance(own, set):
+            for name in list(getattr(own, "__dict__", ())) or [field.name for field in fields_of(type(own))]:
+                object.__setattr__(own, name, _copy(getattr(own, name, None), copies))
+    return copies[id(value)]
+
+
+def _plain(value: object, depth: int) -> object:
+    """Return the part of an argument that is the same in every process, and after a class has got a new field."""
+    if isinstance(value, enum.Enum):
+        value = value.value
+    if type(value) in _SCALARS:
+        return value
+    if depth and isinstance(value, list | tuple):
+        return [item if type(item) in _SCALARS else _plain(item, depth - 1) for item in value]
+    if isinstance(value, UUID | Decimal | date | time | timedelta):
+        return str(value)
+    if depth and isinstance(value, dict | set | frozenset):
+        items = value.items() if isinstance(value, dict) else value
+        return sorted(repr(_plain(item, depth - 1)) for item in items)
+    return ...

@@ -1,0 +1,344 @@
+"""The runs of an actor's workflows, as rows of that actor.
+
+    space       key                         value                       header
+    RUNS        the run's id                a `RunRow`                  how many runs are open
+    OPEN        the run's id                its uid and `since`
+    STEPS       uid, number                 a `StepRow`
+    INBOX       position                    a `Signal`                  the first position and the next one
+    SIGNALS     uid, name, position         a `Signal`
+
+A method sends a signal without `await`, so it cannot read which runs are open. It appends the signal to the inbox, and
+a later turn gives a copy to each run that began before it.
+
+A row is lines of JSON: its version and fields, and then the user's values as they were written. Times are Unix
+milliseconds.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass, field
+from hashlib import sha256
+from json.encoder import encode_basestring_ascii as _quoted
+from typing import Any, ClassVar, Final, Self, cast
+
+from orbit_lite._actors.collections.access import Access
+from orbit_lite._actors.collections.declared import Declared, key_of_position, list_header, positions_in
+from orbit_lite._actors.turns.working_rows import WorkingRows
+from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._store.keys import after
+from orbit_lite.errors import ClusterError, InvocationFailed
+from orbit_lite.model._rows import PAGE_ITEMS, SpaceChange
+
+__all__ = [
+    "CHILD",
+    "ENDED",
+    "MOST_WAITS",
+    "OPEN",
+    "RUNS",
+    "STEPS",
+    "RunRow",
+    "RunRows",
+    "Signal",
+    "StepRow",
+    "open_runs",
+    "steps_range",
+]
+
+RUNS: Final = "workflow runs"
+OPEN: Final = "workflow open"
+STEPS: Final = "workflow steps"
+INBOX: Final = "workflow inbox"
+SIGNALS: Final = "workflow signals"
+
+#: The statuses of a run that is not open.
+ENDED: Final = ("completed", "failed", "cancelled")
+#: Names in `RunRow.waits`. With so many, the run may wait for others, too.
+MOST_WAITS: Final = 100
+#: Begins the name of the signal that tells of a child's end. Users' names have no NUL.
+CHILD: Final = "\0child "
+
+_VERSION: Final = 1
+#: The header of a space that needs none: a space without a header has no rows.
+_IN_USE: Final = b"1"
+#: It hides no step. But the store counts the rows of a space without a floor, which costs a read for each new one.
+_STEPS_FLOOR: Final = b"\0"
+_encode = json.JSONEncoder(separators=(",", ":")).encode
+
+
+class _Row:
+    #: The fields that hold JSON text, which has no line breaks.
+    _texts: ClassVar[tuple[str, ...]]
+
+    def to_bytes(self) -> bytes:
+        """Return the row as it is stored. Empty fields are left out."""
+        values, texts = vars(self), self._texts
+        fields = [  # for speed: a call of the JSON encoder costs more than all of this
+            f'"{name}":{value if type(value) is int else _quoted(value) if type(value) is str else _encode(value)}'
+            for name, value in values.items()
+            if value and name not in texts
+        ]
+        return "\n".join([f"[{_VERSION},{{{','.join(fields)}}}]", *map(values.__getitem__, texts)]).encode()
+
+    @classmethod
+    def read(cls, data: bytes) -> Self:
+        """Return a stored row. Raises ClusterError if a newer release has written it."""
+        head, *texts = data.decode().split("\n")
+        version, fields = json.loads(head)
+        if version > _VERSION:
+            raise ClusterError("a newer release has written this workflow's rows: upgrade the node", retryable=True)
+        return cls(**fields, **dict(zip(cls._texts, texts, strict=True)))
+
+
+@dataclass
+class RunRow(_Row):
+    """One run. It is written when its status changes, and not for each step.
+
+    Attributes:
+        uid: 16 hex digits. They differ from those of an expired run with the same id.
+        status: running, waiting, paused, or one of ENDED.
+        began: when the run was created, or last started over. first: the number of the first step since then.
+        since: the inbox's next position when it was created.
+        due: when a waiting run goes on by itself, or an ended one expires; 0: never.
+        waits: the names of the signals that a waiting run would take.
+        problem, raised: why it is paused or has not completed; `raised` is as in InvocationFailed.
+        parent: the actor, the run and the signal that its end goes to.
+        losses: how often in a row it was lost with its node, while `lost_at` was the number of its next step.
+    """
+
+    _texts = ("arguments", "result")
+
+    id: str
+    method: str
+    uid: str
+    arguments: str
+    status: str = "running"
+    created: int = 0
+    began: int = 0
+    ended: int = 0
+    first: int = 0
+    since: int = 0
+    due: int = 0
+    waits: list[str] = field(default_factory=list)
+    result: str = ""
+    problem: str = ""
+    raised: str = ""
+    parent: list[str] = field(default_factory=list)
+    losses: int = 0
+    lost_at: int = 0
+
+    def view(self) -> dict[str, Any]:
+        """Return what callers learn of the run."""
+        return {name: getattr(self, name) for name in ("id", "status", "result", "problem", "raised")}
+
+
+@dataclass
+class StepRow(_Row):
+    """Something that a run has waited for, or waits for.
+
+    Attributes:
+        kind: step, child, wait, sleep, or cancel for the run's cancellation.
+        count: which use of this kind and name it is, from 1.
+        number: its place in the run. The workflow's code has seen the outcomes in this order.
+        status: completed or failed, which are outcomes; or started, retrying or cancelled.
+        digest: of its arguments.
+        began, at: when the workflow asked for it, and when the row was written.
+        due: when its time is up, or its next attempt begins; 0: never.
+        problem, error: the last exception, for people and as `write_exception` has it.
+    """
+
+    _texts = ("result",)
+
+    kind: str
+    name: str
+    count: int
+    number: int = 0
+    status: str = "completed"
+    digest: str = ""
+    attempts: int = 0
+    began: int = 0
+    at: int = 0
+    due: int = 0
+    result: str = ""
+    problem: str = ""
+    error: str = ""
+
+    @property
+    def is_outcome(self) -> bool:
+        """Whether the step has ended with a result or an error."""
+        return self.status in ("completed", "failed")
+
+
+@dataclass
+class Signal(_Row):
+    """run: the only one that it is for. reached: the last run that has its copy, while it is in the inbox."""
+
+    _texts = ("value",)
+
+    name: str
+    value: str
+    at: int = 0
+    run: str = ""
+    reached: str = ""
+
+
+def steps_range(run: RunRow) -> tuple[bytes, bytes | None]:
+    """Return the start and the end of the keys of a run's steps."""
+    return _step_key(run.uid, run.first), after(bytes.fromhex(run.uid))
+
+
+def _step_key(uid: str, number: int) -> bytes:
+    return bytes.fromhex(uid) + key_of_position(number)
+
+
+def _signals_prefix(uid: str, name: str) -> bytes:
+    return bytes.fromhex(uid) + bytes([not name.startswith(CHILD)]) + sha256(name.encode()).digest()[:16]
+
+
+def open_runs(turns: Turns) -> int:
+    """Return how many runs of the actor have not ended."""
+    return int(turns.activation.buffer.header(RUNS) or 0)
+
+
+@dataclass(frozen=True)
+class _Space:
+    """What `Access` needs of a collection to read its rows."""
+
+    space: str
+
+    def check_header(self, header: bytes) -> None:
+        pass
+
+
+class RunRows:
+    """Reads and writes these rows for the running turn."""
+
+    def __init__(self, turns: Turns) -> None:
+        self._turns = turns
+        self._buffer = turns.activation.buffer
+        self._rows = WorkingRows(self._buffer)
+
+    def _access(self, space: str) -> Access:
+        return Access(cast(Declared, _Space(space)), self._rows, self._turns)
+
+    def _write(self, space: str, rows: Mapping[bytes, bytes | None], header: bytes | None = None) -> None:
+        with self._buffer.lock:
+            if header is None and not self._buffer.header(space):
+                change = SpaceChange(rows, floor=_STEPS_FLOOR if space == STEPS else b"", header=_IN_USE)
+            else:
+                change = SpaceChange(rows, header=header)
+            if problem := self._buffer.problem_with(space, change):
+                raise InvocationFailed.because(f"{problem}: spread the changes over several calls")
+            self._buffer.write(space, change)
+
+    # ------------------------------------------------------------ runs
+
+    async def run(self, id: str) -> RunRow | None:
+        """Return a run, unless there is none or it has expired."""
+        data = await self._access(RUNS).get(id.encode())
+        return None if data is None else RunRow.read(data)
+
+    def accepted_run(self, id: str) -> RunRow | None:
+        """Return a run whose last change is on its way to the store. This needs no turn: nothing rolls that back."""
+        with self._buffer.lock:
+            data = self._buffer.view(RUNS, with_pending=False).get(id.encode())
+        return RunRow.read(data) if isinstance(data, bytes) else None
+
+    def add(self, run: RunRow) -> None:
+        """Save a new run. The signals from now on reach it."""
+        run.since = self.inbox.stop
+        self._write(RUNS, {run.id.encode(): run.to_bytes()}, b"%d" % (open_runs(self._turns) + 1))
+        self._write(OPEN, {run.id.encode(): f"{run.uid} {run.since}".encode()})
+
+    def save(self, run: RunRow) -> None:
+        """Save a change of an open run, which may be its end."""
+        has_ended = run.status in ENDED
+        self._write(RUNS, {run.id.encode(): run.to_bytes()}, b"%d" % (open_runs(self._turns) - has_ended))
+        if has_ended:
+            self._write(OPEN, {run.id.encode(): None})
+
+    async def purge(self, run: RunRow) -> bool:
+        """Delete some of an ended run, or of what an open one had before it started over. Return if that was all."""
+        start, has_ended = bytes.fromhex(run.uid), run.status in ENDED
+        ends = (after(start), after(start)) if has_ended else (steps_range(run)[0], start + b"\1")
+        for space, end in zip((STEPS, SIGNALS), ends, strict=True):
+            if keys := [key async for key, _ in self._access(space).scan(start, end, limit=PAGE_ITEMS)]:
+                self._write(space, dict.fromkeys(keys))
+            if len(keys) == PAGE_ITEMS:
+                return False
+        if has_ended:
+            self._write(RUNS, {run.id.encode(): None})
+        return True
+
+    async def is_all_gone(self) -> bool:
+        """Return whether the actor has neither a run nor other rows."""
+        if {*self._buffer.names()} - {RUNS, OPEN, STEPS, INBOX, SIGNALS}:
+            return False
+        return not [key async for key, _ in self._access(RUNS).scan(b"", None, limit=1)]
+
+    # ------------------------------------------------------------ steps
+
+    async def steps(self, run: RunRow) -> list[StepRow]:
+        """Return a run's steps since it last started over, in order."""
+        return [StepRow.read(data) async for _, data in self._access(STEPS).scan(*steps_range(run))]
+
+    async def step(self, run: RunRow, number: int) -> StepRow | None:
+        """Return the step of this number, if there is one."""
+        data = await self._access(STEPS).get(_step_key(run.uid, number))
+        return None if data is None else StepRow.read(data)
+
+    def save_step(self, run: RunRow, step: StepRow, replaced: StepRow | None) -> None:
+        """Save a step. replaced: its earlier row."""
+        rows: dict[bytes, bytes | None] = {} if replaced is None else {_step_key(run.uid, replaced.number): None}
+        rows[_step_key(run.uid, step.number)] = step.to_bytes()
+        self._write(STEPS, rows)
+
+    # ------------------------------------------------------------ signals
+
+    @property
+    def inbox(self) -> range:
+        """The positions of the signals that have not reached all their runs."""
+        return positions_in(self._buffer.header(INBOX))
+
+    def send(self, signal: Signal) -> None:
+        """Append a signal to the inbox."""
+        with self._buffer.lock:
+            inbox = self.inbox
+            self._write(
+                INBOX, {key_of_position(inbox.stop): signal.to_bytes()}, list_header(inbox.start, inbox.stop + 1)
+            )
+
+    async def distribute(self, limit: int) -> AsyncIterator[tuple[str, str]]:
+        """Give signals of the inbox to runs, and yield the run and the name for each. limit: rows to look at."""
+        while limit > 0 and (inbox := self.inbox):
+            key = key_of_position(inbox.start)
+            signal = Signal.read(cast(bytes, await self._access(INBOX).get(key)))
+            weight = 1 + len(signal.value) // 4_000  # so that the copies fit into a turn
+            if signal.run:
+                start, end = signal.run.encode(), signal.run.encode() + b"\0"
+            else:
+                start, end = signal.reached.encode() + b"\0", None
+            page = max(2, limit // weight)
+            runs = [row async for row in self._access(OPEN).scan(start, end, limit=page)]
+            for id, value in runs:
+                uid, since = value.decode().split()
+                if int(since) <= inbox.start:
+                    self._write(SIGNALS, {_signals_prefix(uid, signal.name) + key: signal.to_bytes()})
+                    yield id.decode(), signal.name
+            limit -= weight * max(1, len(runs))
+            if len(runs) == page:
+                signal.reached = runs[-1][0].decode()
+                self._write(INBOX, {key: signal.to_bytes()})
+            else:
+                self._write(INBOX, {key: None}, list_header(inbox.start + 1, inbox.stop))
+
+    async def first_signal(self, run: RunRow, name: str) -> tuple[bytes, Signal] | None:
+        """Return the oldest signal of a name that a run has not taken, and its key."""
+        prefix = _signals_prefix(run.uid, name)
+        found = [row async for row in self._access(SIGNALS).scan(prefix, after(prefix), limit=1)]
+        return (found[0][0], Signal.read(found[0][1])) if found else None
+
+    def take_signal(self, key: bytes) -> None:
+        """Delete a run's copy of a signal."""
+        self._write(SIGNALS, {key: None})

@@ -1,0 +1,418 @@
+"""Serves the calls about runs, and keeps track of the executions in memory."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import Context
+from hashlib import sha256
+from threading import get_ident
+from typing import Any, TypeVar, cast
+
+from orbit_lite._actors.calls.call import RUNNING, ActorCall, current_call
+from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.routing import Moved
+from orbit_lite._actors.collections.discovery import NoState
+from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._actors.workflows.activation import CANCEL, Observer, RunHost
+from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.execution import Execution
+from orbit_lite._actors.workflows.handle import Target, failure_of, run_id
+from orbit_lite._actors.workflows.requests import check_size
+from orbit_lite._actors.workflows.runs import ENDED, MOST_WAITS, RunRow, Signal, open_runs
+from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments
+from orbit_lite._values.methods import refusal
+from orbit_lite.background import Tasks
+from orbit_lite.errors import DrainingError, InvocationFailed, OrbitError, Status, quote
+from orbit_lite.model import Attempt, Json
+from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.records import delivery_of
+
+__all__ = ["Runs", "Workflows"]
+
+_Result = TypeVar("_Result")
+_View = dict[str, Any]
+
+#: The name of the scheduled call that empties the inbox after a crash, and the milliseconds until it is due.
+_INBOX, _INBOX_DELAY = "signals of workflows", 1_000
+#: Runs that one turn gives signals to.
+_AT_ONCE = 200
+#: Executions of an actor beyond which a signal leaves the waking of a run to a scheduled call, which is paced.
+_MOST_WOKEN = 200
+#: Most seconds for which a call waits for the end of a run. Unlike a `wait`, a `start` cannot be repeated for ever.
+_PATIENCE = {"start": 1.0, "wait": 43_200.0}
+
+
+class Workflows:
+    """The workflows of one actor system. observer: may be replaced."""
+
+    def __init__(self, system: Any) -> None:
+        self.observer = Observer()
+        self.is_draining = False
+        #: By call: the future for which it will wait once its turn has ended.
+        self.waits: dict[object, asyncio.Future[_View | None]] = {}
+        self._system = system
+
+    def runs_of(self, turns: Turns) -> Runs:
+        """Return the runs of an activation, to any thread."""
+        with turns.activation.buffer.lock:
+            if turns.runs is None:
+                turns.runs = Runs(self, RunHost(self._system, cast(Cell, turns.host), turns))
+        return cast(Runs, turns.runs)
+
+    def _active(self) -> Iterator[Runs]:
+        for cell in list(self._system._cells.values()):
+            if (runs := _runs_in(cell)) is not None:
+                yield runs
+
+    @property
+    def executions(self) -> int:
+        """How many runs are in memory."""
+        return sum(len(runs.executions) for runs in self._active())
+
+    def is_working(self, cell: Cell) -> bool:
+        """Return whether the end of an actor would interrupt a step."""
+        return (runs := _runs_in(cell)) is not None and any(one.has_attempts for one in runs.executions.values())
+
+    def is_awaited(self, cell: Cell) -> bool:
+        """Return whether a caller waits for a run of an actor."""
+        return (runs := _runs_in(cell)) is not None and bool(runs.waiters)
+
+    def drain(self) -> None:
+        """Let the running steps end, begin no others, and send waiting callers to other nodes."""
+        self.is_draining = True
+        for runs in self._active():
+            runs.release_waiters()
+            for execution in runs.executions.values():
+                execution.poke()
+
+    async def serve(self, cell: Cell, call: ActorCall, give: Callable[[object, str], _Result]) -> _Result:
+        """Run a call of a workflow, or one of those that `workflow_calls` adds. It waits without a turn."""
+        name, _, operation = call.method.partition("$")
+        if call.transaction is not None and operation in ("", "wait"):
+            cell.close_unused()
+            reason = "is a workflow, for which a transaction cannot wait: `launch` it instead"
+            raise refusal(name, cell.actor_type.name, reason, Status.FAILED_PRECONDITION)
+        if not operation:
+            return give(await self._call(cell, call), "the result")
+        cell.workflow_calls += 1
+        if operation not in ("start", "wait"):
+            result = await cell.run_saved(call, give, None)
+            if call.method == WORKFLOW and (runs := _runs_in(cell)) is not None:
+                runs.rest()
+            return result
+        if operation == "wait" and self.is_draining:
+            cell.close_unused()
+            raise DrainingError("the node is shutting down: wait for the run on another one")
+        try:
+            result = await cell.run_saved(call, give, None)
+            if (end := self.waits.get(call)) is None:
+                return result
+            patience = min((call.deadline - cell.loop.time()) / 2, _PATIENCE[operation])
+            timer = cell.loop.call_later(max(patience, 0.01), _release, end, context=Context())
+            try:
+                view = await _while_running(call, end)
+            finally:
+                timer.cancel()
+            return result if view is None else give(view, "the result")
+        finally:
+            if (end := self.waits.pop(call, None)) is not None:
+                end.cancel()
+
+    async def _call(self, cell: Cell, call: ActorCall) -> Json:
+        """Start a run for a caller that knows only the method's name, and return its result."""
+        name = call.method
+        target = Target(self._system, cell.reference, cell.actor_type.methods[name])
+        text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments
+        delivery = delivery_of(call.id)
+        origin = call.identify() if delivery is None else str(delivery)
+        id = _digest(origin, name) if origin else None
+        arguments = text if isinstance(text, str) else text.decode(errors="replace")
+
+        async def run() -> Json:
+            key = call.id if call.attempt is Attempt.KEYED else ""
+            view = await target.start(id, arguments, key, waits=delivery is None)
+            if delivery is not None:  # nobody waits for a scheduled call
+                return None
+            if view["status"] not in ENDED:
+                view = await target.end_of(view["id"])
+            if view["status"] != "completed":
+                raise failure_of(view, ())
+            return parse_result(view["result"])
+
+        try:
+            call.refuse_circle()
+            return await _while_running(call, run())
+        finally:
+            cell.close_unused()
+
+
+async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:
+    """Await work for a call that holds no turn, until the call is cut off or expires."""
+    call.enter(RUNNING)
+    try:
+        return await work
+    except asyncio.CancelledError as error:
+        if call.was_cut() and call.ending is not None:
+            raise call.ending from error
+        raise
+
+
+def _release(end: asyncio.Future[_View | None], view: _View | None = None) -> None:
+    """End the wait of a caller. Without a view, it asks again."""
+    if not end.done():
+        end.set_result(view)
+
+
+def _runs_in(cell: Cell) -> Runs | None:
+    return None if cell.durable is None else cast("Runs | None", cell.durable.turns.runs)
+
+
+def _digest(*parts: object) -> str:
+    return sha256(repr(parts).encode()).hexdigest()[:32]
+
+
+class Runs:
+    """The runs of one activation.
+
+    executions, waiters: by the id of their run. savers: by token, what a step's transaction does as its last call.
+    """
+
+    def __init__(self, workflows: Workflows, activation: RunHost) -> None:
+        self.activation = activation
+        self.executions: dict[str, Execution] = {}
+        self.waiters: dict[str, dict[asyncio.Future[_View | None], None]] = {}
+        self.savers: dict[str, Callable[[], Awaitable[None]]] = {}
+        self._workflows = workflows
+        self._cell, self._turns, self._rows = activation.cell, activation.turns, activation.rows
+        self._tasks = Tasks()
+        self._is_called = False  # a turn that empties the inbox will follow
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether the node drains."""
+        return self._workflows.is_draining
+
+    # ------------------------------------------------------------ calls, each in its turn
+
+    async def serve_caller(
+        self, operation: str, method: str, id: Any, arguments: Any = None, waits: Any = False
+    ) -> _View:
+        """Serve one of the calls that a workflow adds to its actor."""
+        call = cast(ActorCall, current_call.get())
+        with _for_caller(method, self._cell.actor_type.name):
+            if operation == "start":
+                run = await self.start(method, None if id is None else run_id(id), arguments)
+                # A repeated call may be on probation, which must end soon.
+                waits = waits and call.transaction is None and call.attempt in (Attempt.FIRST, Attempt.KEYED)
+            else:
+                run, waits = await self._find(run_id(id), method), operation == "wait"
+        if waits and run.status not in ENDED and not self.is_draining:
+            self._add_waiter(call, run.id)
+        elif operation in ("cancel", "resume"):
+            self._steer(operation, run)
+        return run.view()
+
+    async def serve(self, operation: Any, *arguments: Any) -> Any:
+        """Serve a call of WORKFLOW. An execution gives a function instead of an operation's name."""
+        if callable(operation):
+            return await operation()
+        match operation, *arguments:
+            case "cancel" | "resume", str(id):
+                with _for_caller(WORKFLOW, self._cell.actor_type.name):
+                    self._steer(operation, run := await self._find(id, None))
+                return run.view()
+            case "wake" | "recover" | "expire", str(id):
+                await self._when_due(id, was_lost=operation == "recover")
+            case ("inbox",):
+                await self.distribute()
+            case "signal", str(id), str(name), view:
+                self.send(Signal(name, json.dumps(view), run=id))
+            case "child", str(method), str(id), str(text), list(parent), bool(is_cancelled):
+                run = await self.start(method, id, text, parent)  # also to cancel it: its start may be on its way
+                if is_cancelled:
+                    self._steer("cancel", run)
+                elif run.status in ENDED:
+                    self.activation.tell_parent(run)
+            case "save", str(token) if token in self.savers:
+                await self.savers[token]()
+            case _:
+                raise InvocationFailed.because(f"this activation cannot do {quote(repr(operation))}")
+        if not self._turns.activation.version and not open_runs(self._turns):
+            del self._cell.instance.state  # else the call's answer would bring a deleted actor back
+        return None
+
+    async def _find(self, id: str, method: str | None) -> RunRow:
+        if (run := await self._rows.run(id)) is None:
+            problem = f"{quote(str(self._cell.reference))} has no run {quote(id)!r}, or it has expired"
+            raise InvocationFailed(problem, code=Status.NOT_FOUND)
+        return _of_method(run, method)
+
+    async def start(self, method: str, id: str | None, arguments: str, parent: list[str] | None = None) -> RunRow:
+        """Return the run of this id, and create it if there is none. Raises OrbitError."""
+        activation, reference = self._turns.activation, self._cell.reference
+        if id is not None and (run := await self._rows.run(id)) is not None:
+            return _of_method(run, method)
+        called = self._cell.actor_type.method(method)
+        if not is_workflow(called.function) or not isinstance(arguments, str):
+            raise InvocationFailed.because(f"`{method}` is no workflow, or its arguments are no text")
+        called.take(values := parse_arguments(check_size(arguments, "the arguments of a run")))
+        now = self.activation.now()
+        uid = _digest(reference, id, activation.new_name(), now)
+        text = render_arguments(values) if "\n" in arguments else arguments
+        run = RunRow(id or uid, method, uid[:16], text, created=now, began=now, parent=parent or [])
+        self.activation.guard(run.id, now)
+        self._rows.add(run)
+        self._begin(run.id, is_new=True)
+        self._workflows.observer.run_changed(reference, run)
+        return run
+
+    def _steer(self, operation: str, run: RunRow) -> None:
+        if run.status in ENDED:
+            return
+        if operation == "cancel":
+            self.send(Signal(CANCEL, "null", run=run.id))
+        elif run.id not in self.executions:
+            run.status, run.problem, run.losses = "running", "", 0
+            self._rows.save(run)
+            self._wake(run.id)
+
+    async def _when_due(self, id: str, *, was_lost: bool) -> None:
+        """Serve a run's scheduled call. What it is for follows from the run, since the call may be outdated."""
+        if id in self.executions:
+            self._wake(id)
+        elif (run := await self._rows.run(id)) is None or run.status == "paused":
+            pass
+        elif run.status not in ENDED:
+            self._wake(id, was_lost=was_lost and run.status == "running")
+        elif run.due > self.activation.now() + _INBOX_DELAY or not await self._rows.purge(run):
+            self.activation.schedule_run("expire", id, run.due)
+        elif isinstance(self._turns.state.value, NoState) and await self._rows.is_all_gone():
+            del self._cell.instance.state
+
+    def _wake(self, id: str, *, was_lost: bool = False) -> None:
+        if (execution := self.executions.get(id)) is None:
+            self.activation.guard(id, self.activation.now())
+            self._begin(id, was_lost=was_lost)
+        else:
+            self.activation.guard(id, execution.since)
+            execution.poke(CANCEL if execution.is_parked else None)
+
+    def _begin(self, id: str, *, is_new: bool = False, was_lost: bool = False) -> None:
+        """Begin an execution. Its first turn follows this one, and so sees whether this one has taken effect."""
+        if get_ident() != self._turns.thread:
+            self._cell.loop.call_soon_threadsafe(self._begin, id, context=Context())
+        elif id not in self.executions and not self.activation.is_closed:
+            observer = self._workflows.observer
+            self.executions[id] = Execution(self.activation, self, observer, id, is_new=is_new, was_lost=was_lost)
+
+    # ------------------------------------------------------------ signals
+
+    def send(self, signal: Signal) -> None:
+        """Send a signal if the running method succeeds, from any thread. Raises OrbitError."""
+        signal.at = self.activation.now()
+        if not open_runs(self._turns):
+            self._turns.admit()
+            return
+        self.activation.schedule(_INBOX, signal.at + _INBOX_DELAY, "inbox")
+        self._rows.send(signal)
+        self._cell.loop.call_soon_threadsafe(self._call_for_inbox, context=Context())
+
+    def _call_for_inbox(self) -> None:
+        async def empty() -> None:
+            with suppress(OrbitError, Moved):  # the scheduled call does it then
+                await self.activation.turn(lambda _: self.distribute())
+
+        if not self._is_called and not self.activation.is_closed and not self.is_draining:
+            self._is_called = True
+            Context().run(self._tasks.spawn, empty(), f"signals of {self._cell.reference}")
+
+    async def distribute(self) -> None:
+        """Give signals of the inbox to their runs, and wake those that wait for them."""
+        self._is_called = False
+        if not self._rows.inbox:
+            return
+        async for id, name in self._rows.distribute(_AT_ONCE):
+            if id in self.executions:
+                if self.executions[id].is_parked:
+                    self._wake(id)
+                self.executions[id].poke(name)
+            elif (run := await self._rows.run(id)) is not None and _is_woken(run, name):
+                if len(self.executions) < _MOST_WOKEN or run.status == "paused":
+                    self._wake(id)
+                else:
+                    self.activation.schedule_run("wake", id, self.activation.now())
+        if self._rows.inbox:
+            self.activation.schedule(_INBOX, self.activation.now() + _INBOX_DELAY, "inbox")
+            self._call_for_inbox()
+        else:
+            self._turns.schedule(_INBOX)
+
+    # ------------------------------------------------------------ callers that wait
+
+    def _add_waiter(self, call: ActorCall, id: str) -> None:
+        def remove(_: object) -> None:
+            del self.waiters[id][end]
+            if not self.waiters[id]:
+                del self.waiters[id]
+
+        end = self._workflows.waits[call] = self._cell.loop.create_future()
+        self.waiters.setdefault(id, {})[end] = None
+        end.add_done_callback(remove, context=Context())
+
+    def announce(self, run: RunRow) -> None:
+        """Tell the callers that wait for a run of its end, which is durable."""
+        for end in self.waiters.get(run.id, ()):
+            _release(end, run.view())
+
+    def release_waiters(self) -> None:
+        """Have the callers that wait ask again."""
+        for ends in self.waiters.values():
+            for end in ends:
+                _release(end)
+
+    # ------------------------------------------------------------ the end of the activation
+
+    def rest(self) -> None:
+        """Deactivate an actor that has nothing to do, and that only its workflows have used."""
+        cell = self._cell
+        if self.executions or self.waiters or self._is_called or self.activation.is_closed or cell.has_subscribers:
+            return
+        if cell.calls <= cell.workflow_calls and cell in cell.around.places.idle and cell.may_run():
+            cell.retire()
+
+    def close(self) -> None:
+        """End all executions. If the actor can still save, their runs go on at once, wherever it lives next."""
+        self.activation.is_closed = True
+        self.release_waiters()
+        self._tasks.cancel()
+        for id, execution in list(self.executions.items()):
+            execution.stop()
+            if self._turns.is_alive and not execution.is_parked:
+                self.activation.hand_over(id)
+        self.executions.clear()
+
+
+def _of_method(run: RunRow, method: str | None) -> RunRow:
+    if method not in (None, run.method):
+        raise InvocationFailed(f"run {quote(run.id)!r} is one of `{run.method}`", code=Status.ALREADY_EXISTS)
+    return run
+
+
+def _is_woken(run: RunRow, signal: str) -> bool:
+    if run.status == "paused":
+        return signal == CANCEL
+    return run.status == "running" or signal.startswith("\0") or signal in run.waits or len(run.waits) >= MOST_WAITS
+
+
+@contextmanager
+def _for_caller(method: str, owner: str) -> Iterator[None]:
+    """Give the caller an error about its request with its own status, instead of as a failure of the method."""
+    try:
+        yield
+    except OrbitError as error:
+        told = refusal(method, owner, error.reason, error.code) if isinstance(error, InvocationFailed) else error
+        cast(ActorCall, current_call.get()).refused = told
+        raise told from None

@@ -1,0 +1,246 @@
+"""The one way in which operators change saved data.
+
+An edit claims its actors as an activation does, and commits through the same journal. So it needs nothing of a store,
+and no earlier activation can commit afterwards. `Fences` ends those activations.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field, replace
+from typing import Final, NamedTuple, TypeAlias
+
+from orbit_lite._actors.queries.indexes import shortened
+from orbit_lite._admin.data.audit import AUDIT, MOST_NAMED, audit_actor, audit_state, new_audit_record
+from orbit_lite._admin.data.fences import Fences
+from orbit_lite._admin.node import Node
+from orbit_lite._store.journal import Journal
+from orbit_lite._store.keys import NONE
+from orbit_lite._store.ports import Store
+from orbit_lite._store.prepared import prepared_state
+from orbit_lite._store.rules import RecordsState
+from orbit_lite.errors import ClusterError, CommitRefused, IndexNotReady, OrbitError, ParseError, quote
+from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall
+from orbit_lite.model._actor_text import actor_to_text
+from orbit_lite.model._limits import LARGEST_STATE, transaction_problem
+from orbit_lite.model._rows import IndexKey, SpaceChange
+from orbit_proto.orbit import lite
+
+__all__ = ["Edit", "Editor", "Session"]
+
+_log = logging.getLogger("orbit_lite.node")
+
+#: Seconds before each new attempt at a commit that an activation or an unfinished index has refused.
+_PAUSES: Final = (0.0, 0.05, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0)
+
+
+@dataclass(frozen=True, slots=True)
+class Edit:
+    """What an operator does to one actor.
+
+    Attributes:
+        state: as it is stored. None deletes the state and all rows.
+        spaces, later, cancelled: as in `Change`.
+        is_whole: first drop all rows and scheduled calls.
+        read: the version that the record must have, 0 for none. None: any.
+        least_version: the new version is at least this one. The names of scheduled calls derive from versions, so an
+            actor that comes from elsewhere with its calls must not count from 1 again.
+        index_keys: None: `Editor.index_keys` computes them, and so refuses a state that does not load.
+    """
+
+    actor: AddressableReference
+    state: bytes | None
+    spaces: Mapping[str, SpaceChange] = field(default_factory=dict)
+    later: Sequence[LaterCall] = ()
+    cancelled: Sequence[str] = ()
+    is_whole: bool = False
+    read: int | None = None
+    least_version: int = 0
+    index_keys: Sequence[IndexKey] | None = None
+
+
+_Revise: TypeAlias = Callable[[], Awaitable[Sequence[Edit]]]
+
+
+@dataclass(slots=True)
+class Session:
+    """One command of an operator. audit: its record, as last committed."""
+
+    editor: Editor
+    audit: lite.AuditRecord
+
+    async def commit(
+        self, edits: Sequence[Edit], *, counts: bool | int = True, revise: _Revise | None = None
+    ) -> list[int]:
+        """Make all edits or none, within the limits of a transaction. Return the new versions.
+
+        When it returns, no node serves the old states.
+
+        Args:
+            counts: whether the audit record counts these actors, or how many of the first ones.
+            revise: returns the edits to make instead, with the same actors, order and `is_whole`. It runs when nobody
+                else can change these actors, so edits that depend on saved data succeed on busy actors, too.
+
+        Raises:
+            CommitRefused: an actor does not have the version `read`; UniqueViolation; IndexNotReady.
+            StateUnknown: the edits may have been made.
+            OrbitError: nothing has changed.
+        """
+        if not edits:
+            return []
+        audit = replace(self.audit)
+        if counted := edits if counts is True else edits[:counts]:
+            audit.count += len(counted)
+            audit.actors = [*audit.actors, *(str(edit.actor) for edit in counted[:MOST_NAMED])][:MOST_NAMED]
+        if any(edit.actor.addressable_type == AUDIT for edit in edits):
+            raise ParseError("audit records cannot be changed")
+        versions = await self.editor._commit(edits, audit, revise)
+        self.audit = audit
+        return versions
+
+
+class _Found(NamedTuple):
+    """An actor's record after its claim, with the names of its spaces and scheduled calls if the edit drops them."""
+
+    epoch: int
+    version: int
+    state: bytes | None
+    spaces: Sequence[str] = ()
+    calls: Sequence[str] = ()
+
+
+class Editor:
+    """Changes saved data for the operators of one node. The caller checks that it is an operator who asks."""
+
+    def __init__(self, node: Node, journal: Journal, store: Store) -> None:
+        self.fences = Fences(node, journal)
+        self._node = node
+        self.registry = node.actors.registry
+        self.journal = journal
+        self.store = store
+
+    @asynccontextmanager
+    async def session(self, operator: str, action: str) -> AsyncIterator[Session]:
+        """Begin a command. It gets an audit record with its first commit, and is complete unless the block raises.
+
+        operator: from `operator_of_call`. action: the command as a person would name it, without any state.
+        """
+        session = Session(self, new_audit_record(operator, action, self.journal.now()))
+        try:
+            yield session
+            if session.audit.count:
+                with suppress(OrbitError):  # the changes are made, and recorded
+                    await self._try([_audit_edit(replace(session.audit, is_complete=True))], [])
+        finally:
+            if count := session.audit.count:
+                _log.warning("operator %s has changed %d actors: %s", quote(operator), count, quote(action, 200))
+
+    async def note(self, operator: str, action: str, actor: AddressableReference) -> None:
+        """Save the audit record of something that an operator is about to ask of an actor. Raises OrbitError."""
+        audit = new_audit_record(operator, action, self.journal.now())
+        await self._try([_audit_edit(replace(audit, count=1, actors=[str(actor)], is_complete=True))], [])
+        # No template: the log drops repetitions of one.
+        _log.warning(f"operator {quote(operator)} asks {quote(str(actor))}: {quote(action, 200)}")
+
+    def index_keys(self, actor_type: str, state: bytes) -> list[IndexKey]:
+        """Return a state's keys, by this node's class. Without a class, none: a node that has it fills them in.
+
+        Raises BadState if the state does not load, and ClusterError if a newer class has written it.
+        """
+        if (indexes := self.registry._indexes.get(actor_type)) is None:
+            return []
+        loaded = indexes.states.load(state)
+        keys = [(one, shortened(one.key_in(loaded))) for one in indexes.fields]
+        return [IndexKey(one.index, key, one.is_unique and key != NONE) for one, key in keys]
+
+    def wake_filler(self, actor_type: str) -> None:
+        """Have the indexes of a type filled now, if this node has its class."""
+        self._node.actors._queries._wake(actor_type)
+
+    async def _commit(self, edits: Sequence[Edit], audit: lite.AuditRecord, revise: _Revise | None) -> list[int]:
+        names = [actor_to_text(edit.actor) for edit in edits]
+        if len(set(names)) < len(names):
+            raise ParseError("nothing has changed: one commit cannot change an actor twice")
+        edits = [*map(self._with_keys, edits), _audit_edit(audit)]
+        pauses = iter(_PAUSES)
+        while True:
+            try:
+                async with self.fences.around(names) as epochs:
+                    return (await self._try(edits, epochs, revise))[:-1]
+            except CommitRefused as error:
+                if not (error.retryable or isinstance(error, IndexNotReady)) or (pause := next(pauses, None)) is None:
+                    raise
+                for actor_type in {edit.actor.addressable_type for edit in edits}:
+                    self.wake_filler(actor_type)
+            await asyncio.sleep(pause)
+
+    def _with_keys(self, edit: Edit) -> Edit:
+        if (size := len(edit.state or b"")) > LARGEST_STATE:
+            raise ParseError(f"the state has {size:,} bytes, which is past the limit of {LARGEST_STATE:,}")
+        if edit.state is None or edit.index_keys is not None:
+            return edit
+        return replace(edit, index_keys=self.index_keys(edit.actor.addressable_type, edit.state))
+
+    async def _try(self, edits: Sequence[Edit], epochs: list[int], revise: _Revise | None = None) -> list[int]:
+        """Claim the actors and commit. epochs: gets those of the claims, as far as it is long."""
+        names = [actor_to_text(edit.actor) for edit in edits]
+        await self.journal.read([])  # a node that has left consensus, or is shutting down, says so
+        claimed = await self.journal._claim_all(names)
+        epochs[:] = claimed[: len(epochs)]
+        found = await self.store.read(lambda state: [_look(state, *pair) for pair in zip(names, edits, strict=True)])
+        try:
+            if revise is not None:
+                edits = [*map(self._with_keys, await revise()), edits[-1]]
+            changes = ChangeSet([_change(*one) for one in zip(edits, claimed, found, strict=True)])
+            if problem := transaction_problem(changes):
+                raise ParseError(f"nothing has changed: {problem}")
+            await self.journal.commit(changes)
+        except OrbitError:
+            # A record that holds only a claim would stay for ever.
+            unused = [Change(e.actor, n, 0, 1) for e, n, f in zip(edits, claimed, found, strict=True) if not f.version]
+            commits = [self.journal.commit(ChangeSet([change])) for change in unused]
+            await asyncio.gather(*commits, return_exceptions=True)
+            raise
+        return [change.version for change in changes.changes]
+
+
+def _audit_edit(audit: lite.AuditRecord) -> Edit:
+    return Edit(audit_actor(audit.id), audit_state(audit), index_keys=())
+
+
+def _look(state: RecordsState, actor: str, edit: Edit) -> _Found:
+    record = state.record(actor) or (0, 0, None)
+    if not edit.is_whole:
+        return _Found(*record)
+    spaces = list(state.rows.spaces(actor)) if record[1] else []
+    return _Found(*record, spaces, [call.name for call in state.calls_of(actor)])
+
+
+def _change(edit: Edit, epoch: int, found: _Found) -> Change:
+    """Return the change that makes an edit. Raises OrbitError."""
+    if (prepared := prepared_state(found.state)) is not None:
+        raise ClusterError(
+            f"nothing has changed: {quote(str(edit.actor))} waits for a transaction from outside the cluster; see "
+            f"`orbit-lite tx show {quote(prepared.transaction)}`"
+        )
+    if edit.read not in (None, found.version):
+        problem = f"{quote(str(edit.actor))} has version {found.version} by now, not {edit.read}"
+        raise CommitRefused(f"nothing has changed: {problem}", retryable=False)
+    spaces = edit.spaces
+    if found.spaces:
+        cleared = {name: replace(space, is_cleared=True) for name, space in spaces.items()}
+        spaces = dict.fromkeys(found.spaces, SpaceChange(is_cleared=True)) | cleared
+    return Change(
+        edit.actor,
+        epoch,
+        found.version,
+        max(found.version + 1, edit.least_version),
+        edit.state,
+        later=edit.later,
+        cancelled=[*found.calls, *edit.cancelled],
+        spaces={} if edit.state is None else spaces,
+        index_keys=edit.index_keys or (),
+    )

@@ -1,0 +1,80 @@
+"""Exports: the saved actors of one moment, from a running node or from a store alone."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Collection, Generator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager
+from typing import Final, TypeVar
+
+from orbit_lite._admin.data.lines import end_line, line_of, start_line
+from orbit_lite._admin.data.records import OWN_TYPES
+from orbit_lite._store.dump import Part, Snapshot, parts_of
+from orbit_lite._store.journal import Journal
+from orbit_lite._store.ports import Store
+from orbit_lite.model._rows import size_of
+from orbit_lite.raft.driver import unix_ms
+from orbit_proto.orbit import lite
+
+__all__ = ["chunks_of", "exported_chunks", "exported_parts"]
+
+_T = TypeVar("_T")
+
+#: Bytes after which a chunk or a batch of parts ends, and what an actor counts besides its data.
+_CHUNK: Final = 1 << 18
+_PER_PART: Final = 250
+
+
+def chunks_of(
+    opening: AbstractContextManager[Snapshot], types: Collection[str] = (), actors: Collection[str] = ()
+) -> Generator[lite.ExportChunk, None, None]:
+    """Yield a whole export; see `parts_of`. It blocks. opening: from `Store._snapshot`. Raises OrbitError."""
+    count, start = 0, start_line(unix_ms())
+    for batch in _batches(opening, types, actors):
+        count += sum(part.number == 1 for part in batch)
+        yield lite.ExportChunk(start + b"".join(map(line_of, batch)), count)
+        start = b""
+    yield lite.ExportChunk(start + end_line(count), count)
+
+
+def _batches(
+    opening: AbstractContextManager[Snapshot], types: Collection[str], actors: Collection[str]
+) -> Generator[list[Part], None, None]:
+    batch, size = [], 0
+    with opening as snapshot:
+        for part in parts_of(snapshot, types, actors):
+            if part.actor.addressable_type not in OWN_TYPES:
+                batch.append(part)
+                size += _PER_PART + len(part.state or b"") + sum([len(call.arguments) + 50 for call in part.calls])
+                size += sum([size_of(space.rows) for space in part.spaces.values()])
+                if size >= _CHUNK:
+                    yield batch
+                    batch, size = [], 0
+    if batch:
+        yield batch
+
+
+def exported_chunks(
+    journal: Journal, store: Store, types: Collection[str] = (), actors: Collection[str] = ()
+) -> AsyncGenerator[lite.ExportChunk, None]:
+    """Yield an export that has every acknowledged change. Close it at the end. Raises OrbitError."""
+    return _in_thread(journal, lambda: chunks_of(store._snapshot(), types, actors))
+
+
+def exported_parts(
+    journal: Journal, store: Store, types: Collection[str] = (), actors: Collection[str] = ()
+) -> AsyncGenerator[list[Part], None]:
+    """Like `exported_chunks`, but yield batches of parts."""
+    return _in_thread(journal, lambda: _batches(store._snapshot(), types, actors))
+
+
+async def _in_thread(journal: Journal, begin: Callable[[], Generator[_T, None, None]]) -> AsyncGenerator[_T, None]:
+    await journal.read([], is_fresh=True)
+    items, thread = begin(), ThreadPoolExecutor(1, "export")
+    try:
+        while (item := await asyncio.wrap_future(thread.submit(next, items, None))) is not None:
+            yield item
+    finally:
+        thread.submit(items.close)
+        thread.shutdown(wait=False)

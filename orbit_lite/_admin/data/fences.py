@@ -1,0 +1,116 @@
+"""Keeps active actors from serving a state that an operator has replaced.
+
+The operator's claim already refuses their commits, but an activation that only reads would never notice. So each node
+is told twice. Before the change it deactivates the actors after their running calls, and lets further calls wait, whose
+claims would make the change fail again and again. After the change it cuts off the activations that are left. A node
+that does not hear of the end, because the changing node has died, does that by itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from orbit_lite._admin.node import Node
+from orbit_lite._store.journal import Journal
+from orbit_lite.background import Tasks
+from orbit_lite.errors import ClusterError, Executed, OrbitError
+from orbit_lite.model import NodeId, NodeStatus
+from orbit_lite.model._actor_text import actor_from_text
+from orbit_lite.rpc.wire.errors import Unimplemented
+from orbit_proto.orbit import lite
+
+__all__ = ["Fences"]
+
+#: Most seconds for which a node holds actors. Another node is asked for as long, unless its lease ends first.
+LONGEST_HOLD: Final = 15.0
+#: Seconds in which a running call can end before the change.
+_GRACE: Final = 2.0
+#: Seconds for one answer, and between two attempts.
+_PATIENCE, _PAUSE = 5.0, 0.2
+
+
+class Fences:
+    """One node's side of the calls `Hold` and `Release`, as sender and as receiver. Call `close` at the end."""
+
+    def __init__(self, node: Node, journal: Journal) -> None:
+        self._node = node
+        self._journal = journal
+        self._holds: dict[str, asyncio.Task[None]] = {}
+        self._tasks = Tasks()
+        self.close = self._tasks.cancel
+
+    @asynccontextmanager
+    async def around(self, actors: Sequence[str]) -> AsyncIterator[list[int]]:
+        """Hold actors on all nodes. Yield a list for the epochs of their claims; older activations end with the block.
+
+        Raises ClusterError, before the block, if a node that may run actors does not take part.
+        """
+        request = lite.HoldRequest(uuid.uuid4().hex, list(actors), [0] * len(actors))
+        _, problem = await asyncio.gather(self.hold(request), self._tell_others(request, is_release=False))
+        if problem:
+            await asyncio.gather(self.release(request), self._tell_others(request, is_release=True, patience=0))
+            raise ClusterError(f"nothing has changed: {problem}", executed=Executed.NO)
+        try:
+            yield request.epochs
+        finally:
+            await asyncio.gather(self.release(request), self._tell_others(request, is_release=True))
+
+    async def hold(self, request: lite.HoldRequest) -> None:
+        """Deactivate these actors, and delay their claims."""
+        if request.id not in self._holds:
+            ended = asyncio.Event()
+            self._journal._held.update(dict.fromkeys(request.actors, ended))
+
+            def let_go(_: object) -> None:
+                del self._holds[request.id]
+                for actor in request.actors:
+                    if self._journal._held.get(actor) is ended:
+                        del self._journal._held[actor]
+                ended.set()
+
+            task = self._holds[request.id] = self._tasks.spawn(self._expire(request), "hold actors for an operator")
+            task.add_done_callback(let_go)
+        await self._node.actors._step_aside([*map(actor_from_text, request.actors)], _GRACE)
+
+    async def _expire(self, request: lite.HoldRequest) -> None:
+        await asyncio.sleep(LONGEST_HOLD)
+        await self._node.actors._supersede([(actor_from_text(actor), None) for actor in request.actors])
+
+    async def release(self, request: lite.HoldRequest) -> None:
+        """End the activations from before the request's epochs, and the hold."""
+        claimed = zip(request.actors, request.epochs, strict=False)
+        await self._node.actors._supersede([(actor_from_text(actor), epoch) for actor, epoch in claimed if epoch])
+        if (task := self._holds.get(request.id)) is not None:
+            task.cancel()
+
+    async def _tell_others(self, request: lite.HoldRequest, *, is_release: bool, patience: float = LONGEST_HOLD) -> str:
+        """Send a request to the nodes that may run actors. Return why one has not taken it, or an empty text."""
+        now = asyncio.get_running_loop().time
+        deadline, told, problems = now() + patience, set[NodeId](), list[str]()
+
+        async def tell(node_id: NodeId, url: str) -> None:
+            nonlocal deadline
+            try:
+                stub = lite.DataStub(self._node.pool.channel(url, retry=False))
+                await (stub.release if is_release else stub.hold)(request, timeout=_PATIENCE)
+                told.add(node_id)
+            except Unimplemented:
+                problems.append(f"{node_id} runs an older release, whose actors would not notice: upgrade it first")
+                deadline = now()
+            except OrbitError as error:
+                problems.append(f"{node_id} may run these actors, and does not answer ({error.message}): try again")
+
+        while True:
+            problems.clear()
+            with suppress(OrbitError):  # then the commit fails, too
+                await self._node.directory.refresh(actor_from_text(request.actors[0]))
+            others = [view.node for view in self._node.directory.members() if not view.is_self]
+            running = [node for node in others if node.status is not NodeStatus.STOPPED and node.id not in told]
+            await asyncio.gather(*(tell(node.id, node.url) for node in running))
+            if not problems or now() >= deadline:
+                return min(problems, default="")
+            await asyncio.sleep(_PAUSE)

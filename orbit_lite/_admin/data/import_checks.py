@@ -1,0 +1,133 @@
+"""Checks the parts of an import in their order: that they are whole, within the limits, and fit the node's classes."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Sequence
+from typing import Final
+
+from orbit_lite._actors.collections.declared import Declared, position_of_key, positions_in
+from orbit_lite._actors.collections.discovery import Declarable
+from orbit_lite._actors.workflows.runs import INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
+from orbit_lite._admin.data.editor import Editor
+from orbit_lite._store.dump import Part
+from orbit_lite._store.prepared import PREPARED
+from orbit_lite.errors import OrbitError, ParseError, quote
+from orbit_lite.model import Change
+from orbit_lite.model._limits import LARGEST_STATE, change_problem, schedule_problem
+from orbit_lite.model._rows import IndexKey, SpaceChange
+
+__all__ = ["Checks"]
+
+_RUN_ROWS: Final = {RUNS: RunRow.read, STEPS: StepRow.read, INBOX: Signal.read, SIGNALS: Signal.read}
+
+
+class Checks:
+    """is_forced: classes may refuse what the file has. unchecked: the types for which the node has no class."""
+
+    def __init__(self, editor: Editor, *, is_forced: bool) -> None:
+        self.unchecked: set[str] = set()
+        self._editor = editor
+        self._is_forced = is_forced
+        self._declared: dict[str, dict[str, Declared]] = {}
+        self._first: Part | None = None  # of the actor whose next part must follow
+        self._number = 1
+        self._lists: dict[str, range | None] = {}  # for its spaces so far: the positions that a list still lacks
+
+    def check(self, part: Part) -> Sequence[IndexKey]:
+        """Check the next part, and return the index keys of its state. Raises OrbitError."""
+        first = self._first or part
+        if (part.actor, part.number) != (first.actor, self._number):
+            raise ParseError(f"part {self._number} of {quote(str(first.actor))} is missing before it")
+        if part.spaces or part.calls or part.state:
+            _check_limits(part, has_state=first.state is not None)
+        for name, space in part.spaces.items():
+            self._check_positions(name, space)
+            if name in _RUN_ROWS:
+                _check_run_rows(name, space)
+        self._first, self._number = (first, part.number + 1) if part.has_more else (None, 1)
+        if not part.has_more and self._lists:
+            for name, lacking in self._lists.items():
+                if lacking:
+                    raise ParseError(f"list {quote(name)!r} lacks position {lacking[0]}, which its header names")
+            self._lists.clear()
+        try:
+            keys = self._check_class(part)
+        except OrbitError as error:
+            if self._is_forced:
+                return ()
+            problem = f"{error.message} (`actors import --force` imports it anyway)"
+            raise ParseError(f"{quote(str(part.actor))}: {problem}") from error
+        return [IndexKey(key.name, key.key) for key in keys] if self._is_forced else keys
+
+    def check_end(self) -> None:
+        """Raise ParseError if the last actor is not whole."""
+        if self._first is not None:
+            raise ParseError(f"part {self._number} of {quote(str(self._first.actor))} is missing")
+
+    def _check_positions(self, name: str, space: SpaceChange) -> None:
+        if name not in self._lists:
+            if not space.header:
+                raise ParseError(f'collection {quote(name)!r}: "header" is missing')
+            try:
+                self._lists[name] = positions_in(space.header) if space.header.startswith(b'["list"') else None
+            except (ValueError, TypeError):
+                raise ParseError(f'list {quote(name)!r}: "header" must be ["list", FIRST, END]') from None
+        if (lacking := self._lists[name]) is not None:
+            if [*map(position_of_key, space.rows)] != [*lacking[: len(space.rows)]]:
+                raise ParseError(f'list {quote(name)!r} must have a row for each position in its "header", in order')
+            self._lists[name] = lacking[len(space.rows) :]
+
+    def _check_class(self, part: Part) -> Sequence[IndexKey]:
+        name = part.actor.addressable_type
+        if (actor_type := self._editor.registry.get(name)) is None or actor_type.state is None:
+            self.unchecked.add(name)
+            return ()
+        if part.state is not None and (kind := actor_type.key) is not None and kind is not part.actor.key.kind:
+            raise ParseError(f"its type has keys of the kind {kind.name.lower()}")
+        if name not in self._declared:
+            members = [value for _, value in inspect.getmembers_static(actor_type.cls) if isinstance(value, Declarable)]
+            self._declared[name] = {one._declared.space: one._declared for one in members if one._declared}
+        for space_name, space in part.spaces.items():
+            if (declared := self._declared[name].get(space_name)) is not None:
+                _check_collection(declared, space)
+        return () if part.state is None else self._editor.index_keys(name, part.state)
+
+
+def _check_limits(part: Part, *, has_state: bool) -> None:
+    state = part.state or b""
+    if len(state) > LARGEST_STATE:
+        raise ParseError(f"the state has {len(state):,} bytes, which is past the limit of {LARGEST_STATE:,}")
+    if state.startswith(b"\0") or PREPARED in part.spaces:
+        raise ParseError("only a transaction can prepare an actor")
+    if part.spaces and not has_state:
+        raise ParseError('an actor with collections needs a "state"')
+    if len({call.name for call in part.calls}) < len(part.calls):
+        raise ParseError("two calls have the same name")
+    if problem := (part.spaces and change_problem(Change(part.actor, 0, 0, 1, spaces=part.spaces))) or schedule_problem(
+        len(part.calls), sum([len(call.arguments.encode()) for call in part.calls])
+    ):
+        raise ParseError(problem)
+
+
+def _check_run_rows(name: str, space: SpaceChange) -> None:
+    """Refuse what would break every listing of runs."""
+    for key, value in space.rows.items():
+        try:
+            if isinstance(row := _RUN_ROWS[name](value or b""), RunRow):
+                bytes.fromhex(row.uid)
+        except (ValueError, TypeError, RecursionError) as error:
+            raise ParseError(f"collection {name!r} has a damaged row at {key.hex()}: {quote(str(error))}") from None
+
+
+def _check_collection(declared: Declared, space: SpaceChange) -> None:
+    try:
+        declared.check_header(space.header or b"")
+    except (ValueError, TypeError):
+        raise ParseError(f'the "header" of `{declared.name}` is not that of a Durable{declared.kind.title()}') from None
+    for key, value in space.rows.items():
+        row = declared.row_name(key)
+        try:
+            declared.values.load(value or b"")
+        except OrbitError as error:
+            raise ParseError(f"{row}: {error.message}") from error

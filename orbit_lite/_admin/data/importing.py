@@ -1,0 +1,265 @@
+"""Imports: the node first takes and checks the whole file, and then commits its actors in batches.
+
+The lines wait in a temporary SQLite file, which also finds actors and unique keys that come twice. So memory does not
+depend on their number. SQLite deletes that file, also when the process is killed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Final, cast
+
+from orbit_lite._actors.turns.state import UNFINISHED
+from orbit_lite._admin.data.editor import Edit, Editor, Session
+from orbit_lite._admin.data.import_checks import Checks
+from orbit_lite._admin.data.lines import END, START, read_line
+from orbit_lite._admin.data.records import OWN_TYPES
+from orbit_lite._store.dump import Part
+from orbit_lite._store.prepared import prepared_state
+from orbit_lite.converters.json_text import load_json_strictly
+from orbit_lite.converters.records import actor_to_text, pack_index_keys, unpack_index_keys
+from orbit_lite.errors import ClusterError, IoError, OrbitError, ParseError, StateUnknown, quote
+from orbit_lite.model._rows import ActorPage, IndexKey, ScanActors, ScanIndex
+from orbit_proto.orbit import lite
+
+__all__ = ["Import"]
+
+#: Most actors in one commit, and the bytes of their lines after which it takes no more.
+_BATCH: Final = 1_000
+_BATCH_BYTES: Final = 1 << 20
+_LONGEST_LINE: Final = 16 << 20
+#: Lines or keys that are checked in one step of the event loop.
+_STEP: Final = 100
+_BOM: Final = "\ufeff".encode()
+_SCHEMA: Final = """
+PRAGMA journal_mode=OFF;
+CREATE TABLE parts (line INTEGER PRIMARY KEY, actor TEXT UNIQUE, index_keys BLOB, data BLOB);
+CREATE TABLE uniques (type TEXT, name TEXT, key BLOB, line INTEGER, PRIMARY KEY (type, name, key)) WITHOUT ROWID;
+BEGIN;
+"""
+
+
+class Import:
+    """One import: `take` all bytes, `check`, `commit`, and in any case `close`. All but the last raise OrbitError.
+
+    options: the first request. progress: how far it is.
+    """
+
+    def __init__(self, editor: Editor, options: lite.ImportRequest) -> None:
+        self.progress = lite.ImportProgress()
+        self._editor = editor
+        self._options = options
+        self._source = quote(options.source or "the file", 200)
+        self._checks = Checks(editor, is_forced=options.force)
+        self._spool = sqlite3.connect("", isolation_level=None)
+        self._spool.executescript(_SCHEMA)
+        self.close = self._spool.close
+        self._rest = b""  # of a line that has not ended
+        self._line = 0
+        self._start = 0  # the line with which an export began, until its end
+        self._has_export = False
+        self._first_existing = ""
+        self._unguarded = set[tuple[str, str]]()  # unique indexes that the store would not let the file change
+
+    def _mistake(self, line: int, problem: str) -> ParseError:
+        return ParseError(f"{self._source}, line {line}: {problem}. Nothing was imported")
+
+    @contextmanager
+    def _spooling(self) -> Iterator[None]:
+        try:
+            yield
+        except sqlite3.Error as error:
+            raise IoError(f"the node cannot keep the import in its temporary folder (TMPDIR): {error}") from error
+
+    # ------------------------------------------------------------ before the first commit
+
+    async def take(self, data: bytes, *, is_last: bool) -> None:
+        """Check and keep the next bytes of the file."""
+        lines = (self._rest + data).splitlines(keepends=True)
+        self._rest = lines.pop() if lines and not is_last and not lines[-1].endswith(b"\n") else b""
+        actors: list[tuple[int, str]] = []
+        with self._spooling():
+            for line in lines:
+                self._line += 1
+                try:
+                    if (text := line.removeprefix(_BOM).strip()) and (actor := self._keep(text)):
+                        actors.append((self._line, actor))
+                except OrbitError as error:
+                    is_cut = is_last and self._start and line is lines[-1] and not line.endswith(b"\n")
+                    problem = "the export is cut off in this line" if is_cut else error.message
+                    raise self._mistake(self._line, problem) from error
+                if not self._line % _STEP:
+                    await asyncio.sleep(0)
+        if len(self._rest) > _LONGEST_LINE:
+            raise self._mistake(self._line + 1, f"has more than {_LONGEST_LINE:,} bytes")
+        for start in range(0, len(actors), _BATCH):
+            await self._note_existing(actors[start : start + _BATCH])
+        self.progress.unchecked = sorted(self._checks.unchecked)
+
+    def _keep(self, line: bytes) -> str:
+        """Check and keep a line. Return the actor that begins with it, or an empty text."""
+        if isinstance(part := read_line(line), str):
+            self._checks.check_end()
+            if part == START and self._start:
+                raise ParseError(f"begins an export, but the one from line {self._start} is cut off")
+            if part == END and not self._start:
+                raise ParseError("ends an export whose beginning is missing; remove the line if that is intended")
+            self._start, self._has_export = self._line if part == START else 0, True
+            return ""
+        load_json_strictly("", line.decode())  # else the last of two fields with one name would count
+        if part.actor.addressable_type in OWN_TYPES:
+            raise ParseError("nodes keep actors of this type for themselves")
+        keys, actor = self._checks.check(part), actor_to_text(part.actor) if part.number == 1 else None
+        execute = self._spool.execute
+        try:
+            execute("INSERT INTO parts VALUES (?, ?, ?, ?)", (self._line, actor, pack_index_keys(keys), line))
+        except sqlite3.IntegrityError:
+            raise ParseError(f"{quote(str(part.actor))} is in line {self._line_of(actor or '')}, too") from None
+        for key in keys:
+            if key.is_unique:
+                entry = part.actor.addressable_type, key.name, key.key
+                if not execute("INSERT OR IGNORE INTO uniques VALUES (?, ?, ?, ?)", (*entry, self._line)).rowcount:
+                    [(other,)] = execute("SELECT line FROM uniques WHERE type = ? AND name = ? AND key = ?", entry)
+                    raise ParseError(f"{_field(key.name)} is unique, and the actor in line {other} has the same")
+        self.progress.actors += actor is not None
+        return actor or ""
+
+    def _line_of(self, actor: str) -> int:
+        """Return the line in which an actor begins, or 0."""
+        return sum(line for (line,) in self._spool.execute("SELECT line FROM parts WHERE actor = ?", (actor,)))
+
+    async def _note_existing(self, actors: Sequence[tuple[int, str]]) -> None:
+        await self._editor.journal.read([], is_fresh=True)
+        found = await self._editor.store.read(
+            lambda state: [(state.record(actor) or (0, 0, None), bool(state.calls_of(actor))) for _, actor in actors]
+        )
+        for (line, _), ((_, version, saved), has_calls) in zip(actors, found, strict=True):
+            if version or has_calls:
+                if (prepared := prepared_state(saved)) is not None:
+                    raise self._mistake(line, f"the actor waits for `orbit-lite tx show {quote(prepared.transaction)}`")
+                self.progress.existing += 1
+                self._first_existing = self._first_existing or f"the first in line {line}"
+
+    async def check(self) -> None:
+        """Check what needs the whole file."""
+        try:
+            if self._start:
+                raise ParseError("the export is cut off here: its last line is missing. Export it again")
+            self._checks.check_end()
+        except ParseError as error:
+            raise self._mistake(self._line, error.message) from error
+        if not self.progress.actors and not self._has_export:
+            raise ParseError(f"{self._source} is empty. Nothing was imported")
+        if self.progress.existing and not (self._options.replace or self._options.dry_run):
+            raise ClusterError(
+                f"{self.progress.existing:,} of the {self.progress.actors:,} actors in {self._source} have saved data, "
+                f"{self._first_existing}. Nothing was imported; --replace replaces them, with rows and scheduled calls"
+            )
+        with self._spooling():
+            for actor_type, index in self._spool.execute("SELECT DISTINCT type, name FROM uniques").fetchall():
+                await self._check_ready(actor_type, index)
+                await self._check_unique(actor_type, index)
+        self.progress.is_accepted = True
+
+    async def _check_ready(self, actor_type: str, index: str) -> None:
+        """Refuse the file while an actor outside it lacks a unique index: it may have any key."""
+        page = ActorPage((), has_more=True)
+        while page.has_more:
+            after = page.actors[-1].actor if page.actors else None
+            [page] = await self._pages([ScanActors(actor_type, [index], after, _STEP, with_records=False)])
+            for saved in page.actors:
+                self._unguarded.add((actor_type, index))
+                if not self._line_of(actor_to_text(saved.actor)):
+                    self._editor.wake_filler(actor_type)
+                    raise ClusterError(
+                        f"the index of the unique field {_field(index)} lacks {quote(str(saved.actor))}. Nothing was "
+                        f"imported; `orbit-lite actors indexes {actor_type}` says when it is ready"
+                    )
+
+    async def _check_unique(self, actor_type: str, index: str) -> None:
+        """Refuse the file if it takes a unique key of an actor outside it."""
+        query = "SELECT key, line FROM uniques WHERE type = ? AND name = ? AND key > ? ORDER BY key LIMIT ?"
+        last = b""
+        while wanted := self._spool.execute(query, (actor_type, index, last, _STEP)).fetchall():
+            scans = [ScanIndex(actor_type, index, key, key + b"\0", with_records=False) for key, _ in wanted]
+            for (_, line), page in zip(wanted, await self._pages(scans), strict=True):
+                holders = {self._line_of(actor_to_text(saved.actor)): saved.actor for saved in page.actors}
+                if holders and line not in holders:
+                    if 0 in holders:
+                        raise self._mistake(
+                            line, f"{_field(index)} is unique, and {quote(str(holders[0]))} has the same"
+                        )
+                    self._unguarded.add((actor_type, index))  # the holder may give it up only in a later commit
+            last = wanted[-1][0]
+
+    async def _pages(self, questions: Sequence[ScanActors | ScanIndex]) -> Sequence[ActorPage]:
+        await asyncio.sleep(0)
+        return cast("list[ActorPage]", await self._editor.journal.read(questions))
+
+    # ------------------------------------------------------------ commits
+
+    async def commit(self, operator: str) -> None:
+        """Commit all actors, in the order of the file."""
+        action = f"import {self._source}{' --replace' * self._options.replace}{' --force' * self._options.force}"
+        async with self._editor.session(operator, action) as session:
+            try:
+                with self._spooling():
+                    await self._commit_all(session)
+            except OrbitError as error:
+                if not session.audit.count and not isinstance(error, StateUnknown):
+                    raise
+                raise ClusterError(
+                    f"the import has stopped after {self.progress.imported:,} of {self.progress.actors:,} actors; "
+                    f"import the file again with --replace. The next commit failed: {error.message}"
+                ) from error
+        self.progress.is_done = True
+
+    async def _commit_all(self, session: Session) -> None:
+        parts, batch, size = self._parts(), list[Edit](), 0
+        for part, keys, length in parts:
+            edit = Edit(part.actor, part.state, part.spaces, part.calls, (), True, None, part.version, keys)
+            if not self._options.replace:
+                edit = replace(edit, read=0)
+            if batch and (part.has_more or len(batch) == _BATCH or size + length > _BATCH_BYTES):
+                self.progress.imported += len(await session.commit(batch))
+                batch, size = [], 0
+            if part.has_more:
+                await _commit_large(session, edit, parts)
+                self.progress.imported += 1
+            else:
+                batch.append(edit)
+                size += length
+                if not len(batch) % _STEP:
+                    await asyncio.sleep(0)
+        self.progress.imported += len(await session.commit(batch))
+
+    def _parts(self) -> Iterator[tuple[Part, list[IndexKey], int]]:
+        """Yield the parts with their index keys, and the bytes of their lines."""
+        for packed, line in self._spool.execute("SELECT index_keys, data FROM parts ORDER BY line"):
+            part = cast(Part, read_line(line))
+            keys = [
+                IndexKey(key.name, key.key) if (part.actor.addressable_type, key.name) in self._unguarded else key
+                for key in unpack_index_keys(packed)
+            ]
+            yield part, keys, len(line)
+
+
+async def _commit_large(session: Session, first: Edit, parts: Iterator[tuple[Part, object, object]]) -> None:
+    """Commit an actor part by part. Until the last one it has a state that refuses all calls."""
+    interim = None if first.state is None else UNFINISHED
+    [version] = await session.commit([replace(first, state=interim, least_version=0)])
+    for part, _, _ in parts:
+        edit = Edit(first.actor, interim, part.spaces, part.calls, index_keys=first.index_keys)
+        if not part.has_more:
+            edit = replace(edit, state=first.state, least_version=first.least_version)
+        [version] = await session.commit([replace(edit, read=None if interim is None else version)], counts=False)
+        if not part.has_more:
+            return
+
+
+def _field(index: str) -> str:
+    return quote(index.partition("/")[0])

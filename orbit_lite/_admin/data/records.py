@@ -1,0 +1,163 @@
+"""Operators' queries about the records of durable actors, and their commands for recorded calls.
+
+With Raft, queries read this node's replica, so they work even while the cluster has no majority.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from dataclasses import astuple
+from functools import partial
+
+from orbit_lite._actors.scheduled.deliveries import is_paused_run
+from orbit_lite._admin.data.audit import AUDIT
+from orbit_lite._store.journal import Journal
+from orbit_lite._store.layers import StoredSpace
+from orbit_lite._store.ports import Store
+from orbit_lite._store.rules import Record, RecordsState
+from orbit_lite.converters.records import actor_from_text, actor_to_text, call_from_proto
+from orbit_lite.errors import ClusterError, quote
+from orbit_lite.model import AddressableReference, Change, ChangeSet, RecordedCall, Resolution, StringKey
+from orbit_lite.telemetry import Sample
+from orbit_proto.orbit import lite
+
+__all__ = ["OWN_TYPES", "RecordsAdministration"]
+
+#: The kinds of keys, as `actor_to_text` writes them.
+_KINDS = "ilns"
+#: Nodes without Raft keep the last decisions of operators in this record, up to this many bytes.
+_RESOLUTIONS = AddressableReference("TransactionResolutions", StringKey("all"))
+_RESOLUTION_BYTES = 200_000
+#: The types of the records that nodes keep for themselves.
+OWN_TYPES = frozenset({AUDIT, _RESOLUTIONS.addressable_type})
+
+
+class RecordsAdministration:
+    """Serves operators on one node."""
+
+    def __init__(self, journal: Journal, store: Store) -> None:
+        self._journal = journal
+        self._store = store
+
+    async def find(
+        self, addressable_type: str, prefix: str, limit: int, after: AddressableReference | None = None
+    ) -> list[AddressableReference]:
+        """Return the actors of a type that have a state, sorted. prefix: a key prefix. after: ended the page before."""
+        found: list[str] = []
+        first = "" if after is None else actor_to_text(after) + "\0"
+        for kind in _KINDS:
+            start = f"{addressable_type}:{kind}:{prefix}"
+            found += await self._store.read(
+                partial(RecordsState.names, start=max(start, first), end=_after(start), limit=limit)
+            )
+        return [actor_from_text(name) for name in found[:limit]]
+
+    async def _type_after(self, addressable_type: str) -> str:
+        """Return the next type that has a saved actor: the first one after "", and "" after the last one."""
+        start = f"{addressable_type};" if addressable_type else ""  # ";" follows ":"
+        names = await self._store.read(lambda state: state.names(start, _after(""), 1))
+        return names[0].partition(":")[0] if names else ""
+
+    async def _types(self) -> list[str]:
+        """Return the users' types that have saved actors, sorted."""
+        types = [""]
+        while name := await self._type_after(types[-1]):
+            types.append(name)
+        return sorted({*types[1:]} - OWN_TYPES)
+
+    async def _spaces(self, actor: AddressableReference) -> Mapping[str, StoredSpace]:
+        """Return an actor's spaces by name."""
+        return await self._store.read(lambda state: state.rows.spaces(actor_to_text(actor)))
+
+    async def record(self, actor: AddressableReference) -> Record | None:
+        """Return epoch, version and state of an actor; None: it has neither a state nor a life."""
+        return await self._store.read(lambda state: state.record(actor_to_text(actor)))
+
+    async def parked(self, limit: int) -> list[AddressableReference]:
+        """Return up to `limit` actors with recorded calls that are no longer retried."""
+        most = limit
+        while True:
+            calls = await self._store.read(partial(RecordsState.parked, limit=most))
+            names = list(dict.fromkeys(name for name, _ in calls))
+            if len(names) >= limit or len(calls) < most:
+                return [actor_from_text(name) for name in names[:limit]]
+            most *= 4  # an actor may have many such calls
+
+    async def recorded(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
+        """Return recorded calls with the actors that recorded them: first the calls that are no longer retried, then
+        the calls due next."""
+        calls = await self._store.read(lambda state: [*state.parked(limit), *state.due(limit)])
+        return [
+            (
+                actor_from_text(name),
+                RecordedCall(call_from_proto(call), call.at_ms or None, call.attempts, call.problem),
+            )
+            for name, call in calls[:limit]
+        ]
+
+    async def _count_paused(self, limit: int) -> int:
+        """Return how many of the first `limit` parked calls stand for paused runs."""
+        return sum(is_paused_run(call) for _, call in await self._store.read(lambda state: state.parked(limit)))
+
+    def count_recorded(self) -> tuple[int, int]:
+        """Return how many recorded calls there are, and how many of them are no longer retried."""
+        counts = self._store.counts()
+        return counts.calls, counts.parked
+
+    async def cancel(self, actor: AddressableReference, name: str) -> None:
+        """Drop a recorded call, with all its repetitions. A running attempt continues. Raises OrbitError."""
+        for call in await self._chosen(actor, name):
+            await self._journal.update(lite.RecordedCallUpdate(number=call.number, is_cancelled=True))
+
+    async def retry(self, actor: AddressableReference, name: str, *, only_parked: bool = False) -> None:
+        """Try a recorded call now, and retry it on failure as if it were new. Raises OrbitError."""
+        for call in await self._chosen(actor, name):
+            if only_parked and call.at_ms:
+                continue
+            update = lite.RecordedCallUpdate(
+                number=call.number,
+                due_ms=call.due_ms,
+                next_ms=call.next_ms,
+                at_ms=self._journal.now(),
+                attempts=call.attempts,  # keep counting: an attempt's id derives from its number
+                problem=call.problem,
+            )
+            await self._journal.update(update)
+
+    async def _chosen(self, actor: AddressableReference, name: str) -> list[lite.RecordedCall]:
+        calls = await self._store.read(lambda state: state.calls_of(actor_to_text(actor)))
+        chosen = [call for call in calls if call.name == name]
+        if not chosen:
+            names = ", ".join(quote(call.name) for call in calls[:10]) or "none"
+            raise ClusterError(f"{quote(str(actor))} has no recorded call {quote(name)!r}; it has {names}")
+        return chosen
+
+    async def write_down(self, resolution: Resolution) -> None:
+        """Keep an operator's decision about a transaction. Raises OrbitError."""
+        life = await self._journal.claim(_RESOLUTIONS)
+        older = life.state or b""
+        if len(older) > _RESOLUTION_BYTES:
+            older = older[-_RESOLUTION_BYTES:].partition(b"\n")[2]
+        lines = older + json.dumps(astuple(resolution)).encode() + b"\n"
+        await self._journal.commit(ChangeSet([Change(_RESOLUTIONS, life.epoch, life.version, life.version + 1, lines)]))
+
+    async def resolutions(self) -> list[Resolution]:
+        """Return what `write_down` has kept, the oldest first."""
+        _, _, lines = await self.record(_RESOLUTIONS) or (0, 0, None)
+        return [Resolution(*json.loads(line)) for line in (lines or b"").splitlines()]
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield metrics on the stored records and this node's requests to the log."""
+        counts = self._store.counts()
+        late = 0 if counts.next_ms is None else max(0, self._journal.now() - counts.next_ms)
+        yield Sample("orbit_actor_records", counts.records)
+        yield Sample("orbit_actor_recorded_calls", counts.calls)
+        yield Sample("orbit_actor_recorded_calls_parked", counts.parked)
+        yield Sample("orbit_actor_recorded_calls_late_seconds", late / 1000)
+        yield from self._journal.samples()
+
+
+def _after(start: str) -> str:
+    """Return an upper bound for all strings that begin with `start`."""
+    return start + chr(0x10FFFF)

@@ -1,0 +1,235 @@
+"""The ASGI application of the admin port: the page, its event stream, probes, metrics and the version.
+
+Only POST /actions and /actors change anything, or show states. They need an operator's token, and a caller on loopback,
+since the port has no TLS. POST /runs needs such a caller, too, and the token if the node has certificates.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, MutableMapping, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
+from ipaddress import ip_address
+from typing import Any, Protocol, TypeAlias
+from urllib.parse import parse_qsl
+
+from orbit_lite._admin.page.callers import is_from_elsewhere, is_our_name
+from orbit_lite._admin.page.document import Document
+from orbit_lite.errors import AuthenticationError, OrbitError, ParseError, quote
+from orbit_lite.telemetry import Sample, expose
+
+__all__ = ["Application", "Subject"]
+
+Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]
+Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
+
+_TEXT = "text/plain; charset=utf-8"
+_FOR_OPERATORS = ("/actions", "/actors", "/runs")
+#: Bytes of a request's body, and the seconds in which it must arrive.
+_LARGEST_BODY, _PATIENCE = 1 << 20, 10.0
+_COMMON = {
+    "cache-control": "no-store",
+    "cross-origin-resource-policy": "same-origin",
+    "referrer-policy": "no-referrer",
+    "x-content-type-options": "nosniff",
+}
+
+
+class Health(Protocol):
+    """Whether the node is ready and live, and why not."""
+
+    @property
+    def problems(self) -> Sequence[str]: ...
+    @property
+    def is_live(self) -> bool: ...
+
+
+class Subject(Protocol):
+    """The node that the port reports on: an OrbitNode."""
+
+    @property
+    def names(self) -> frozenset[str]:
+        """The host names, in lower case, by which browsers may call the port."""
+        ...
+
+    def about(self) -> Mapping[str, str]:
+        """Return the node's identity and the software that runs it."""
+        ...
+
+    def readiness(self) -> Health: ...
+
+    def warnings(self) -> Sequence[str]:
+        """Return the problems that will soon keep the node from working."""
+        ...
+
+    def samples(self) -> Iterable[Sample]: ...
+
+    async def act(self, token: str, request: Mapping[str, str]) -> str:
+        """Carry out an operator's request, and describe the outcome. Raises AuthenticationError, OrbitError."""
+        ...
+
+    def watch(self) -> AsyncIterator[bytes]:
+        """Keep yielding the current state of the cluster as JSON until the node stops."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class _Answer:
+    status: int
+    body: bytes
+    kind: str = _TEXT
+    headers: Mapping[str, str] = field(default_factory=dict)
+
+
+class Application:
+    """Serves one node."""
+
+    def __init__(self, subject: Subject, *, most_watchers: int = 50) -> None:
+        """most_watchers: limit on concurrent event streams."""
+        self._subject = subject
+        self._document = Document.load()
+        self._places = most_watchers
+        self._routes: Mapping[str, Callable[[Mapping[str, str], str], _Answer]] = {
+            "/": self._page,
+            "/livez": self._live,
+            "/readyz": self._ready,
+            "/healthz": self._ready,
+            "/metrics": self._metrics,
+            "/version": self._version,
+        }
+
+    async def __call__(self, scope: Mapping[str, Any], receive: Receive, send: Send) -> None:
+        """Answer one request."""
+        headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in scope["headers"]}
+        refusal = self._refusal(scope, headers)
+        if refusal is not None:
+            await _send(send, refusal)
+        elif scope["path"] in _FOR_OPERATORS:
+            await _send(send, await self._act(scope, headers, receive))
+        elif scope["path"] == "/events":
+            await self._stream(scope["method"], receive, send)
+        else:
+            await _send(send, self._routes[scope["path"]](headers, scope["query_string"].decode("latin-1")))
+
+    def _refusal(self, scope: Mapping[str, Any], headers: Mapping[str, str]) -> _Answer | None:
+        host = headers.get("host")  # browsers always send it, and simple load balancers do not
+        if host is not None and not is_our_name(host, self._subject.names):
+            return _Answer(421, f"{quote(host)} is no name of this node: add it to http_hosts\n".encode())
+        if scope["path"] not in self._routes and scope["path"] not in ("/events", *_FOR_OPERATORS):
+            return _Answer(404, " ".join(["There are", *self._routes, "/events\n"]).encode())
+        methods = ("POST",) if scope["path"] in _FOR_OPERATORS else ("GET", "HEAD")
+        if scope["method"] not in methods:
+            return _Answer(405, f"Use {methods[0]}.\n".encode(), headers={"allow": ", ".join(methods)})
+        if is_from_elsewhere(headers.get("sec-fetch-site", ""), headers.get("sec-fetch-dest", "")):
+            return _Answer(403, b"Another site's page may not ask this.\n")
+        return None
+
+    # ------------------------------------------------------------ answers
+
+    def _page(self, _: Mapping[str, str], __: str) -> _Answer:
+        policy = {"content-security-policy": self._document.policy}
+        return _Answer(200, self._document.html, "text/html; charset=utf-8", policy)
+
+    def _live(self, _: Mapping[str, str], query: str) -> _Answer:
+        health = self._subject.readiness()
+        return _health([] if health.is_live else health.problems, "live", (), is_verbose="verbose" in query)
+
+    def _ready(self, _: Mapping[str, str], query: str) -> _Answer:
+        subject = self._subject
+        return _health(subject.readiness().problems, "ready", subject.warnings(), is_verbose="verbose" in query)
+
+    def _metrics(self, headers: Mapping[str, str], _: str) -> _Answer:
+        kind, text = expose(self._subject.samples(), headers.get("accept", ""))
+        return _Answer(200, text.encode(), kind)
+
+    async def _act(self, scope: Mapping[str, Any], headers: Mapping[str, str], receive: Receive) -> _Answer:
+        if not scope.get("client") or not ip_address(scope["client"][0]).is_loopback:
+            return _Answer(403, b"This port has no TLS, so it serves operators only on localhost. Use an SSH tunnel.\n")
+        token = headers.get("authorization", "").removeprefix("Bearer ")
+        request = dict(parse_qsl(scope["query_string"].decode("latin-1")))
+        try:
+            if scope["path"] == "/runs":
+                if (show_runs := getattr(self._subject, "show_runs", None)) is None:  # users' subjects have none
+                    return _Answer(404, b"This node shows no runs.\n")
+                return _Answer(200, (await show_runs(token, request)).encode(), "application/json")
+            if scope["path"] == "/actors":
+                if (browse := getattr(self._subject, "browse", None)) is None:
+                    return _Answer(404, b"This node shows no actors.\n")
+                return _Answer(200, (await browse(token, await _form(receive))).encode(), "application/json")
+            outcome = await self._subject.act(token, request)
+        except OrbitError as error:
+            status = 403 if isinstance(error, AuthenticationError) else 400 if isinstance(error, ParseError) else 409
+            return _Answer(status, f"{error.message} ({error.orb_code})\n".encode())
+        return _Answer(200, f"{outcome}\n".encode())
+
+    def _version(self, _: Mapping[str, str], __: str) -> _Answer:
+        return _Answer(200, json.dumps(self._subject.about()).encode() + b"\n", "application/json")
+
+    # ------------------------------------------------------------ the stream
+
+    async def _stream(self, method: str, receive: Receive, send: Send) -> None:
+        """Send the state of the cluster as server-sent events, until the client leaves or the node stops."""
+        if not self._places:
+            busy = _Answer(503, b"Too many pages watch this node.\n", headers={"retry-after": "10"})
+            await _send(send, busy)
+            return
+        self._places -= 1
+        gone = asyncio.create_task(_until_gone(receive), name="watch page")
+        try:
+            await _begin(send, 200, "text/event-stream", {})
+            if method == "GET":
+                async with aclosing(self._subject.watch()) as states:  # type: ignore[type-var]  # an async generator
+                    async for state in states:
+                        if gone.done():
+                            break
+                        await _continue(send, b"data: " + state + b"\n\n")
+            await _continue(send, b"", more=False)
+        finally:
+            self._places += 1
+            gone.cancel()
+
+
+def _health(problems: Sequence[str], word: str, warnings: Sequence[str], *, is_verbose: bool) -> _Answer:
+    if problems:
+        return _Answer(503, "".join(f"{quote(problem, 1000)}\n" for problem in problems).encode())
+    if not is_verbose:
+        return _Answer(200, b"ok\n")
+    lines = (f"the node is {word}", *(f"warning: {quote(text)}" for text in warnings))
+    return _Answer(200, "".join(f"{line}\n" for line in lines).encode())
+
+
+async def _form(receive: Receive) -> dict[str, str]:
+    """Return the fields in a request's body. Raises ParseError."""
+    body = bytearray()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_PATIENCE):
+            while (message := await receive())["type"] == "http.request":
+                body += message.get("body", b"")
+                if len(body) > _LARGEST_BODY:
+                    raise ParseError(f"a request has at most {_LARGEST_BODY:,} bytes: use the command line")
+                if not message.get("more_body"):
+                    return dict(parse_qsl(body.decode("latin-1"), keep_blank_values=True))
+    raise ParseError("the request is incomplete")
+
+
+async def _until_gone(receive: Receive) -> None:
+    while (await receive())["type"] != "http.disconnect":
+        pass
+
+
+async def _begin(send: Send, status: int, kind: str, headers: Mapping[str, str]) -> None:
+    named = {**_COMMON, "content-type": kind, **headers}
+    pairs = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in named.items()]
+    await send({"type": "http.response.start", "status": status, "headers": pairs})
+
+
+async def _continue(send: Send, body: bytes, *, more: bool = True) -> None:
+    await send({"type": "http.response.body", "body": body, "more_body": more})
+
+
+async def _send(send: Send, answer: _Answer) -> None:
+    length = {"content-length": str(len(answer.body))}
+    await _begin(send, answer.status, answer.kind, {**answer.headers, **length})
+    await _continue(send, answer.body, more=False)

@@ -1,0 +1,1 @@
+"""Rebalancing: operators move actors to nodes that have joined."""

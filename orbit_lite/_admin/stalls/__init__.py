@@ -1,0 +1,1 @@
+"""Notices a blocked event loop, and tells operators and the other members."""

@@ -1,0 +1,91 @@
+"""What a node does about blocked event loops, and about the calls that may have ended it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from orbit_lite._actors.stalls.probation import Probation
+from orbit_lite._admin.node import Node
+from orbit_lite._admin.stalls.watchdog import Recipient, Watchdog
+from orbit_lite._admin.status.diagnosis import Stall, send_stall
+from orbit_lite._admin.status.stalls import Stalls
+from orbit_lite.directory.replicated._service import STUCK_PATH, stuck_report
+from orbit_lite.errors import ClusterError
+from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.model.shards import split_shard
+from orbit_lite.rpc import ConnectionPool
+from orbit_lite.services.actors._routes import Routes
+from orbit_proto.orbit import lite
+
+__all__ = ["Containment"]
+
+#: Members that hear of a stall, besides those that hold its actors.
+_MOST_TOLD: Final = 20
+
+
+class Containment:
+    """Runs the watchdog of shard 0, and speaks for all shards.
+
+    voters: returns the addresses that can keep stuck actors from moving. make_pool: see `Watchdog`.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        routes: Routes,
+        probation: Probation,
+        stalls: Stalls,
+        *,
+        voters: Callable[[], Sequence[str]],
+        make_pool: Callable[[], ConnectionPool],
+    ) -> None:
+        #: Ends the process, from any thread. Only a program that is nothing but a node sets it.
+        self.exit: Callable[[], None] | None = None
+        self._node = node
+        self._routes = routes
+        self._probation = probation
+        self._stalls = stalls
+        self._voters = voters
+        self.part = Watchdog(
+            node.actors,
+            node.config,
+            note=stalls.note,
+            recipients=self._recipients,
+            make_pool=make_pool,
+            on_limit=self._give_up,
+        ).part
+
+    def _recipients(self) -> Sequence[Recipient]:
+        others = self._routes.others[:_MOST_TOLD]
+        told: list[Recipient] = [(url, lambda channel, stall, _: send_stall(channel, stall)) for url in others]
+        return [*((url, self._hold) for url in self._voters()), *told]
+
+    async def _hold(self, channel: Any, _: Stall, actors: Sequence[AddressableReference]) -> None:
+        if actors:
+            report = stuck_report(self._node.node_id, actors)
+            await channel.unary_unary(STUCK_PATH, report, lite.StuckReply)
+
+    def _give_up(self) -> None:
+        config = self._node.config
+        is_in_cluster = config.raft or config.directory is not None or self._routes.others
+        if self.exit is not None and config.exit_on_stall and is_in_cluster:
+            self.exit()
+
+    def note(self, stall: Stall) -> None:
+        """Take the report of a shard or of another member. A shard on a thread ends only with its node."""
+        self._stalls.note(stall)
+        config = self._node.config
+        is_ours = split_shard(NodeId.parse(stall.node_id))[0] == self._node.node_id
+        if is_ours and config.shard_carrier == "thread" and stall.seconds >= config.stall_timeout:
+            self._give_up()
+
+    async def judge(self, life: str, mark: str) -> bool | None:
+        """Return the verdict of the shard that knows the life; see `Probation.verdict`. Raises OrbitError."""
+        if (own := self._probation.verdict(life, mark)) is not None:
+            return own
+        verdicts = await self._node._ask_shards("verdict", life, mark)
+        known: bool | None = next((verdict for verdict in verdicts if verdict is not None), None)
+        if known is None and len(verdicts) < self._node.shards - 1:
+            raise ClusterError("a shard does not answer yet", retryable=True)
+        return known

@@ -1,0 +1,234 @@
+"""A thread that notices when an event loop is blocked, names the cause, and tells those who can still listen.
+
+The loop notes the time a few times a second. While it fails to, the thread reads the loop's stack. It reports a stall
+only if it finds the same work there twice in a row: a process that was paused has moved on by then, and an overloaded
+loop does other work.
+
+Code that keeps the GIL stops this thread, too. To others such a node is dead, and the stall is named at its end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import sys
+import threading
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from contextvars import Context
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import PurePath
+from types import CodeType
+from typing import Final
+
+import orbit_lite
+from orbit_lite._actors.stalls.culprit import Culprit, culprit_of
+from orbit_lite._admin.node import Settings
+from orbit_lite._admin.status.diagnosis import Stall
+from orbit_lite._part import Part
+from orbit_lite.actors import ActorSystem
+from orbit_lite.background import share_gil, start_thread
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import AddressableReference
+from orbit_lite.rpc import ConnectionPool, PooledChannel
+
+__all__ = ["Recipient", "Watchdog"]
+
+#: Seconds between two beats of the loop, and between two looks of the thread.
+_TICK: Final = 0.2
+#: Looks that must find the same work: an actor's, or any other.
+_LOOKS_AT_ACTOR, _LOOKS_AT_OTHER = 2, 5
+#: Seconds between two reports to one recipient, and for its answer.
+_REPEAT, _PATIENCE = 0.5, 2.0
+#: Seconds for which the thread must have been kept from the GIL before it names the code that held it.
+_HELD: Final = 0.75
+#: Frames that a report has of each end of a deep stack.
+_FRAMES: Final = 5
+_LIBRARY: Final = orbit_lite.__path__[0]
+
+#: An endpoint, and what sends it a report with the actors whose code still runs.
+Recipient = tuple[str, Callable[[PooledChannel, Stall, Sequence[AddressableReference]], Awaitable[object]]]
+
+
+@dataclass(slots=True)
+class _Report:
+    """What the thread knows of one stall. Others log and send it, so that nothing can block this one."""
+
+    stall: Stall
+    actors: Sequence[AddressableReference] = ()
+    is_over: threading.Event = field(default_factory=threading.Event)
+
+
+class Watchdog:
+    """Watches the event loop of these actors.
+
+    These run on other threads while the loop is blocked. note: takes each state of a stall. recipients: returns who
+    else must know. make_pool: connects to them. on_limit: is called once `stall_timeout` has passed.
+    """
+
+    def __init__(
+        self,
+        actors: ActorSystem,
+        config: Settings,
+        *,
+        note: Callable[[Stall], None] = lambda _: None,
+        recipients: Callable[[], Sequence[Recipient]],
+        make_pool: Callable[[], ConnectionPool],
+        on_limit: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._actors = actors
+        self._config = config
+        self._note = note
+        self._recipients = recipients
+        self._make_pool = make_pool
+        self._on_limit = on_limit
+        self._beaten = 0.0
+        self._base: CodeType | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_closed = threading.Event()
+        self.part = Part("watchdog", start=self._start, close=self._close)
+
+    def _start(self) -> None:
+        if self._config.shard_carrier == "interpreter" and self._config.shards != 1:
+            return  # Python reads the stacks of all interpreters at once, without holding their GILs
+        self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
+        self._cpu_time: Callable[[], float] = float  # always 0
+        with suppress(AttributeError, OSError):  # not every system tells one thread the CPU time of another
+            self._cpu_time = partial(time.clock_gettime, time.pthread_getcpuclockid(self._thread))
+        self._timer = self._loop.call_later(0, self._beat, context=Context())
+        start_thread(self._watch, "watchdog")
+
+    def _beat(self) -> None:
+        self._beaten, self._base = time.monotonic(), sys._getframe(1).f_code
+        self._timer = self._loop.call_later(_TICK, self._beat, context=Context())
+
+    def _close(self) -> None:
+        self._is_closed.set()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    # ------------------------------------------------------------ the thread
+
+    def _watch(self) -> None:
+        report: _Report | None = None
+        before: Culprit | None = None
+        looks, seconds, beaten, line = 0, 0.0, 0.0, 0
+        while (slept := self._sleep()) is not None:
+            culprit = self._look()
+            is_same_stall, beaten = beaten == self._beaten, self._beaten
+            if culprit is None or before is None or not is_same_stall or not _is_same(before, line, culprit):
+                looks = 0
+                if report is not None:
+                    report.is_over.set()
+                    report = None
+                    share_gil(self, is_needed=False)
+            before = culprit
+            if culprit is None:
+                seconds = 0.0
+                continue
+            # Time counts only while this thread runs, so that a pause of the process is not held against the loop.
+            looks, seconds, line = looks + 1, seconds * is_same_stall + slept, culprit.frames[-1].f_lineno
+            is_sure = looks >= (_LOOKS_AT_OTHER if culprit.call is None else _LOOKS_AT_ACTOR) or slept >= _HELD
+            if report is None and is_sure:
+                report = _Report(self._describe(culprit, seconds), self._stuck_actors(culprit))
+                share_gil(self, is_needed=True)  # else the report may come after the lease has ended
+                with suppress(RuntimeError):  # the system allows no more threads, or the process ends
+                    start_thread(partial(self._keep_noting, report), "stall report")
+                    start_thread(partial(self._keep_sending, report), "stall report")
+            if report is not None:
+                self._renew(report, culprit, seconds)
+        if report is not None:
+            report.is_over.set()
+            share_gil(self, is_needed=False)
+
+    def _renew(self, report: _Report, culprit: Culprit, seconds: float) -> None:
+        is_too_long = seconds >= self._config.stall_timeout
+        report.stall = replace(report.stall, seconds=seconds)
+        report.actors = () if is_too_long else self._stuck_actors(culprit)
+        if culprit.call is not None and self._actors._probation is not None:
+            self._actors._probation.blame(culprit.call)
+        if is_too_long:
+            self._on_limit()
+
+    def _sleep(self) -> float | None:
+        """Wait for the next look. Return the seconds in which the loop could have run; None: there is no next look."""
+        with suppress(OSError):  # the loop's thread has ended
+            began, used, collections = time.monotonic(), self._cpu_time(), _collections()
+            if self._is_closed.wait(_TICK) or self._loop.is_closed():
+                return None
+            slept = time.monotonic() - began
+            if slept > 2 * _TICK and collections == _collections():
+                return max(2 * _TICK, min(self._cpu_time() - used, time.monotonic() - self._beaten))
+            return min(slept, 2 * _TICK)
+        return None
+
+    def _look(self) -> Culprit | None:
+        """Return what keeps the loop from its beat; None: nothing, or another node's actor."""
+        if time.monotonic() - self._beaten < 1.25 * _TICK or not self._loop.is_running():
+            return None
+        culprit = culprit_of(sys._current_frames().get(self._thread), self._base)
+        return culprit if culprit is None or culprit.call is None or culprit.call.owner is self._actors else None
+
+    def _stuck_actors(self, culprit: Culprit) -> Sequence[AddressableReference]:
+        """Return the actors whose code still runs: the culprit's, and those of `@blocking` methods."""
+        calls = [] if culprit.call is None else [culprit.call]
+        return list(dict.fromkeys(call.reference for call in (*calls, *self._actors._threads.calls)))
+
+    def _describe(self, culprit: Culprit, seconds: float) -> Stall:
+        call = culprit.call
+        frames = [frame for frame in culprit.frames if not frame.f_code.co_filename.startswith(_LIBRARY)]
+        frames = frames or culprit.frames
+        stack = [f"{PurePath(one.f_code.co_filename).name}:{one.f_lineno} {one.f_code.co_name}" for one in frames]
+        if len(stack) > 2 * _FRAMES:
+            stack[_FRAMES:-_FRAMES] = ["…"]
+        return Stall(
+            node_id=str(self._actors.node_id),
+            at=time.time() - seconds,
+            seconds=seconds,
+            method="" if call is None else f"{call.reference.addressable_type}.{call.method}",
+            actor="" if call is None else str(call.reference),
+            stack=" > ".join(stack),
+        )
+
+    # ------------------------------------------------------------ the threads of one stall
+
+    def _keep_noting(self, report: _Report) -> None:
+        self._note(report.stall)
+        while not report.is_over.wait(_REPEAT):
+            self._note(report.stall)
+        self._note(replace(report.stall, has_ended=True))
+
+    def _keep_sending(self, report: _Report) -> None:
+        if recipients := self._recipients():
+            asyncio.run(self._send_all(report, recipients))
+
+    async def _send_all(self, report: _Report, recipients: Sequence[Recipient]) -> None:
+        async with self._make_pool() as pool:
+            await asyncio.gather(*(self._send(report, pool, *recipient) for recipient in recipients))
+
+    async def _send(
+        self, report: _Report, pool: ConnectionPool, url: str, send: Callable[..., Awaitable[object]]
+    ) -> None:
+        stall = report.stall
+        while not stall.has_ended:
+            stall = replace(report.stall, has_ended=report.is_over.is_set())
+            with suppress(OrbitError, TimeoutError):  # it is down, or of an earlier release
+                async with asyncio.timeout(_PATIENCE):
+                    await send(pool.channel(url, retry=False), stall, () if stall.has_ended else report.actors)
+            await asyncio.sleep(0 if stall.has_ended else _REPEAT)
+
+
+def _is_same(before: Culprit, line: int, now: Culprit) -> bool:
+    """Return whether two looks found the same work, or one call after another at the same line."""
+    if before.frames[0] is now.frames[0]:
+        return True
+    if before.call is None or now.call is None or before.call.method != now.call.method:
+        return False
+    return before.frames[-1].f_code is now.frames[-1].f_code and line == now.frames[-1].f_lineno
+
+
+def _collections() -> int:
+    """Return how often all objects were searched for garbage, which takes long through no fault of the running code."""
+    return int(gc.get_stats()[-1]["collections"]) if sys.implementation.name == "cpython" else 0

@@ -1,0 +1,171 @@
+"""Measures a running node for `orbit-lite doctor`: its disk, its event loop, and how it reaches the other members."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import statistics
+import tempfile
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import orbit_lite
+from orbit_lite._admin.node import Node
+from orbit_lite._admin.status.code import CodeDigests
+from orbit_lite._admin.status.diagnosis import Contact, DiagnosisClient, Examination
+from orbit_lite._admin.status.service import AdminClient
+from orbit_lite._admin.status.stalls import Stalls
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import NodeView
+from orbit_lite.rpc import Unimplemented
+from orbit_lite.telemetry.recorder import Event, Recorder
+
+__all__ = ["Examiner"]
+
+#: Seconds in which another member, or the disk, must answer.
+_PATIENCE = 2.0
+#: Calls to each member; the fastest one counts.
+_CALLS = 3
+#: Maximum number of members that one node calls, since all nodes call at the same time.
+_MOST_CONTACTS = 20
+#: Number and size of the test writes; the median is reported.
+_WRITES = 7
+_WRITE = b"\0" * 4096
+#: How often and for how long the event loop is watched, in seconds.
+_STEP = 0.01
+_STEPS = 30
+_EXPIRY = "orbit_tls_cert_expiry_seconds"
+
+
+class Examiner:
+    """Examines one node, and keeps its flight recorder; see `Diagnosable`."""
+
+    def __init__(self, node: Node, call_etcd: Callable[[], Awaitable[Sequence[Contact]]]) -> None:
+        self._call_etcd = call_etcd
+        self._node = node
+        self.recorder = Recorder()
+        self.stalls = Stalls()
+        self._code = CodeDigests(node.actors.registry)
+        self._measuring: asyncio.Task[Examination] | None = None
+        self._writing: asyncio.Task[tuple[float | None, int | None]] | None = None
+        if node.config.raft:
+            self.recorder.position = node.consensus.position
+            node.consensus.tell(self.recorder.note)
+
+    @property
+    def events(self) -> Sequence[Event]:
+        """The last events, the oldest first."""
+        return self.recorder.events
+
+    async def examine(self, *, thoroughly: bool) -> Examination:
+        """Return a description of the node. Concurrent callers share one set of measurements."""
+        if not thoroughly:
+            return self._examination()
+        if self._measuring is None or self._measuring.done():
+            self._measuring = asyncio.create_task(self._measure(), name="examination")
+        return await asyncio.shield(self._measuring)
+
+    async def close(self) -> None:
+        """Stop measuring and recording events."""
+        self.recorder.close()
+        tasks = [task for task in (self._measuring, self._writing) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    # ------------------------------------------------------------ measurements
+
+    def _examination(self, **measured: object) -> Examination:
+        node = self._node
+        raft = node.config.raft
+        expiry = (sample.value for sample in node.samples() if sample.name == _EXPIRY)
+        return Examination(
+            node_id=str(node.node_id),
+            cluster_id=node.config.cluster_id,
+            version=orbit_lite.__version__,
+            now=time.time(),
+            problems=node.readiness().problems,
+            data_dir=str(node.config.data_dir or ""),
+            election_timeout=node.config.consensus.election_timeout_min if raft else None,
+            certificate_expires_in=next((value for value in expiry if isinstance(value, float)), None),
+            stalls=self.stalls.recent,
+            code=dict(self._code.by_type),
+            **measured,  # type: ignore[arg-type]  # fields of Examination
+        )
+
+    async def _measure(self) -> Examination:
+        others = [view for view in self._node.directory.members() if not view.is_self]
+        lag = await _loop_lag()
+        sync, free = await self._measure_disk()
+        if len(others) > _MOST_CONTACTS:  # each node takes those after itself, so that all are called
+            others = sorted(others, key=lambda view: view.node.id < self._node.node_id)[:_MOST_CONTACTS]
+        etcd, contacts = await asyncio.gather(self._call_etcd(), asyncio.gather(*map(self._call, others)))
+        return self._examination(loop_lag=lag, sync=sync, free_bytes=free, contacts=tuple(contacts), etcd=tuple(etcd))
+
+    async def _measure_disk(self) -> tuple[float | None, int | None]:
+        """See `_try_disk`. A hung disk reports the full timeout. Its thread stays blocked, so start no second one."""
+        if (folder := self._node.config.data_dir) is None:
+            return None, None
+        if self._writing is None or self._writing.done():
+            self._writing = asyncio.create_task(asyncio.to_thread(_try_disk, folder), name="measure disk")
+        done, _ = await asyncio.wait([self._writing], timeout=_PATIENCE)
+        return self._writing.result() if done else (_PATIENCE, None)
+
+    async def _call(self, view: NodeView) -> Contact:
+        """Call a member at the address that the cluster knows."""
+        name, address = str(view.node.id), view.node.url
+        if not address:
+            return Contact(node_id=name, address="", error="the cluster knows no address of it")
+        channel = self._node.pool.channel(address, retry=False)
+        try:
+            with suppress(Unimplemented):  # the first release has no Diagnosis
+                return await self._compare_clocks(DiagnosisClient(channel), name, address)
+            report = await AdminClient(channel).status(timeout=_PATIENCE)
+        except Unimplemented:  # an Orbit-RS node
+            return Contact(node_id=name, address=address)
+        except OrbitError as error:
+            return Contact(node_id=name, address=address, error=error.message, orb_code=error.orb_code)
+        return Contact(node_id=name, address=address, answers=str(report.node.id), version=report.version)
+
+    async def _compare_clocks(self, peer: DiagnosisClient, name: str, address: str) -> Contact:
+        contacts = []
+        for _ in range(_CALLS):
+            began, asked = time.perf_counter(), time.time()
+            found = await peer.examine(thoroughly=False, timeout=_PATIENCE)
+            took = time.perf_counter() - began
+            contact = Contact(node_id=name, address=address, answers=found.node_id, version=found.version)
+            contacts.append(replace(contact, round_trip=took, clock_offset=found.now - asked - took / 2))
+        return min(contacts, key=lambda contact: contact.round_trip)
+
+
+async def _loop_lag() -> float:
+    """Return the worst lag of the event loop, in seconds."""
+    loop, worst = asyncio.get_running_loop(), 0.0
+    for _ in range(_STEPS):
+        due = loop.time() + _STEP
+        await asyncio.sleep(_STEP)
+        worst = max(worst, loop.time() - due)
+    return worst
+
+
+def _try_disk(folder: Path) -> tuple[float | None, int | None]:
+    """Return how long a small write takes to reach the disk, and how many bytes are free. None: the test failed."""
+    try:
+        free = shutil.disk_usage(folder).free
+    except OSError:
+        free = None
+    try:
+        times = []
+        with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+            for _ in range(_WRITES):
+                began = time.perf_counter()
+                file.write(_WRITE)
+                os.fsync(file.fileno())
+                times.append(time.perf_counter() - began)
+        return statistics.median(times), free
+    except OSError:  # usually because the disk is full
+        return None, free

@@ -1,0 +1,79 @@
+"""Keeps a node's health up to date with what the node can really do; `readiness` decides that."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+
+from orbit_lite._admin.status.readiness import Facts, Verdict, judge
+from orbit_lite.background import Tasks
+from orbit_lite.services.health import HealthState, ServingStatus
+
+__all__ = ["LIVENESS", "READINESS", "NodeHealth"]
+
+_log = logging.getLogger("orbit_lite.node.health")
+
+#: Service names for the probes of orchestrators; "" and all real services have the same status as READINESS.
+LIVENESS = "liveness"
+READINESS = "readiness"
+
+
+class NodeHealth:
+    """Keeps `state` up to date.
+
+    facts: returns the node's present facts. interval: seconds between two updates for watchers; a caller of Check
+    always gets the present state.
+    """
+
+    def __init__(self, state: HealthState, facts: Callable[[], Facts], *, interval: float = 0.5) -> None:
+        self._state = state
+        self._facts = facts
+        self._interval = interval
+        self._services: tuple[str, ...] = ("", READINESS)
+        self._told: Verdict | None = None
+        self._was_ready = False
+        self._tasks = Tasks()
+        self.close = self._tasks.cancel
+        state.refresh = self.refresh
+        self.refresh()
+
+    def start(self, services: Iterable[str]) -> None:
+        """Add these services, and start notifying watchers of every change."""
+        self._services = ("", READINESS, *services)
+        self._told = None
+        self.refresh()
+        self._tasks.spawn(self._look(), "health")
+
+    def verdict(self) -> Verdict:
+        """Return whether the node is ready and live now, and why not."""
+        return judge(self._facts())
+
+    def refresh(self) -> None:
+        """Update the state if the verdict has changed. Until then, keep the statuses that the program set."""
+        facts = self._facts()
+        verdict = judge(facts)
+        if verdict == self._told:
+            return
+        self._told = verdict
+        for service in self._services:
+            self._state.set(service, ServingStatus.SERVING if verdict.is_ready else ServingStatus.NOT_SERVING)
+        self._state.set(LIVENESS, ServingStatus.SERVING if verdict.is_live else ServingStatus.NOT_SERVING)
+        if not self._tasks.running:
+            return
+        if verdict.is_ready:
+            self._was_ready = True
+            _log.info("the node is ready")
+        else:
+            # A new node joins and gets its first lease within a moment. `Joining` warns if that takes long.
+            cluster = facts.consensus
+            is_joining = not self._was_ready and cluster is not None and (cluster.has_leader or not cluster.is_member)
+            is_joining |= not self._was_ready and bool(facts.directory)  # it warns by itself if etcd fails
+            is_expected = facts.is_starting or facts.is_stopping or is_joining
+            level = logging.INFO if is_expected else logging.WARNING
+            _log.log(level, "the node is not ready: %s", "; ".join(verdict.problems))
+
+    async def _look(self) -> None:
+        while True:
+            await asyncio.sleep(self._interval)
+            self.refresh()

@@ -1,0 +1,233 @@
+"""The state of a whole cluster as one JSON object, which the admin page and `orbit-lite top` show.
+
+Pure: `ClusterWatch` asks the nodes, and this module puts their answers together. Each object is complete, with the last
+two minutes of every chart. So a reader may miss any number of them, and a page may load at any time.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from orbit_lite._admin.status.activity import NodeActivity
+from orbit_lite._admin.status.chronicle import Event
+from orbit_lite._admin.status.diagnosis import Stall
+from orbit_lite.errors import ParseError, quote
+from orbit_lite.model import Json, NodeId, NodeInfo, NodeStatus, NodeView, RecordedCall, TransactionView
+from orbit_lite.model.shards import read_ports
+from orbit_lite.telemetry.activity import KEPT_SECONDS, ActiveMethod, ActiveSecond, percentile, together
+
+__all__ = ["ClusterState", "WatchedMember", "overview", "short_name", "state_of"]
+
+_MOST_METHODS = 12
+_MOST_ROWS = 8
+_MOST_TYPES = 12
+_MOST_ERRORS = 5
+_MOST_EVENTS = 50
+_LONGEST_NAME = 120
+_LONGEST_PROBLEM = 300
+
+
+@dataclass(slots=True)
+class WatchedMember:
+    """What the watching node knows about one member.
+
+    seconds: by Unix time of the watching node. last: end of the last of them, by the member's own clock. activity: its
+    latest answer; None: there was none. errors: its latest logged errors. missed: consecutive unanswered polls.
+    is_silent: it seems to be down.
+    """
+
+    view: NodeView
+    seconds: dict[int, ActiveSecond] = field(default_factory=dict)
+    last: int = 0
+    activity: NodeActivity | None = None
+    errors: deque[Event] = field(default_factory=lambda: deque(maxlen=_MOST_ERRORS))
+    missed: int = 0
+    is_silent: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterState:
+    """All that an overview shows. now: Unix time. voters, leader, term: Raft state; None or 0 if there is none."""
+
+    cluster_id: str
+    now: float
+    members: Sequence[WatchedMember]
+    voters: frozenset[NodeId] | None = None
+    leader: NodeId | None = None
+    term: int = 0
+    transactions: Sequence[TransactionView] = ()
+    recorded: Sequence[tuple[str, RecordedCall]] = ()
+    recorded_count: int = 0
+    parked_count: int = 0
+    events: Sequence[Event] = ()
+    stalls: Sequence[Stall] = ()
+
+
+def overview(state: ClusterState) -> dict[str, Json]:
+    """Return the state as the page and `top` expect it. Durations are milliseconds, timestamps are Unix time."""
+    last = int(state.now) - 1  # by now, all nodes have counted it
+    span = range(last - KEPT_SECONDS + 1, last + 1)
+    members = sorted(state.members, key=lambda member: short_name(member.view.node.id))  # the same on all pages
+    answers = [member.activity for member in state.members if member.activity is not None and not member.is_silent]
+    return {
+        "cluster": quote(state.cluster_id, _LONGEST_NAME),
+        "at": round(state.now, 3),
+        "leader": None if state.leader is None else short_name(state.leader),
+        "term": state.term,
+        "has_consensus": state.voters is not None,
+        "nodes": [_node(member, state, span) for member in members],
+        "load": _load([member.seconds for member in state.members], span),
+        "types": _types(state.members),
+        "methods": _methods(answers),
+        "transactions": [_transaction(view) for view in state.transactions[:_MOST_ROWS]],
+        "transactions_in_doubt": len(state.transactions),
+        "recorded": [_recorded(actor, call) for actor, call in state.recorded[:_MOST_ROWS]],
+        "recorded_count": state.recorded_count,
+        "parked_count": state.parked_count,
+        "events": _events(state),
+    }
+
+
+def short_name(node_id: NodeId) -> str:
+    """Return a node's display name, which omits the default namespace."""
+    return quote(node_id.key if node_id.namespace == "default" else f"{node_id.namespace}:{node_id.key}", _LONGEST_NAME)
+
+
+def state_of(view: NodeView) -> str:
+    """Return up, draining or down."""
+    if not view.reachable or view.node.status is NodeStatus.STOPPED:
+        return "down"
+    return "up" if view.node.status is NodeStatus.ACTIVE else "draining"
+
+
+def _node(member: WatchedMember, state: ClusterState, span: range) -> Json:
+    view, activity = member.view, member.activity
+    condition = "down" if member.is_silent else state_of(view)
+    problems = () if activity is None or member.is_silent else activity.problems
+    if stalls := [one for one in state.stalls if not one.has_ended and one.node_id == str(view.node.id)]:
+        condition, problems = "up", (_told(stalls[-1]),)  # it lives, although it is silent
+    if condition == "up" and problems:
+        condition = "not ready"
+    is_voter = state.voters is not None and view.node.id in state.voters
+    role = "leader" if view.node.id == state.leader else "voter" if is_voter else "member"
+    return {
+        "name": short_name(view.node.id),
+        "url": quote(view.node.url, _LONGEST_NAME),
+        "is_self": view.is_self,
+        "state": condition,
+        "role": role,
+        "shards": _shards(view.node),
+        "problems": [quote(problem, _LONGEST_PROBLEM) for problem in problems],
+        "calls": _calls(member.seconds, span),
+        "actors": 0 if activity is None or condition == "down" else sum(activity.actors.values()),
+        "in_flight": 0 if activity is None or condition == "down" else activity.in_flight_calls,
+        "lag": 0.0 if activity is None else round(activity.lag * 1000, 1),
+        "uptime": 0.0 if activity is None else round(activity.uptime),
+        "version": "" if activity is None else quote(activity.version),
+        "page_port": 0 if activity is None else activity.page_port,
+        "certificate_expires": None if activity is None else activity.certificate_expires or None,
+    }
+
+
+def _shards(node: NodeInfo) -> int:
+    try:
+        return len(read_ports(node.capabilities.tags)) + 1
+    except ParseError:
+        return 1  # callers treat it so, and log why
+
+
+def _told(stall: Stall) -> str:
+    return f"{stall.summary}: {stall.stack}"
+
+
+def _events(state: ClusterState) -> list[Json]:
+    """Return what happened in the cluster, and the errors of all nodes, the latest first."""
+    found = [*state.events, *(event for member in state.members for event in member.errors)]
+    found += [Event(stall.at, _told(stall), "bad") for stall in state.stalls]
+    found.sort(key=lambda event: event.at, reverse=True)
+    return [
+        {"at": round(event.at, 3), "text": quote(event.text, _LONGEST_PROBLEM), "mood": event.mood}
+        for event in found[:_MOST_EVENTS]
+    ]
+
+
+def _calls(seconds: Mapping[int, ActiveSecond], span: range) -> list[Json]:
+    """Return the calls in each second; None for those before the first that is known."""
+    begin, nothing = min(seconds, default=span.stop), ActiveSecond(0)
+    return [sum(seconds.get(at, nothing).latencies.values()) if at >= begin else None for at in span]
+
+
+def _load(histories: Sequence[Mapping[int, ActiveSecond]], span: range) -> Json:
+    """Return the calls of all nodes together, one number a second; None where there is none."""
+    begin = min((min(seconds) for seconds in histories if seconds), default=span.stop)
+    calls, errors, median, slow = list[Json](), list[Json](), list[Json](), list[Json]()
+    for at in span:
+        seconds = [second for history in histories if (second := history.get(at)) is not None]
+        latencies = together(second.latencies for second in seconds)
+        calls.append(latencies.total() if at >= begin else None)
+        errors.append(sum(second.errors for second in seconds))
+        median.append(percentile(latencies, 50) / 1000 if latencies else None)
+        slow.append(percentile(latencies, 99) / 1000 if latencies else None)
+    return {"calls": calls, "errors": errors, "median": median, "slow": slow}
+
+
+def _types(members: Sequence[WatchedMember]) -> list[Json]:
+    """Return the active actors by type and node, the most frequent types first."""
+    found: dict[str, dict[str, Json]] = {}
+    totals = Counter[str]()
+    for member in members:
+        if member.activity is not None and not member.is_silent:
+            for name, count in member.activity.actors.items():
+                found.setdefault(name, {})[short_name(member.view.node.id)] = count
+                totals[name] += count
+    return [
+        {"type": quote(name, _LONGEST_NAME), "actors": total, "nodes": found[name]}
+        for name, total in totals.most_common(_MOST_TYPES)
+    ]
+
+
+def _methods(answers: Sequence[NodeActivity]) -> list[Json]:
+    """Return what the methods did in the last minute: those that fail first, then the slowest."""
+    parts: dict[str, list[ActiveMethod]] = {}
+    for activity in answers:
+        for method in activity.methods:
+            parts.setdefault(method.name, []).append(method)
+    rows: list[tuple[int, int, Json]] = []
+    for name, methods in parts.items():
+        latencies, errors = together(method.latencies for method in methods), sum(method.errors for method in methods)
+        slow = percentile(latencies, 99)
+        row: Json = {
+            "method": quote(name, _LONGEST_NAME),
+            "calls": latencies.total(),
+            "errors": errors,
+            "problem": next((quote(method.problem) for method in methods if method.problem), ""),
+            "median": percentile(latencies, 50) / 1000,
+            "slow": slow / 1000,
+        }
+        rows.append((errors, slow, row))
+    rows.sort(key=lambda row: row[:2], reverse=True)
+    return [row for _, _, row in rows[:_MOST_METHODS]]
+
+
+def _transaction(view: TransactionView) -> Json:
+    return {
+        "id": quote(view.id, _LONGEST_NAME),
+        "since": view.since / 1000,
+        "coordinator": quote(view.coordinator, _LONGEST_NAME),
+        "actors": [quote(str(actor), _LONGEST_NAME) for actor in view.actors[:3]],
+    }
+
+
+def _recorded(actor: str, recorded: RecordedCall) -> Json:
+    call = recorded.call
+    return {
+        "actor": quote(actor, _LONGEST_NAME),
+        "target": quote(str(call.target), _LONGEST_NAME),
+        "method": quote(call.method, _LONGEST_NAME),
+        "at": None if recorded.at is None else recorded.at / 1000,
+        "every": quote(call.every, _LONGEST_NAME),
+        "attempts": recorded.attempts,
+        "problem": quote(recorded.problem, _LONGEST_PROBLEM),
+    }

@@ -1,0 +1,151 @@
+"""Polls all members while an admin page or `orbit-lite top` is open. All viewers share one poll."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+import time
+from collections.abc import Awaitable, Callable, Sequence
+
+from orbit_lite._admin.status.activity import ActivityClient, NodeActivity
+from orbit_lite._admin.status.chronicle import Event
+from orbit_lite._admin.status.overview import ClusterState, WatchedMember, overview, short_name
+from orbit_lite.errors import ClusterError, NetworkError, OrbitError, TimeoutError
+from orbit_lite.model import Directory, NodeId, NodeView
+from orbit_lite.rpc import ConnectionPool
+from orbit_lite.telemetry.activity import KEPT_SECONDS
+
+__all__ = ["ClusterWatch"]
+
+#: Offset into each second, by which all nodes have counted the previous second.
+_LATER = 0.2
+#: Members that are asked a second, on average. A larger cluster is polled less often than each second.
+_RATE = 50
+#: Seconds in which a node must answer, for each second between two polls, and at most.
+_PATIENCE, _LONGEST = 0.7, 3.0
+#: The watch stops after this many seconds without a viewer.
+_IDLE_LOOKS = 5
+#: This many seconds after the last poll, the directory itself knows who is down: its leases are shorter.
+_MEMORY = 30.0
+
+
+class ClusterWatch:
+    """activity: this node's, since a second. state: returns what the node knows itself, together with these members."""
+
+    def __init__(
+        self,
+        directory: Directory,
+        pool: ConnectionPool,
+        activity: Callable[[int], NodeActivity],
+        state: Callable[[float, Sequence[WatchedMember]], Awaitable[ClusterState]],
+    ) -> None:
+        self._directory = directory
+        self._pool = pool
+        self._activity = activity
+        self._state = state
+        self._members: dict[NodeId, WatchedMember] = {}
+        self._number = 0
+        self._looked = 0.0  # by the monotonic clock
+        self._latest = ""
+        self._seen = asyncio.Event()
+        self._is_awaited = False
+        self._is_closed = False
+        self._task: asyncio.Task[None] | None = None
+
+    @property
+    def silent(self) -> frozenset[NodeId]:
+        """The members that did not answer the last poll; empty some time after it."""
+        if time.monotonic() - self._looked > _MEMORY:
+            return frozenset()
+        return frozenset(node_id for node_id, member in self._members.items() if member.is_silent)
+
+    async def look(self, after: int = 0) -> tuple[int, str]:
+        """Return a JSON snapshot of the cluster and its sequence number. Wait for one newer than `after`.
+
+        Raises ClusterError when the node stops.
+        """
+        while True:
+            if self._is_closed:
+                raise ClusterError("the node stops")
+            if self._task is not None and self._task.done():
+                ended, self._task = self._task, None
+                ended.result()  # raises the error that ended it
+            if self._task is None:
+                self._latest = ""
+                self._task = asyncio.create_task(self._look_on(), name="watch cluster")
+            if self._latest and self._number > after:
+                return self._number, self._latest
+            self._is_awaited = True
+            await self._seen.wait()
+
+    async def _look_on(self) -> None:
+        idle = due = 0
+        try:
+            while idle < _IDLE_LOOKS:
+                idle = 0 if self._is_awaited else idle + 1
+                self._is_awaited = False
+                due = (due or await self._look_once()) - 1
+                self._number += 1  # also between polls: viewers take silence for a failure
+                self._tell()
+                await asyncio.sleep(1.0 - (time.time() - _LATER) % 1.0)
+        finally:
+            self._tell()
+
+    def _tell(self) -> None:
+        """Wake all viewers that wait for the next poll."""
+        seen, self._seen = self._seen, asyncio.Event()
+        seen.set()
+
+    async def _look_once(self) -> int:
+        """Poll all members. Return the seconds until the next poll."""
+        views = self._directory.members()
+        self._members = {view.node.id: self._member(view) for view in views}
+        members, interval = list(self._members.values()), math.ceil(len(views) / _RATE) or 1
+        began = time.time()  # not all answers cover a later second
+        await asyncio.gather(*(self._ask(member, min(_PATIENCE * interval, _LONGEST)) for member in members))
+        self._latest = json.dumps(overview(await self._state(began, members)), separators=(",", ":"))
+        self._looked = time.monotonic()
+        return interval
+
+    def _member(self, view: NodeView) -> WatchedMember:
+        known = self._members.get(view.node.id)
+        if known is None:
+            return WatchedMember(view)
+        known.view = view
+        return known
+
+    async def _ask(self, member: WatchedMember, timeout: float) -> None:
+        """Fetch the member's activity since the last poll, and align it with this node's clock."""
+        try:
+            if member.view.is_self:
+                activity = self._activity(member.last)
+            else:
+                channel = self._pool.channel(member.view.node.url, retry=False)
+                activity = await ActivityClient(channel).activity(member.last, timeout=timeout)
+        except OrbitError as error:
+            member.missed += 1
+            is_late = isinstance(error, TimeoutError) and member.missed > 1  # one late answer means nothing
+            member.is_silent = is_late or isinstance(error, NetworkError)  # others at least say what is wrong
+            return
+        now = time.time()
+        skew = round(activity.now - now)
+        for second in activity.seconds:
+            member.seconds[second.at - skew] = second
+            member.last = second.at
+        member.last = min(member.last, int(activity.now))  # its clock may have been set back
+        for at, text in activity.errors:
+            event = Event(at, f"{short_name(member.view.node.id)}: {text}", "bad")
+            if event not in member.errors:  # an answer may repeat the errors of its last second
+                member.errors.append(event)
+        for at in [at for at in member.seconds if at < now - KEPT_SECONDS - 2]:
+            del member.seconds[at]
+        member.activity, member.is_silent, member.missed = activity, False, 0
+
+    async def close(self) -> None:
+        """Stop, and notify all waiters."""
+        self._is_closed = True
+        self._tell()
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)

@@ -1,0 +1,66 @@
+"""Keeps the last minutes of this node's calls and of changes in the cluster. It samples once a second.
+
+This runs on every node, so that a page opened later can show the history, too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+
+from orbit_lite._admin.status.chronicle import Chronicle, Standing
+from orbit_lite.background import Tasks
+from orbit_lite.telemetry import Sample
+from orbit_lite.telemetry.activity import Activity
+
+__all__ = ["Recent"]
+
+#: Timers may fire this many seconds early.
+_EARLY = 0.02
+#: A brief spike is harmless. A lag of this many seconds, this many times in a row, is a problem.
+_LATE = 1.0
+_LATE_IN_A_ROW = 3
+
+
+class Recent:
+    """Records one node's history. samples, standing: return the current values."""
+
+    def __init__(self, samples: Callable[[], Iterable[Sample]], standing: Callable[[], Standing]) -> None:
+        self.activity = Activity()
+        self.chronicle = Chronicle()
+        self._samples = samples
+        self._standing = standing
+        self._delays: deque[float] = deque([0.0] * _LATE_IN_A_ROW, maxlen=_LATE_IN_A_ROW)
+        self._tasks = Tasks()
+        self.close = self._tasks.cancel
+
+    @property
+    def lag(self) -> float:
+        """The sustained recent lag of the event loop, in seconds."""
+        return min(self._delays)
+
+    @property
+    def is_late(self) -> bool:
+        """Whether callers should prefer another node."""
+        return self.lag >= _LATE
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield the latest lag of the event loop."""
+        yield Sample("orbit_loop_lag_seconds", self._delays[-1])
+
+    def start(self) -> None:
+        """Start sampling."""
+        self._tasks.spawn(self._look(), "recent activity")
+
+    async def _look(self) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            now = time.time() + _EARLY
+            self.activity.note(int(now), self._samples())
+            self.chronicle.note(now, self._standing())
+            wait = 1.0 - (time.time() + _EARLY) % 1.0  # until a second begins, so that all nodes count the same ones
+            due = loop.time() + wait
+            await asyncio.sleep(wait)
+            self._delays.append(max(0.0, loop.time() - due))

@@ -1,0 +1,372 @@
+"""`orbit.lite.NodeAdmin`: operators see and drain a node through it, and nodes introduce themselves to each other.
+
+The service only translates; the node itself is behind `NodeAdministration`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Protocol
+
+from orbit_lite import _compat
+from orbit_lite._admin.status.reports import (
+    ActorListing,
+    ActorReport,
+    Announcement,
+    DrainSummary,
+    NodeReport,
+    NodeView,
+    TransactionListing,
+    actor_from_proto,
+    actor_to_proto,
+    announcement_from_proto,
+    announcement_to_proto,
+    report_from_proto,
+    report_to_proto,
+    to_ms,
+    transaction_from_proto,
+    transaction_to_proto,
+    view_from_proto,
+    view_to_proto,
+)
+from orbit_lite.actors import ActorView
+from orbit_lite.codec import encode
+from orbit_lite.converters import AddressableReferenceConverter, NodeInfoConverter
+from orbit_lite.converters._samples import sample_from_proto, samples_to_proto
+from orbit_lite.converters.participation import MAX_ID
+from orbit_lite.converters.presence import each, fields, optional, required, text, texts
+from orbit_lite.model import AddressableReference, TransactionView
+from orbit_lite.services.callers import refuse_remote
+from orbit_proto.orbit import lite
+
+__all__ = ["AdminClient", "DrainOutcome", "NodeAdminService", "NodeAdministration"]
+
+#: Maximum length of an operator's reason, which stays in the log.
+_LONGEST_REASON = 1_000
+#: Seconds that the caller of a drain waits beyond the drain's own time limit.
+DRAIN_MARGIN = 10.0
+#: Seconds that the caller of a drain without a limit waits: it does not know the node's own limit.
+DRAIN_LONGEST = 3600.0
+
+
+class DrainOutcome(Protocol):
+    """A DrainSummary, or anything with the same properties."""
+
+    @property
+    def finished_calls(self) -> int: ...
+    @property
+    def cancelled_calls(self) -> int: ...
+
+
+class NodeAdministration(Protocol):
+    """A node as its administration sees it."""
+
+    async def status(self) -> NodeReport:
+        """Return the node's current state."""
+        ...
+
+    async def nodes(self) -> Sequence[NodeView]:
+        """Return all members of the cluster that the node knows, itself included."""
+        ...
+
+    async def actors(self, addressable_type: str | None, limit: int | None) -> ActorListing:
+        """Return the active actors of one type or of all; limit None: the node's default."""
+        ...
+
+    async def view(self, reference: AddressableReference) -> ActorView | None:
+        """Return an actor if it is active on this node."""
+        ...
+
+    async def actor(self, reference: AddressableReference) -> ActorReport:
+        """Return what the cluster knows of an actor."""
+        ...
+
+    async def find(
+        self,
+        addressable_type: str,
+        prefix: str,
+        limit: int | None,
+        *,
+        parked: bool,
+        after: AddressableReference | None = None,
+    ) -> Sequence[AddressableReference]:
+        """Return actors whose state the cluster keeps. prefix: filters their keys. after: ended the page before.
+
+        parked: instead return those with recorded calls that are no longer retried.
+        """
+        ...
+
+    async def change_call(self, reference: AddressableReference, name: str, *, cancel: bool) -> None:
+        """Cancel a recorded call, or retry it now."""
+        ...
+
+    async def transactions(
+        self, id: str, limit: int | None, *, in_doubt: bool, resolved: bool, here: bool
+    ) -> TransactionListing:
+        """Return transactions; see ListTransactionsRequest."""
+        ...
+
+    async def resolve(self, id: str, *, is_commit: bool, operator: str, reason: str) -> TransactionView:
+        """Decide how a transaction ends. Return its resulting state."""
+        ...
+
+    async def drain(self, timeout: float | None, *, stop: bool) -> DrainOutcome:
+        """Take no new work, and finish running work within `timeout` seconds (None = the node's own). stop: then end.
+
+        Do not wait for the call that asks for the drain: it is in flight itself.
+        """
+        ...
+
+    async def announce(self, announcement: Announcement) -> Announcement:
+        """Record another node, and return our announcement. Raises ClusterError for another cluster's node."""
+        ...
+
+    def identity(self) -> Announcement:
+        """Return this node's announcement."""
+        ...
+
+
+class NodeAdminService(lite.NodeAdminBase):
+    """The service over one node.
+
+    allow_remote: let callers on other machines make changes, and see the state of actors.
+    """
+
+    def __init__(self, administration: NodeAdministration, *, allow_remote: bool = False) -> None:
+        self._administration = administration
+        self._allow_remote = allow_remote
+        self._views: Sequence[NodeView] | None = None
+        self._listing = lite.ListNodesResponse()
+
+    async def get_status(self, get_status_request: lite.GetStatusRequest) -> lite.GetStatusResponse:
+        """Return the node's identity and status."""
+        report = await self._administration.status()
+        return lite.GetStatusResponse(
+            node=NodeInfoConverter.to_proto(report.node),
+            cluster_id=report.cluster_id,
+            version=report.version,
+            uptime_ms=to_ms(report.uptime),
+            active_actors=report.active_actors,
+            in_flight_calls=report.in_flight_calls,
+            python=report.python,
+            problems=list(report.problems),
+            warnings=list(report.warnings),
+            samples=samples_to_proto(report.samples),
+            **_compat.load("reports").status_fields(report.samples),
+        )
+
+    async def list_nodes(self, list_nodes_request: lite.ListNodesRequest) -> lite.ListNodesResponse:
+        """Return the cluster as this node sees it. Encode the same views only once."""
+        views = await self._administration.nodes()
+        if views is not self._views:
+            answer = lite.ListNodesResponse([view_to_proto(view) for view in views])
+            self._views, self._listing = views, lite.ListNodesResponse()
+            self._listing._unknown_fields = encode(answer)  # the encoder copies these bytes
+        return self._listing
+
+    async def list_actors(self, list_actors_request: lite.ListActorsRequest) -> lite.ListActorsResponse:
+        """Return the active actors of one type or of all."""
+        request = list_actors_request
+        if (reference := optional(fields(request), "reference", AddressableReferenceConverter.from_proto)) is not None:
+            view = await self._administration.view(reference)
+            return lite.ListActorsResponse([] if view is None else [actor_to_proto(view)], int(view is not None))
+        listing = await self._administration.actors(request.addressable_type or None, request.limit or None)
+        return lite.ListActorsResponse([actor_to_proto(view) for view in listing.actors], listing.total)
+
+    async def get_actor(self, get_actor_request: lite.GetActorRequest) -> lite.GetActorResponse:
+        """Return what the cluster knows of an actor."""
+        self._check_caller("see the state of actors")
+        return report_to_proto(await self._administration.actor(_reference(get_actor_request)))
+
+    async def find_actors(self, find_actors_request: lite.FindActorsRequest) -> lite.FindActorsResponse:
+        """Return actors whose state the cluster keeps."""
+        self._check_caller("search for actors")
+        request = find_actors_request
+        find = partial(self._administration.find, parked=request.parked)
+        if (after := optional(fields(request), "after", AddressableReferenceConverter.from_proto)) is not None:
+            find = partial(find, after=after)  # users' administrations may not take it
+        found = await find(request.addressable_type, request.prefix, request.limit or None)
+        return lite.FindActorsResponse([AddressableReferenceConverter.to_proto(actor) for actor in found])
+
+    async def change_call(self, change_call_request: lite.ChangeCallRequest) -> lite.ChangeCallResponse:
+        """Cancel a recorded call, or retry it now."""
+        self._check_caller("change recorded calls")
+        request = change_call_request
+        await self._administration.change_call(_reference(request), request.name, cancel=request.cancel)
+        return lite.ChangeCallResponse()
+
+    async def list_transactions(
+        self, list_transactions_request: lite.ListTransactionsRequest
+    ) -> lite.ListTransactionsResponse:
+        """Return transactions that have not ended, or those that the request names."""
+        request = list_transactions_request
+        listing = await self._administration.transactions(
+            request.id,
+            request.limit or None,
+            in_doubt=request.in_doubt,
+            resolved=request.resolved,
+            here=request.here,
+        )
+        views = [transaction_to_proto(view) for view in listing.transactions]
+        return lite.ListTransactionsResponse(views, list(listing.silent))
+
+    async def resolve_transaction(
+        self, resolve_transaction_request: lite.ResolveTransactionRequest
+    ) -> lite.TransactionView:
+        """Decide how a transaction ends."""
+        self._check_caller("resolve transactions")
+        state = fields(resolve_transaction_request)
+        view = await self._administration.resolve(
+            text(state, "id", MAX_ID),
+            is_commit=resolve_transaction_request.commit,
+            operator=text(state, "operator", _LONGEST_REASON),
+            reason=text(state, "reason", _LONGEST_REASON),
+        )
+        return transaction_to_proto(view)
+
+    def _check_caller(self, what: str) -> None:
+        refuse_remote(what, allow=self._allow_remote)
+
+    async def drain(self, drain_request: lite.DrainRequest) -> lite.DrainResponse:
+        """Drain the node, and stop it if asked to. Raises PermissionDenied for callers from other machines."""
+        self._check_caller("drain it")
+        timeout = drain_request.timeout_ms / 1000 or None
+        outcome = await self._administration.drain(timeout, stop=drain_request.stop)
+        return lite.DrainResponse(outcome.finished_calls, outcome.cancelled_calls)
+
+    async def announce(self, announce_request: lite.AnnounceRequest) -> lite.AnnounceResponse:
+        """Introduce two nodes to each other. Another cluster's node is refused with FAILED_PRECONDITION."""
+        return announcement_to_proto(await self._administration.announce(announcement_from_proto(announce_request)))
+
+    async def get_identity(self, get_identity_request: lite.GetIdentityRequest) -> lite.AnnounceResponse:
+        """Return this node's identity."""
+        return announcement_to_proto(self._administration.identity())
+
+
+def _reference(request: lite.GetActorRequest | lite.ChangeCallRequest) -> AddressableReference:
+    return required(fields(request), "reference", AddressableReferenceConverter.from_proto)
+
+
+class AdminClient:
+    """Asks the node behind `channel`.
+
+    timeout: seconds per call, None = the channel's default. All methods raise OrbitError: Unimplemented when the peer
+    is not an orbit-lite node, ConversionError when its answer is incomplete or contradicts itself.
+    """
+
+    def __init__(self, channel: Any) -> None:
+        self._stub = lite.NodeAdminStub(channel)
+
+    async def status(self, *, timeout: float | None = None) -> NodeReport:
+        """Return the node's identity and status."""
+        answer = await self._stub.get_status(lite.GetStatusRequest(), timeout=timeout)
+        state = fields(answer)
+        return NodeReport(
+            node=required(state, "node", NodeInfoConverter.from_proto),
+            cluster_id=answer.cluster_id,
+            version=answer.version,
+            python=answer.python,
+            uptime=answer.uptime_ms / 1000,
+            active_actors=answer.active_actors,
+            in_flight_calls=answer.in_flight_calls,
+            problems=texts(state, "problems"),
+            warnings=texts(state, "warnings"),
+            samples=each(state, "samples", sample_from_proto) or _compat.load("reports").samples_of(answer),
+        )
+
+    async def nodes(self, *, timeout: float | None = None) -> tuple[NodeView, ...]:
+        """Return the cluster as the node sees it, the node itself included."""
+        answer = await self._stub.list_nodes(lite.ListNodesRequest(), timeout=timeout)
+        return each(fields(answer), "nodes", view_from_proto)
+
+    async def actors(
+        self, addressable_type: str | None = None, *, limit: int | None = None, timeout: float | None = None
+    ) -> ActorListing:
+        """Return the active actors of one type or of all; limit None: the node's default."""
+        request = lite.ListActorsRequest(addressable_type or "", limit or 0)
+        answer = await self._stub.list_actors(request, timeout=timeout)
+        return ActorListing(each(fields(answer), "actors", actor_from_proto), answer.total)
+
+    async def view(self, reference: AddressableReference, *, timeout: float | None = None) -> ActorView | None:
+        """Return an actor if it is active on the node."""
+        request = lite.ListActorsRequest(reference=AddressableReferenceConverter.to_proto(reference))
+        answer = await self._stub.list_actors(request, timeout=timeout)
+        return next(iter(each(fields(answer), "actors", actor_from_proto)), None)
+
+    async def actor(self, reference: AddressableReference, *, timeout: float | None = None) -> ActorReport:
+        """Return what the cluster knows of an actor. Raises PermissionDenied for remote callers."""
+        request = lite.GetActorRequest(AddressableReferenceConverter.to_proto(reference))
+        return report_from_proto(await self._stub.get_actor(request, timeout=timeout))
+
+    async def find(
+        self,
+        addressable_type: str = "",
+        prefix: str = "",
+        *,
+        limit: int | None = None,
+        parked: bool = False,
+        after: AddressableReference | None = None,
+        timeout: float | None = None,
+    ) -> tuple[AddressableReference, ...]:
+        """Return actors whose state the cluster keeps; see `NodeAdministration.find`."""
+        request = lite.FindActorsRequest(addressable_type, prefix, limit or 0, parked)
+        if after is not None:
+            request.after = AddressableReferenceConverter.to_proto(after)
+        answer = await self._stub.find_actors(request, timeout=timeout)
+        return each(fields(answer), "actors", AddressableReferenceConverter.from_proto)
+
+    async def change_call(
+        self, reference: AddressableReference, name: str, *, cancel: bool, timeout: float | None = None
+    ) -> None:
+        """Cancel a recorded call, or retry it now. Raises PermissionDenied for remote callers."""
+        request = lite.ChangeCallRequest(AddressableReferenceConverter.to_proto(reference), name, cancel)
+        await self._stub.change_call(request, timeout=timeout)
+
+    async def transactions(
+        self,
+        id: str = "",
+        *,
+        limit: int | None = None,
+        in_doubt: bool = False,
+        resolved: bool = False,
+        here: bool = False,
+        timeout: float | None = None,
+    ) -> TransactionListing:
+        """Return transactions; see ListTransactionsRequest in admin.proto."""
+        request = lite.ListTransactionsRequest(id, limit or 0, in_doubt, resolved, here)
+        answer = await self._stub.list_transactions(request, timeout=timeout)
+        state = fields(answer)
+        return TransactionListing(each(state, "transactions", transaction_from_proto), texts(state, "silent"))
+
+    async def resolve(
+        self, id: str, *, is_commit: bool, operator: str, reason: str, timeout: float | None = None
+    ) -> TransactionView:
+        """Decide how a transaction ends. Raises PermissionDenied for remote callers."""
+        request = lite.ResolveTransactionRequest(id, is_commit, operator, reason)
+        return transaction_from_proto(await self._stub.resolve_transaction(request, timeout=timeout))
+
+    async def drain(
+        self, limit: float | None = None, *, stop: bool = False, timeout: float | None = None
+    ) -> DrainSummary:
+        """Drain the node and wait for it. limit: seconds for the drain, None = the node's own; stop: then end the node.
+
+        timeout: None = as long as the drain may take. Raises PermissionDenied for remote callers.
+        """
+        if timeout is None:
+            timeout = DRAIN_LONGEST if limit is None else limit + DRAIN_MARGIN
+        request = lite.DrainRequest(0 if limit is None else max(1, to_ms(limit)), stop)
+        answer = await self._stub.drain(request, timeout=timeout)
+        return DrainSummary(answer.finished_calls, answer.cancelled_calls)
+
+    async def identify(self, *, timeout: float | None = None) -> Announcement:
+        """Ask the node who it is. Raises ClusterError when it belongs to another cluster."""
+        return announcement_from_proto(await self._stub.get_identity(lite.GetIdentityRequest(), timeout=timeout))
+
+    async def announce(self, announcement: Announcement, *, timeout: float | None = None) -> Announcement:
+        """Tell the node who we are, and return who it is. Raises ClusterError when it belongs to another cluster."""
+        request = lite.AnnounceRequest(
+            NodeInfoConverter.to_proto(announcement.node), announcement.cluster_id, announcement.incarnation
+        )
+        answer = await self._stub.announce(request, timeout=timeout)
+        return announcement_from_proto(answer)

@@ -1,0 +1,213 @@
+"""Exposes a node and its cluster to operators: recent activity and the admin port."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import platform
+import time
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+import orbit_lite
+from orbit_lite._admin.data.editor import Editor
+from orbit_lite._admin.data.records import RecordsAdministration
+from orbit_lite._admin.data.runs import Runs
+from orbit_lite._admin.node import Node
+from orbit_lite._admin.page.actions import perform, runs_for_page
+from orbit_lite._admin.page.application import Application
+from orbit_lite._admin.page.browsing import Browsing
+from orbit_lite._admin.page.port import AdminPort
+from orbit_lite._admin.status.activity import ActivityService, NodeActivity
+from orbit_lite._admin.status.chronicle import Standing
+from orbit_lite._admin.status.overview import ClusterState, WatchedMember, short_name, state_of
+from orbit_lite._admin.status.polling import ClusterWatch
+from orbit_lite._admin.status.recent import Recent
+from orbit_lite._admin.status.stalls import Stalls
+from orbit_lite._part import Part
+from orbit_lite.errors import OrbitError
+from orbit_lite.rpc import Endpoint
+from orbit_lite.rpc.server._binding import is_wildcard, listen, listen_near
+from orbit_lite.telemetry.recorder import Recorder
+
+__all__ = ["Visibility"]
+
+#: As in Orbit-RS.
+_USUAL_PORT = 8080
+_MOST_METHODS = 50
+_MOST_RECORDED = 8
+_MOST_ERRORS = 5
+_PATIENCE = 0.5  # seconds
+#: Prefix of error log lines in the flight recorder.
+_ERROR = "error: "
+
+
+class Visibility:
+    """What one node shows. Implements `Subject`."""
+
+    def __init__(
+        self,
+        node: Node,
+        records: RecordsAdministration,
+        runs: Runs,
+        recorder: Recorder,
+        stalls: Stalls,
+        *,
+        editor: Editor,
+    ) -> None:
+        recent = self.recent = Recent(node.actor_samples, self._standing)
+        #: URL of the admin page; empty: there is none.
+        self.url = ""
+        self._node = node
+        self._records = records
+        self._runs = runs
+        self._browsing = Browsing(node, records, editor)
+        self._recorder = recorder
+        self._stalls = stalls
+        self._watch = ClusterWatch(node.directory, node.pool, self.activity, self._state)
+        self.look, self.readiness, self.samples = self._watch.look, node.readiness, node.samples
+        self.warnings = node._warnings
+        self._port_number = 0
+        self._server: AdminPort | None = None
+        #: It starts early and closes late, so that probes see both.
+        self.port = Part("admin port", start=self._open, close=self._close)
+        #: It records history once the node has joined its cluster.
+        self.past = Part(
+            "activity", services=[ActivityService(self)], start=recent.start, close=recent.close, samples=recent.samples
+        )
+
+    async def _open(self) -> None:
+        """Open the admin port, if one is configured. Raises IoError."""
+        host, port = self._node.config.http_bind, self._node.config.http_port
+        if port is None:
+            return
+        if isinstance(port, int):
+            listener = listen(host, port, option="--http-port")
+        else:
+            listener = listen_near(host, _USUAL_PORT)
+        try:
+            self._port_number = listener.getsockname()[1]
+            self._server = AdminPort(Application(self))
+            await self._server.start(listener)
+        except BaseException:
+            listener.close()
+            raise
+        name = "localhost" if host == "127.0.0.1" or is_wildcard(host) else host
+        self.url = f"http://[{name}]:{self._port_number}" if ":" in name else f"http://{name}:{self._port_number}"
+
+    async def _close(self) -> None:
+        await self._watch.close()
+        if self._server is not None:
+            await self._server.close()
+
+    # ------------------------------------------------------------ Subject
+
+    @property
+    def names(self) -> frozenset[str]:
+        """See `Subject`: the names from the configuration, and the one by which other nodes call this one."""
+        config, url = self._node.config, self._node.info.url
+        advertised = Endpoint.parse(url).host if url else None
+        return frozenset(name.lower() for name in (*config.http_hosts, config.http_bind, advertised) if name)
+
+    def about(self) -> Mapping[str, str]:
+        """See `Subject`."""
+        return {
+            "version": orbit_lite.__version__,
+            "python": f"{platform.python_implementation()} {platform.python_version()}",
+            "node": short_name(self._node.info.id),
+            "cluster": self._node.config.cluster_id,
+        }
+
+    async def act(self, token: str, request: Mapping[str, str]) -> str:
+        """See `Subject`."""
+        return await perform(self._node, self._records, self._node.protection.operator(token), request)
+
+    async def show_runs(self, token: str, request: Mapping[str, str]) -> str:
+        """Return runs as JSON to a local caller. With certificates, only to an operator. Raises OrbitError."""
+        if self._node.protection.guard is not None:
+            self._node.protection.operator(token)
+        return json.dumps(await runs_for_page(self._runs, request))
+
+    async def browse(self, token: str, request: Mapping[str, str]) -> str:
+        """Answer an operator's request about actors, as JSON. Raises OrbitError."""
+        operator = self._node.protection._operator(token)
+        return json.dumps(await self._browsing.serve(operator, request))
+
+    async def watch(self) -> AsyncIterator[bytes]:
+        """See `Subject`."""
+        number = 0
+        while True:
+            try:
+                number, state = await self.look(number)
+            except OrbitError:
+                return  # the node stops
+            yield state.encode()
+
+    # ------------------------------------------------------------ for the admin service
+
+    def activity(self, after: int) -> NodeActivity:
+        """Return what this node did since this second of Unix time."""
+        node, activity, credentials = self._node, self.recent.activity, self._node.protection.credentials
+        errors = [event for event in self._recorder.events if event.at > after and event.text.startswith(_ERROR)]
+        return NodeActivity(
+            now=time.time(),
+            seconds=tuple(activity.seconds(after)),
+            methods=tuple(activity.methods(_MOST_METHODS)),
+            actors=node.actors.count_by_type(),
+            problems=node.readiness().problems,
+            uptime=time.monotonic() - node.started_at,
+            version=orbit_lite.__version__,
+            page_port=self._port_number,
+            lag=self.recent.lag,
+            in_flight_calls=node.in_flight,
+            certificate_expires=0 if credentials is None else int(credentials.expires),
+            errors=tuple((event.at, event.text.removeprefix(_ERROR)) for event in errors[-_MOST_ERRORS:]),
+        )
+
+    # ------------------------------------------------------------ what this node knows of the cluster
+
+    def _standing(self) -> Standing:
+        node, silent = self._node, self._watch.silent
+        members = {
+            short_name(view.node.id): "down" if view.node.id in silent else state_of(view)
+            for view in node.directory.members()
+        }
+        problems = node.readiness().problems
+        if not node.config.raft:
+            return Standing(members=members, problems=problems)
+        leader = node.consensus.get_leader()
+        return Standing(
+            leader="" if leader is None else short_name(leader),
+            term=node.consensus.get_current_term(),
+            needs_leader=True,
+            members=members,
+            problems=problems,
+        )
+
+    async def _state(self, now: float, members: Sequence[WatchedMember]) -> ClusterState:
+        node, has_log = self._node, self._node.config.raft
+        state = ClusterState(
+            cluster_id=node.config.cluster_id,
+            now=now,
+            members=members,
+            events=self.recent.chronicle.events,
+            stalls=self._stalls.recent,
+        )
+        if has_log and not node.consensus.is_running:
+            return state  # the rest is on its disk, which may have failed
+        calls = []
+        with suppress(OrbitError, TimeoutError):  # the page must keep working and show that the database is down
+            async with asyncio.timeout(_PATIENCE):
+                calls = await self._records.recorded(_MOST_RECORDED)
+        recorded, parked = self._records.count_recorded()
+        return replace(
+            state,
+            voters=frozenset(node.consensus.status().configuration.voters) if has_log else None,
+            leader=node.consensus.get_leader() if has_log else None,
+            term=node.consensus.get_current_term() if has_log else 0,
+            transactions=[view for view in node.two_phase.views() if view.is_in_doubt] if has_log else (),
+            recorded=[(str(actor), call) for actor, call in calls],
+            recorded_count=recorded,
+            parked_count=parked,
+        )

@@ -1,0 +1,416 @@
+"""`OrbitClient` for synchronous code.
+
+Nothing here knows a single operation. The client runs on a `LoopThread`, and `_Bridge.adapt` turns whatever it returns
+into a synchronous form: it waits for a coroutine, and wraps an object that has asynchronous methods. Only a transaction
+goes the other way: its function comes back to the waiting thread, and runs there in the transaction's context.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import concurrent.futures
+import inspect
+import os
+import weakref
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import suppress
+from contextvars import Context, copy_context
+from functools import cache, partial, wraps
+from queue import Empty, Queue
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeAlias, TypeVar, TypeVarTuple, Unpack, cast
+from uuid import UUID
+
+from orbit_lite._actors.proxy import Proxy
+from orbit_lite._client.client import OrbitClient
+from orbit_lite.actors import ActorAccess, ActorRef
+from orbit_lite.background import in_forked_child
+from orbit_lite.config import Duration, seconds_of
+from orbit_lite.errors import ConnectionLost, Executed, TimeoutError
+from orbit_lite.rpc.client._loop_thread import LoopThread, refuse_fork
+from orbit_lite.rpc.client.handover import PATIENCE
+
+__all__ = ["BlockingClient", "blocking_client"]
+
+_P = ParamSpec("_P")
+_Args = TypeVarTuple("_Args")
+_Result = TypeVar("_Result")
+
+#: What a waiting thread runs for the event loop; None: its call has ended.
+_Jobs: TypeAlias = "Queue[Callable[[], None] | None]"
+
+_INSTEAD = (
+    "use OrbitClient and await its calls, or move the code to a thread, "
+    "as FastAPI does with a `def` endpoint and `asyncio.to_thread` with any function"
+)
+
+
+class _Bridge:
+    """Runs the coroutines of any thread on one loop for each process. make_thread: returns a loop's thread."""
+
+    def __init__(self, make_thread: Callable[[], LoopThread]) -> None:
+        self._make_thread = make_thread
+        self._begin()
+        _bridges.add(self)
+
+    def _begin(self) -> None:
+        self.thread = self._make_thread()
+        self._finalizer = weakref.finalize(self, self.thread.stop)
+        self._finalizer.atexit = False  # the program's own exit handlers may still make calls
+
+    def leave_to_parent(self) -> None:
+        """Take a new thread in a forked child, unless the client is closed."""
+        was_closed = self.thread.is_closed
+        self._begin()  # the old finalizer keeps the parent's loop from being collected, which would run its tasks here
+        if was_closed:
+            self.thread.stop()
+
+    def wait(self, work: Coroutine[Any, Any, _Result], jobs: _Jobs | None = None) -> _Result:
+        """Return the result of a coroutine, and run the jobs meanwhile. Ctrl-C cancels it."""
+        inbox: _Jobs = Queue() if jobs is None else jobs
+        try:
+            self.thread.ready()
+            future = self.thread.submit(lambda: _ending_of(work))
+        except Exception:
+            work.close()
+            raise
+        try:
+            future.add_done_callback(lambda _: inbox.put(None))
+            while (job := _next_job(inbox)) is not None:
+                job()
+            if future.cancelled():
+                raise ConnectionLost("the client was closed during the call", executed=Executed.MAYBE, retryable=False)
+            return cast(_Result, _unpacked(future.result()))
+        finally:
+            future.cancel()
+
+    def call(self, function: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
+        """Call a function of the asynchronous side, and adapt its result."""
+        return self.adapt(function(*map(_inner_of, args), **{name: _inner_of(arg) for name, arg in named.items()}))
+
+    def adapt(self, value: Any) -> Any:
+        """Return the synchronous form of a value, which for data is the value itself."""
+        if inspect.iscoroutine(value):
+            value = self.wait(value)
+        if isinstance(value, AsyncIterator):
+            return _BlockingIterator(self, value)
+        return _Blocking(self, value) if _is_asynchronous(cast(type, type(value))) else value
+
+
+@cache
+def _is_asynchronous(cls: type) -> bool:
+    """Return whether objects of a class are the library's, and have something to await."""
+    if issubclass(cls, Proxy | ActorRef):
+        return True
+    members = (member for base in cls.__mro__ for member in vars(base).values())
+    return cls.__module__.startswith("orbit_lite.") and any(map(inspect.iscoroutinefunction, members))
+
+
+def _inner_of(value: Any) -> Any:
+    return value._inner if isinstance(value, _Blocking) else value
+
+
+def _next_job(jobs: _Jobs) -> Callable[[], None] | None:
+    while True:
+        with suppress(Empty):
+            return jobs.get(timeout=PATIENCE)
+
+
+async def _ending_of(work: Awaitable[object]) -> list[Any]:
+    """Return a result and an error. As a future's own error, a TimeoutError would be replaced by a copy."""
+    try:
+        return [await work, None]
+    except Exception as error:  # noqa: BLE001  # `_unpacked` raises it
+        return [None, error]
+
+
+def _unpacked(ending: list[Any]) -> Any:
+    if ending[1] is not None:
+        raise ending.pop()  # so that the error and its traceback form no cycle
+    return ending[0]
+
+
+class _Blocking:
+    """A proxy, reference, query, handle or bound method of `OrbitClient`, whose calls wait for their results."""
+
+    __slots__ = ("_bridge", "_inner")
+
+    def __init__(self, bridge: _Bridge, inner: Any) -> None:
+        self._bridge = bridge
+        self._inner = inner
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name, name=name)
+        if name == "all" and inspect.isawaitable(self._inner):  # stands for `await query`
+            return lambda: self._bridge.wait(_awaited(lambda: self._inner))
+        member = getattr(self._inner, name)
+        return _BlockingMethod(self._bridge, member) if inspect.isroutine(member) else member
+
+    def __iter__(self) -> Iterator[Any]:
+        return _BlockingIterator(self._bridge, aiter(self._inner))
+
+    def __dir__(self) -> list[str]:
+        return [name for name in dir(self._inner) if not name.startswith("_")]
+
+    def __eq__(self, other: object) -> bool:
+        return self._inner == other._inner if isinstance(other, _Blocking) else NotImplemented
+
+    def __hash__(self) -> int:
+        return hash(self._inner)
+
+    def __repr__(self) -> str:
+        return f"<blocking {repr(self._inner).removeprefix('<').removesuffix('>')}>"
+
+
+class _BlockingMethod(_Blocking):
+    __slots__ = ()
+
+    def __call__(self, /, *args: Any, **named: Any) -> Any:
+        self._bridge.thread.ready()  # or a refusal would leave coroutines that nobody awaits
+        return self._bridge.call(self._inner, *args, **named)
+
+
+class _BlockingIterator(_Blocking):
+    """A stream or subscription, for one thread at a time. `close`, the end of `with`, or dropping it ends it.
+
+    It reads nothing ahead, so a subscription's `cursor` is that of the last value that the program has taken.
+    """
+
+    __slots__ = ("_loop", "_pid")
+
+    def __init__(self, bridge: _Bridge, inner: Any) -> None:
+        super().__init__(bridge, inner)
+        self._loop: asyncio.AbstractEventLoop | None = None  # set while there is something to close
+        self._pid = 0
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        return self._take(self._inner.__anext__)
+
+    def next(self, timeout: Duration) -> Any:
+        """Return a subscription's next value. Raises TimeoutError, and goes on, if none comes in so many seconds."""
+        if inspect.isasyncgen(self._inner):
+            raise TypeError("a stream has one time limit for all its values: give it to `actor` or `stream`")
+        seconds = seconds_of(timeout, "timeout")
+        return self._take(lambda: _next_within(self._inner, seconds))
+
+    def _take(self, begin: Callable[[], Awaitable[Any]]) -> Any:
+        try:
+            return self._wait(begin)
+        except StopAsyncIteration:
+            self._loop = None
+            raise StopIteration from None
+
+    def _wait(self, begin: Callable[[], Awaitable[Any]]) -> Any:
+        self._pid = self._pid or os.getpid()
+        refuse_fork(self._pid, "iterator")
+        self._loop = self._bridge.thread.ready()
+        return self._bridge.wait(_awaited(begin))
+
+    def close(self) -> None:
+        """End the iteration, and the call or subscription behind it."""
+        if self._pid in (0, os.getpid()) and not self._bridge.thread.is_closed:
+            self._wait(partial(_close, self._inner))
+        self._loop = None
+
+    def __enter__(self) -> Self:
+        if hasattr(self._inner, "__aenter__"):
+            self._wait(self._inner.__aenter__)
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def __del__(self) -> None:
+        if (loop := self._loop) is not None and self._pid == os.getpid():
+            inner = self._inner
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(lambda: loop.create_task(_close(inner)), context=Context())
+
+
+async def _awaited(begin: Callable[[], Awaitable[_Result]]) -> _Result:
+    return await begin()
+
+
+async def _next_within(values: Any, seconds: float) -> Any:
+    limit = asyncio.timeout(seconds)
+    try:
+        async with limit:
+            return await anext(values)
+    except builtins.TimeoutError:
+        if not limit.expired():
+            raise
+        raise TimeoutError(f"nothing came in {seconds:g} s; the subscription goes on", executed=Executed.NO) from None
+
+
+async def _close(values: Any) -> None:
+    while getattr(values, "ag_running", False):  # noqa: ASYNC110  # Ctrl-C has cancelled a step, which has yet to end
+        await asyncio.sleep(0.001)
+    await values.aclose()
+
+
+def _on_waiting_thread(function: Callable[..., _Result], jobs: _Jobs) -> Callable[..., Awaitable[_Result]]:
+    """Return a coroutine function that has the thread behind `jobs` run a plain one, in the coroutine's context."""
+
+    def run(context: Context, args: tuple[object, ...], ending: concurrent.futures.Future[list[Any]]) -> None:
+        if not ending.set_running_or_notify_cancel():
+            return
+        try:
+            result = context.run(function, *args)
+            if inspect.iscoroutine(result):
+                result.close()
+                raise TypeError("BlockingClient.transact takes a plain function: give an `async def` to OrbitClient")
+        except Exception as error:  # noqa: BLE001  # `attempt` raises it
+            ending.set_result([None, error])
+        else:
+            ending.set_result([result, None])
+
+    @wraps(function)  # its annotation says how the result travels
+    async def attempt(*args: object) -> _Result:
+        ending: concurrent.futures.Future[list[Any]] = concurrent.futures.Future()
+        jobs.put(partial(run, copy_context(), args, ending))
+        return cast(_Result, _unpacked(await asyncio.wrap_future(ending)))
+
+    return attempt
+
+
+if TYPE_CHECKING:
+
+    def _arguments_of(
+        method: Callable[Concatenate[Any, _P], None],
+    ) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, _P], None]]: ...
+
+    def _waits(
+        method: Callable[Concatenate[Any, _P], Awaitable[_Result]],
+    ) -> Callable[Concatenate[Any, _P], _Result]: ...
+
+    def _wraps(method: Callable[Concatenate[Any, _P], object]) -> Callable[Concatenate[Any, _P], Any]: ...
+
+else:
+    _arguments_of = partial(wraps, assigned=(), updated=())
+
+
+class BlockingClient:
+    """`OrbitClient` for synchronous code: the same arguments, methods and errors, without `await`.
+
+        orbit = BlockingClient()
+        orbit.actor(Account, "alice").debit(5)
+
+    Streams, queries and subscriptions are plain iterables, and `query.all()` stands for `await query`.
+
+    Create one for the whole program, even at import. All threads may use it at once, and so may forked children: each
+    process starts one background thread at its first call. It need not be closed. Ctrl-C cancels the call that waits. A
+    call from a coroutine raises ConfigurationError.
+    """
+
+    @_arguments_of(OrbitClient.__init__)
+    def __init__(self, *args: Any, **options: Any) -> None:
+        client = OrbitClient(*args, **options)
+        self.namespace = client.namespace
+        self._client: ActorAccess = client
+        self._bridge = _Bridge(partial(LoopThread, client, "client", client._name, _INSTEAD))
+
+    if TYPE_CHECKING:  # the loop behind this class adds the methods
+        invoke = _waits(OrbitClient.invoke)
+        outcome = _waits(OrbitClient.outcome)
+        indexes = _waits(OrbitClient.indexes)
+        stream = _wraps(OrbitClient.stream)
+        events = _wraps(OrbitClient.events)
+        launch = _wraps(OrbitClient.launch)
+        get_run = _wraps(OrbitClient.get_run)
+
+        def actor(
+            self,
+            actor: type | str,
+            key: object = None,
+            *,
+            timeout: Duration | None = None,
+            idempotency_key: str | UUID | int | None = None,
+        ) -> Any:
+            """See `OrbitClient.actor`."""
+
+        def find(self, actor: type | str, /, **conditions: object) -> Any:
+            """See `OrbitClient.find`."""
+
+        def watch(self, method: object, /, *args: object) -> Any:
+            """See `OrbitClient.watch`."""
+
+    def transact(
+        self,
+        function: Callable[[Unpack[_Args]], _Result],
+        *args: *_Args,
+        id: str | UUID | int | None = None,
+        timeout: Duration | None = None,
+    ) -> _Result:
+        """Run the plain `function(*args)` as a transaction, in this thread; see `OrbitClient.transact`.
+
+        Its calls through this client belong to the transaction. So do those of other threads that run in a copy of its
+        context, as in `pool.submit(contextvars.copy_context().run, …)`. Nothing can interrupt the function: after the
+        timeout, its next call raises TransactionAborted.
+        """
+        if not callable(function):
+            raise TypeError("transact takes a function and its arguments, as in transact(transfer, 'alice', 'bob')")
+        jobs: _Jobs = Queue()
+        attempt: Any = _on_waiting_thread(function, jobs)
+        work: Coroutine[Any, Any, _Result] = self._client.transact(attempt, *args, id=id, timeout=timeout)
+        return self._bridge.wait(work, jobs)
+
+    def run(self, function: Callable[[OrbitClient], Awaitable[_Result]]) -> _Result:
+        """Await `function(client)` on the background thread, and return its result. client: the OrbitClient inside.
+
+        Type checkers understand `orbit.run(lambda client: client.actor(Account, "alice").debit(5))`, and an `async def`
+        can make many calls at once. The function must not block.
+        """
+        return self._bridge.wait(_awaited(partial(function, cast(OrbitClient, self._client))))
+
+    def close(self) -> None:
+        """Close this process's connections and thread. Calls in flight fail, and say whether they may have run."""
+        self._bridge.thread.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return repr(_Blocking(self._bridge, self._client))
+
+
+def blocking_client(actors: ActorAccess, make_thread: Callable[[], LoopThread]) -> BlockingClient:
+    """Return a BlockingClient for nodes in memory."""
+    client = BlockingClient.__new__(BlockingClient)
+    client.namespace, client._client, client._bridge = "default", actors, _Bridge(make_thread)
+    return client
+
+
+def _blocking_method(name: str) -> Callable[..., Any]:
+    @wraps(getattr(OrbitClient, name), assigned=("__name__", "__doc__"), updated=())
+    def method(self: BlockingClient, /, *args: Any, **named: Any) -> Any:
+        return self._bridge.call(getattr(self._client, name), *args, **named)
+
+    return method
+
+
+#: The methods by which OrbitClient serves the library's own code.
+_INTERNAL = ("coordinator", "run_transaction")
+for _name in dir(OrbitClient):
+    if not (_name.startswith("_") or _name in _INTERNAL or hasattr(BlockingClient, _name)):
+        setattr(BlockingClient, _name, _blocking_method(_name))
+
+
+def _leave_to_parent() -> None:
+    for bridge in _bridges:
+        bridge.leave_to_parent()
+
+
+_bridges: weakref.WeakSet[_Bridge] = weakref.WeakSet()
+in_forked_child(_leave_to_parent)

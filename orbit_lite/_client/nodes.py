@@ -1,0 +1,311 @@
+"""Choose the node for each attempt of a client's call: the actor's home if it is known, else the balancer's pick."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Collection, Hashable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from orbit_lite._client.homes import KnownHomes, Way
+from orbit_lite._client.lookout import Lookout
+from orbit_lite._client.sharded_peer import ShardedPeer
+from orbit_lite.background import Tasks
+from orbit_lite.backoff import Backoff
+from orbit_lite.converters import ConnectionInfoResponseConverter
+from orbit_lite.errors import (
+    BreakerOpen,
+    ClusterError,
+    CommitRefused,
+    ConnectError,
+    ConnectionLost,
+    DeadlockError,
+    Executed,
+    LoadShed,
+    NetworkError,
+    OrbitError,
+    OverloadedError,
+    TimeoutError,
+    quote,
+)
+from orbit_lite.model import AddressableReference, Attempt
+from orbit_lite.model._retries import Caller, Retries
+from orbit_lite.rpc import ConnectionPool, Endpoint, PooledChannel, current_deadline
+from orbit_lite.services.actors.peer import INVOKE
+from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.client.balance.group import EndpointGroup
+    from orbit_lite.rpc.client.balance.member import Member
+    from orbit_lite.rpc.client.balance.rules import MethodRules, ServiceConfig
+
+__all__ = ["Failover", "Nodes"]
+
+_log = logging.getLogger("orbit_lite.node.client")
+
+#: Attempts to reach an actor's home directly, and the pauses after them.
+_MEETINGS, _PAUSE = 6, Backoff(growth=2.0)
+#: Minimum seconds before a failed home is called directly again.
+_AWAY = 0.5
+
+
+class Nodes:
+    """The nodes that a client knows.
+
+    entrances: several, or the URL of the only one, which needs no balancer. peer: returns the client for a node's
+    actors. patience: seconds until calls fail because none of several entrances can be reached. reached: gets
+    the URL of the only entrance once there was a connection to it; all sessions of a client share it.
+    """
+
+    def __init__(
+        self,
+        entrances: EndpointGroup | str,
+        pool: ConnectionPool,
+        peer: Callable[[PooledChannel], ShardedPeer],
+        patience: float,
+        reached: set[str] | None = None,
+    ) -> None:
+        self.pool = pool
+        self._reached = set[str]() if reached is None else reached
+        self.homes = KnownHomes(self._entrance)
+        self._of_actor = self.homes.of_actor
+        self._make_peer = peer
+        self._patience = patience
+        self._ways: dict[Member, Way[ShardedPeer]] = {}
+        self._tasks = Tasks()
+        self._lookout = Lookout(pool, self._tasks, ways=self._all, use_another=self._add_any, avoid=self.avoid)
+        self.only: Way[ShardedPeer] | None = None
+        #: The service config, and its rules for calls of actors; None = there is none.
+        self.config: ServiceConfig | None = None
+        self.rules: MethodRules | None = None
+        if isinstance(entrances, str):
+            channel = pool.channel(entrances, retry=False)
+            self.only, self.name = Way(channel.endpoint, self._peer(channel)), channel.endpoint.url
+            pool.hold(channel.endpoint)._on_connected = partial(self._reached.add, self.name)
+        else:
+            self._group, self.name = entrances, entrances.name
+            self.config = entrances.config
+            self.rules = entrances.config.of_method(INVOKE)
+            entrances.on_removed = self._removed
+
+    def known(self, key: Hashable, now: float) -> Way[ShardedPeer] | None:
+        """Return the node for a call of the actor `key` if there is no choice. Otherwise use `pick`."""
+        if self._of_actor and (home := self._of_actor.get(key)) is not None and home.away_until <= now:
+            return home
+        return self.only
+
+    def likely(self, key: Hashable, now: float) -> Way[ShardedPeer] | None:
+        """Return the entrance that probably is the home of an actor that is not `known`, if it can take calls now."""
+        if not isinstance(key, AddressableReference) or key in self._of_actor:
+            return None
+        way = self.homes.guess(key)
+        if way is None or way.away_until > now:
+            return None
+        if (member := self._group.members.get(way.endpoint)) is None or not member.is_ready or member.ejection.is_open:
+            return None
+        self.homes.keep(key, way)
+        return way
+
+    async def pick(self, deadline: float, tried: Collection[Way[ShardedPeer]] = ()) -> Way[ShardedPeer]:
+        """Return one of several entrances, if possible one that was not tried. Raises ConnectError."""
+        group, now = self._group, monotonic()
+        avoided = [group.members[way.endpoint] for way in tried if way.endpoint in group.members] if tried else ()
+        member = group.pick_now(now, avoided)
+        if member is None or not member.is_ready:
+            if self.rules is None or not self.rules.wait_for_ready:
+                deadline = min(deadline, now + self._patience)
+            try:
+                member = await group.wait(member, _within_scope(deadline), avoided, for_ready=True)
+            except TimeoutError as error:
+                raise ConnectError(group.problems()) from error
+        return self._ways.get(member) or self._add(member)
+
+    def count(self, key: Hashable) -> int:
+        """Return how many nodes could take a call of the actor `key` now."""
+        home = self.known(key, monotonic())
+        entrances = len(self._group.members) if self.only is None else 1
+        return entrances + (home is not None and not home.is_entrance)
+
+    async def another(self, key: Hashable, deadline: float, taken: set[Way[ShardedPeer]]) -> Way[ShardedPeer]:
+        """Return the node for an attempt, if possible not one that other attempts have `taken`, and add it to those."""
+        way = self.known(key, monotonic())
+        if way is None or way in taken:
+            way = self.only or await self.pick(deadline, taken)
+        taken.add(way)
+        return way
+
+    def avoid(self, way: Way[ShardedPeer], seconds: float) -> None:
+        """Prefer other nodes for at least this long."""
+        way.away_until = max(way.away_until, monotonic() + max(seconds, _AWAY))
+        if self.only is None:
+            self._group.eject(way.endpoint, seconds)
+
+    def _all(self) -> list[Way[ShardedPeer]]:
+        return list(filter(None, (self.only, *self._ways.values(), *self.homes.learned.values())))
+
+    def _peer(self, channel: PooledChannel) -> ShardedPeer:
+        peer = self._make_peer(channel)
+        peer.on_new_ports = lambda old: self._tasks.spawn(self._drop(old), f"drop the old ports of {peer.url}")
+        if self.rules is not None:
+            peer.limit(self.rules.max_request_bytes, self.rules.max_reply_bytes)
+        return peer
+
+    def _add(self, member: Member) -> Way[ShardedPeer]:
+        way = self._ways[member] = Way(member.channel.endpoint, self._peer(member.channel))
+        self._lookout.watch(way)
+        return way
+
+    def _add_any(self) -> None:
+        if self.only is None and (unused := [one for one in self._group.members.values() if one not in self._ways]):
+            self._add(random.choice(unused))
+
+    def _entrance(self, endpoint: Endpoint) -> Way[ShardedPeer] | None:
+        if self.only is not None:
+            return self.only if self.only.endpoint == endpoint else None
+        member = self._group.members.get(endpoint)
+        return None if member is None else self._ways.get(member) or self._add(member)
+
+    def _removed(self, member: Member) -> None:
+        if (way := self._ways.pop(member, None)) is not None:
+            way.away_until = inf
+            self.homes.forget(way)
+            self._tasks.spawn(self._retire(way.peer), f"leave {way.endpoint}")
+
+    async def _retire(self, peer: ShardedPeer) -> None:
+        """Close the stream to a node that is gone, after giving its calls time to finish."""
+        try:
+            await self._drop(peer.urls)
+        finally:
+            await peer.close()
+
+    async def _drop(self, urls: set[str]) -> None:
+        """Give calls time to finish, then remove these endpoints from the pool unless a known node has them."""
+        await asyncio.sleep(self.pool.config.request_timeout)
+        for url in urls.difference(*(way.peer.urls for way in self._all())):
+            self.pool.unpin(url)
+
+    # ------------------------------------------------------------ homes
+
+    def passed_on(self, key: Hashable, way: Way[ShardedPeer], node_id: str, url: str) -> None:
+        """Record that a node forwarded a call to the actor's home."""
+        if way.peer.crossed(node_id):
+            return
+        if (endpoint := self.homes.passed_on(key, way, url)) is None:
+            self.homes.note_host(key, node_id)
+        else:
+            home = self.homes.learn(url, endpoint, self._peer(self.pool.channel(endpoint.url, retry=False)))
+            self._tasks.spawn(self._meet(home, node_id), f"meet {endpoint}")
+
+    async def _meet(self, home: Way[ShardedPeer], node_id: str) -> None:
+        """Send calls directly to an actor's home once it has confirmed its identity.
+
+        From the client's network, that address may lead to another node, or to none. After some attempts the client
+        forgets the address until it is named again. Meanwhile calls go through the entrances.
+        """
+        for attempt in range(_MEETINGS):
+            if await self._is_there(home.endpoint, node_id):
+                home.away_until = 0.0
+                self._lookout.watch(home)
+                return
+            await asyncio.sleep(_PAUSE.after(attempt + 1, random.random()))
+        self.unlearn(home)
+
+    def unlearn(self, way: Way[ShardedPeer]) -> None:
+        """Forget a learned node until an entrance names it again. Otherwise replaced nodes would pile up."""
+        for url in [url for url, home in self.homes.learned.items() if home is way]:
+            del self.homes.learned[url]
+            self.homes.forget(way)
+            self._tasks.spawn(self._retire(way.peer), f"leave {way.endpoint}")
+
+    async def _is_there(self, endpoint: Endpoint, node_id: str) -> bool:
+        stub = ConnectionServiceStub(self.pool.channel(endpoint.url))
+        try:
+            answer = await stub.get_connection_info(ConnectionInfoRequestProto(), timeout=self._patience)
+            found = str(ConnectionInfoResponseConverter.from_proto(answer).node_id)
+        except OrbitError as error:
+            _log.info("%s cannot be reached from here: %s", quote(node_id), error, extra={"code": error.orb_code})
+            return False
+        if found != node_id:
+            _log.warning("%s answers at %s, where %s was expected", quote(found), endpoint, quote(node_id))
+        return found == node_id
+
+    async def close(self) -> None:
+        """Stop the background work and close the streams. The pool stays open."""
+        self.homes.learned.clear()  # else the calls that fail now would start tasks in `unlearn`
+        await self._tasks.cancel()
+        ways = list(self._ways.values()) if self.only is None else [self.only]
+        self._ways.clear()
+        await asyncio.gather(*(way.peer.close() for way in ways))
+
+
+class Failover:
+    """Chooses the nodes for the retries of one call. key: its actor, or None. sent: when the first attempt began.
+
+    repeat: see `Retries`.
+    """
+
+    def __init__(
+        self, nodes: Nodes, key: Hashable, sent: float, deadline: float, repeat: Attempt | None = None
+    ) -> None:
+        self._nodes = nodes
+        self._key = key
+        self._sent = sent
+        self._tried: set[Way[ShardedPeer]] = set()
+        self.retries = Retries(Caller.CLIENT, nodes.pool.policy.failover, _within_scope(deadline), repeat)
+        if nodes.rules is not None and (rule := nodes.rules.retry) is not None:
+            self.retries.backoff, self.retries.policy = rule.backoff, (rule.attempts, rule.codes)
+
+    async def after(self, way: Way[ShardedPeer], error: OrbitError) -> Way[ShardedPeer]:
+        """Return the node for the next attempt, after any pause. Raises the call's error if there is none."""
+        self._learn(way, error)
+        following = None
+        if self.retries.allow(error, monotonic()) and not self._is_wrong_address(way, error):
+            self._tried.add(way)
+            with suppress(ConnectError):
+                following = await self._choose(error)
+        if following is None:
+            raise self.retries.final(error)
+        _log.info("the call is retried after an error: %s", error, extra={"code": error.orb_code})
+        self._sent = monotonic()
+        return following
+
+    async def _choose(self, error: OrbitError) -> Way[ShardedPeer] | None:
+        if (way := await self._next()) not in self._tried:
+            return way
+        if (pause := self.retries.pause(error, monotonic(), random.random())) is None:
+            return None
+        await asyncio.sleep(pause)
+        return await self._next()  # a resolver may have removed the node meanwhile
+
+    async def _next(self) -> Way[ShardedPeer]:
+        return self._nodes.known(self._key, monotonic()) or await self._nodes.pick(self.retries.deadline, self._tried)
+
+    def _learn(self, way: Way[ShardedPeer], error: OrbitError) -> None:
+        """Forget the actor's home and avoid the node, as far as the error is about them."""
+        nodes = self._nodes
+        if not error.retryable or not isinstance(error, NetworkError | TimeoutError | ClusterError):
+            return
+        if isinstance(error, LoadShed):  # the home stays known: other nodes would only forward the call to it
+            return
+        if nodes.homes.of_actor.get(self._key) is way:
+            del nodes.homes.of_actor[self._key]
+            if isinstance(error, ConnectError | ConnectionLost):  # else each of its actors costs a wait for a dial
+                nodes.homes.forget(way)
+                nodes.unlearn(way)
+        if not isinstance(error, OverloadedError | DeadlockError | CommitRefused):  # those are about the actor
+            nodes.avoid(way, monotonic() - self._sent if error.executed is Executed.NO else 0.0)
+
+    def _is_wrong_address(self, way: Way[ShardedPeer], error: OrbitError) -> bool:
+        """Return whether the client's only node has never been reached. One that was there probably restarts."""
+        is_refused = isinstance(error, ConnectError) and not isinstance(error, BreakerOpen)
+        return is_refused and way is self._nodes.only and not self._nodes._reached
+
+
+def _within_scope(deadline: float) -> float:
+    """Return the earlier of a call's deadline and that of the handler or `deadline_scope` that makes it."""
+    return deadline if (outer := current_deadline()) is None else min(deadline, outer.at)

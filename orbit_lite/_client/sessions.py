@@ -1,0 +1,158 @@
+"""A client's sessions: one for each event loop that uses it, in each process.
+
+Connections, tasks and timers belong to one loop, and call ids to one process. So a session has all of those, and
+sessions share only settings and credentials. A session begins with its loop's first call, and ends with the loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import Context
+from threading import get_ident
+from weakref import WeakSet, WeakValueDictionary
+
+from orbit_lite._actors.calls.call import call_ids
+from orbit_lite._actors.subscriptions.relays import Relays
+from orbit_lite._actors.turns.scope import current_scope
+from orbit_lite._client.nodes import Nodes
+from orbit_lite._client.transactions import Coordinators
+from orbit_lite.background import Tasks, in_forked_child, spawn
+from orbit_lite.errors import ConnectError
+from orbit_lite.rpc.client._loops import before_close
+from orbit_lite.services.actors.shards import Probes
+
+__all__ = ["Session", "Sessions"]
+
+#: Seconds between two rounds of a session's upkeep.
+_UPKEEP = 60.0
+#: Seconds that `close` waits for the loops of other threads, which may be blocked. They close when they continue.
+_OTHER_LOOPS = 2.0
+
+
+class Session:
+    """What a client has in the running loop. on_upkeep: called now, and then once a minute."""
+
+    def __init__(self, nodes: Nodes, probes: Probes, on_upkeep: Callable[[], None]) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.nodes = nodes
+        self.relays = Relays()
+        self.ids = call_ids()
+        self.coordinators = Coordinators(nodes.pool)
+        self._probes = probes
+        self._on_upkeep = on_upkeep
+        self._tasks = Tasks()
+        self._closing: asyncio.Task[None] | None = None
+        self._unhook = before_close(self.loop, self.close)
+        # A timer, since a program that waits for all its tasks would wait for a task forever.
+        self._timer = self.loop.call_later(_UPKEEP, self._keep_up, context=Context())
+        on_upkeep()
+
+    def _keep_up(self) -> None:
+        self._timer = self.loop.call_later(_UPKEEP, self._keep_up)
+        self._tasks.spawn(self.nodes.pool.cleanup_idle_connections(), "pool clean-up")
+        self._on_upkeep()
+
+    def begin_closing(self) -> asyncio.Task[None]:
+        """Return the task that closes the session. Call this in the session's loop."""
+        if self._closing is None or self._closing.cancelled():  # `asyncio.run` cancels all tasks at its end
+            self._closing = spawn(self._close(), "close client")
+        return self._closing
+
+    async def close(self) -> None:
+        """Close the session, even if the caller is cancelled."""
+        await asyncio.wait([self.begin_closing()])
+
+    async def _close(self) -> None:
+        self._timer.cancel()
+        await self._tasks.cancel()
+        await self._probes.close()
+        await self.coordinators.close()
+        await self.nodes.close()
+        await self.nodes.pool.close()
+        self._unhook()
+
+
+class Sessions:
+    """The sessions of one client. begin: returns a new one. name: the nodes, for errors.
+
+    Threads need no lock, which a fork could copy while it is held: each changes only the entry of its own loop.
+    """
+
+    def __init__(self, begin: Callable[[], Session], name: str) -> None:
+        self._begin = begin
+        self._name = name
+        #: By the id of the loop. A loop owns its sessions, so a loop that the program drops takes them along.
+        self._of_loop: WeakValueDictionary[int, Session] = WeakValueDictionary()
+        self._last: Session | None = None
+        self._is_closed = False
+        _all.add(self)
+
+    def current(self) -> Session:
+        """Return the session of the running loop. Raises ConnectError after `close`."""
+        session = self._last
+        # For speed: `get_running_loop` makes a system call on Python 3.11. asyncio's loops know their thread.
+        if session is not None and getattr(session.loop, "_thread_id", None) == get_ident():
+            return session
+        loop = asyncio.get_running_loop()
+        if session is None or session.loop is not loop:
+            session = self._of_loop.get(id(loop))
+            if session is None and not self._is_closed:
+                session = self._of_loop[id(loop)] = self._begin()
+            self._last = session
+        if session is None or self._is_closed:  # checked last, since another thread may close meanwhile
+            self._last = None
+            if session is not None:
+                session.begin_closing()
+            raise ConnectError("the client is closed", peer=self._name, retryable=False)
+        return session
+
+    async def close(self) -> None:
+        """Close all sessions. A loop that does not run now closes its session when it runs again, or is closed."""
+        self._is_closed, self._last = True, None
+        here = asyncio.get_running_loop()
+        others: list[asyncio.Future[None]] = []
+        for session in self._sessions():
+            if session.loop is not here:
+                closed = here.create_future()
+                with suppress(RuntimeError):  # that loop is closed, and so is its session
+                    session.loop.call_soon_threadsafe(_close_for, session, closed)
+                    if session.loop.is_running():
+                        others.append(closed)
+        if (own := self._of_loop.get(id(here))) is not None:
+            await own.close()
+        if others:
+            await asyncio.wait(others, timeout=_OTHER_LOOPS)
+
+    def _sessions(self) -> list[Session]:
+        return [session for known in self._of_loop.valuerefs() if (session := known()) is not None]
+
+    def disown(self) -> list[Session]:
+        """Forget all sessions without closing them, and return them."""
+        sessions = self._sessions()
+        self._of_loop, self._last = WeakValueDictionary(), None
+        return sessions
+
+
+def _close_for(session: Session, closed: asyncio.Future[None]) -> None:
+    """Close a session in its loop, then complete a future of another loop."""
+
+    def tell(_: object) -> None:
+        with suppress(RuntimeError):  # the other loop did not wait
+            closed.get_loop().call_soon_threadsafe(closed.set_result, None)
+
+    session.begin_closing().add_done_callback(tell)
+
+
+def _leave_to_parent() -> None:
+    """Let a forked child begin without sessions, and outside of its parent's transaction."""
+    current_scope.set(None)
+    for sessions in _all:
+        _inherited.extend(sessions.disown())
+
+
+_all: WeakSet[Sessions] = WeakSet()
+#: The sessions of parent processes. If they were collected, their tasks would run their `finally` blocks here.
+_inherited: list[Session] = []
+in_forked_child(_leave_to_parent)

@@ -1,0 +1,305 @@
+"""The client's side of `orbit.lite.Transactions`.
+
+A client keeps one call open to each of its coordinators, to show that it is alive. So an attempt needs no more than its
+own calls and the commit, and nodes notice when a client is lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import secrets
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
+from time import monotonic
+from typing import Any, TypeVar
+
+from orbit_lite._actors.transactions.coordinator import CANCELLED, _is_abandoned
+from orbit_lite._values.arguments import parse_result, render_arguments
+from orbit_lite.background import Tasks
+from orbit_lite.converters.actors import write_call
+from orbit_lite.converters.participation import OutcomeConverter
+from orbit_lite.converters.presence import build, fields, flag, is_present, uint64
+from orbit_lite.errors import (
+    ConnectError,
+    Executed,
+    NetworkError,
+    OrbitError,
+    TimeoutError,
+    TransactionAborted,
+    TransactionInDoubt,
+    quote,
+)
+from orbit_lite.model import AddressableReference, Json, Outcome
+from orbit_lite.rpc import ConnectionPool, Method
+from orbit_lite.services.transactions.participation import ask_to_nest
+from orbit_proto.orbit import lite
+
+__all__ = ["ClientRun", "CoordinatingNode", "Coordinators"]
+
+_log = logging.getLogger("orbit_lite.services.attendance")
+
+_Result = TypeVar("_Result")
+
+_ATTEND = Method("/orbit.lite.Transactions/Attend", False, True, lite.AttendRequest, lite.AttendResponse)
+
+
+class CoordinatingNode:
+    """A node that knows that this client is alive. hello: its answer to Attend."""
+
+    def __init__(
+        self, coordinators: Coordinators, url: str, stub: lite.TransactionsStub, hello: lite.AttendResponse
+    ) -> None:
+        state = fields(hello)
+        self.stub = stub
+        self.client = uint64(state, "client")
+        self.may_roll_back_late = flag(state, "may_roll_back_late")
+        self.numbers = itertools.count(1)
+        self._ahead = uint64(state, "now") / 1000 - monotonic()
+        self._coordinators = coordinators
+        self._url = url
+
+    def now(self) -> int:
+        """Return the time in milliseconds since 1970, by the node's clock."""
+        return int((monotonic() + self._ahead) * 1000)
+
+    def undo(self, number: int) -> None:
+        """Tell the node in the background that an attempt has ended."""
+        self._coordinators.spawn(self._undo(number), f"undo transaction at {self._url}")
+
+    async def _undo(self, number: int) -> None:
+        try:
+            await self.stub.roll_back(lite.RollBackRequest(self.client, number))
+        except TransactionAborted:
+            pass  # it had ended
+        except OrbitError as error:
+            _log.info("%s does not undo a transaction: %s", self._url, error, extra={"code": error.orb_code})
+            self._coordinators.leave(self._url)  # the node then rolls back all attempts
+
+
+class Coordinators:
+    """The nodes that coordinate transactions of one client."""
+
+    def __init__(self, pool: ConnectionPool) -> None:
+        self._pool = pool
+        self._found: dict[str, asyncio.Future[CoordinatingNode]] = {}
+        self._calls: dict[str, asyncio.Task[None]] = {}
+        self._tasks = Tasks()
+
+    def __len__(self) -> int:
+        return len(self._found)
+
+    async def find(self, url: str, timeout: float) -> CoordinatingNode:
+        """Return the node at this address as a coordinator. Raises OrbitError: then nothing has begun."""
+        found = self._found.get(url)
+        if found is None:
+            found = self._found[url] = asyncio.get_running_loop().create_future()
+            self._calls[url] = self.spawn(self._attend(url, found), f"attend {url}")
+        if not found.done():
+            await asyncio.wait([found], timeout=timeout)
+            if not found.done():
+                raise TimeoutError(f"{url} did not answer in {timeout:.1f} s", executed=Executed.NO)
+        return found.result()
+
+    async def _attend(self, url: str, found: asyncio.Future[CoordinatingNode]) -> None:
+        problem: OrbitError = ConnectError(f"{url} has left", executed=Executed.NO)
+        channel = self._pool.channel(url, retry=False)
+        try:
+            async with channel.request(_ATTEND.path, _ATTEND, lite.AttendRequest, lite.AttendResponse) as call:
+                await call.send_message(lite.AttendRequest(), end=True)
+                async for reply in call:
+                    if not found.done():
+                        found.set_result(CoordinatingNode(self, url, lite.TransactionsStub(channel), reply))
+        except OrbitError as error:
+            problem = error
+            problem.executed = Executed.NO
+        finally:
+            if self._found.get(url) is found:
+                del self._found[url], self._calls[url]
+            if not found.done():
+                found.set_exception(problem)
+                found.exception()  # marks it as retrieved: its callers may have left
+
+    def leave(self, url: str) -> None:
+        """Have the node roll back all attempts of this client."""
+        if (call := self._calls.get(url)) is not None:
+            call.cancel()
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        """Run a task until `close`, without the deadline of the current call."""
+        return self._tasks.spawn(work, name)
+
+    async def settle(self, transaction: str, url: str, timeout: float, *, is_final: bool = False) -> Outcome:
+        """Ask a node how a transaction ended. Raises OrbitError: then ask another one."""
+        stub = lite.TransactionsStub(self._pool.channel(url, retry=False))
+        try:
+            reply = await stub.settle(lite.SettleRequest(transaction, is_final), timeout=timeout)
+        except OrbitError as error:
+            error.executed = Executed.NO  # asking twice has the same effect as asking once
+            raise
+        return OutcomeConverter.from_proto(reply)
+
+    async def close(self) -> None:
+        """Leave all nodes, which roll back the open attempts."""
+        await self._tasks.cancel()
+
+
+class ClientRun:
+    """An attempt that a node coordinates for a client. Implements Run.
+
+    owner: the client. choose: its `coordinator`. settle: asks any node how a transaction ended. transaction: its id,
+    and then `begin` must follow; None: the caller needs none. deadline: the monotonic time at which it must end.
+    """
+
+    def __init__(
+        self,
+        owner: object,
+        choose: Callable[[Hashable, float], Awaitable[tuple[CoordinatingNode, Callable[[str, str], None]]]],
+        settle: Callable[[str], Awaitable[Outcome]],
+        *,
+        transaction: str | None,
+        since: int | None,
+        deadline: float,
+    ) -> None:
+        self.owner = owner
+        self.since = since
+        #: See `Records.begin`; None: the node has not told it.
+        self.begun: int | None = None
+        self._choose = choose
+        self._settle = settle
+        self._id = transaction or secrets.token_hex(12)
+        self._deadline = deadline
+        self._flaw = ""
+        self._has_abandoned = False  # a call
+        self._node: CoordinatingNode | None = None  # from the beginning until it has confirmed the end
+        self._number = 0
+        self._is_over = False
+        self._beginning: asyncio.Lock | None = asyncio.Lock()  # None: the attempt has begun
+
+    async def begin(self, node: CoordinatingNode, first: int | None = None) -> Outcome:
+        """Begin before the first call. Return the transaction's outcome: if it has committed, nothing has begun.
+
+        first: see `Records.begin`. Raises OrbitError: then ask another node.
+        """
+        self._use(node)
+        request = lite.BeginRequest(node.client, self._number, self._id, self.since or 0, first)
+        try:
+            reply = await node.stub.begin(request, timeout=self._deadline - monotonic())
+        except BaseException as error:
+            node.undo(self._number)
+            if isinstance(error, OrbitError):
+                error.executed = Executed.NO
+            raise
+        self._beginning, self.begun = None, reply.begun
+        return OutcomeConverter.from_proto(reply)
+
+    def _use(self, node: CoordinatingNode) -> None:
+        if self._is_over:
+            raise _ended()
+        self._node, self._number = node, next(node.numbers)
+        self.since = self.since or node.now()
+
+    async def invoke(
+        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
+    ) -> Json:
+        """See `Joined.invoke`. The first call begins the attempt at the actor's home, and the others wait for it."""
+        call = lite.TransactedCall(call=write_call(reference, method, render_arguments(args)))
+        if (beginning := self._beginning) is not None:
+            async with beginning:
+                if self._beginning is not None:
+                    node, learn_home = await self._choose(reference, self._deadline)
+                    self._use(node)
+                    call.id, call.since = self._id, self.since or 0
+                    try:
+                        return await self._call(call, method, timeout, learn_home)
+                    finally:
+                        self._beginning = None
+        return await self._call(call, method, timeout)
+
+    async def _call(
+        self,
+        call: lite.TransactedCall,
+        method: str,
+        timeout: float | None,
+        learn_home: Callable[[str, str], None] | None = None,
+    ) -> Json:
+        if (node := self._node) is None or self._is_over:
+            raise _ended()
+        call.client, call.number = node.client, self._number
+        try:
+            reply = await node.stub.invoke(call, timeout=timeout)
+        except BaseException as error:
+            self._has_abandoned |= _is_abandoned(error)
+            raise
+        if learn_home is not None and is_present(reply, "home"):
+            learn_home(reply.home.node_id, reply.home.url)
+        return parse_result(reply.value, method=method)
+
+    async def nest(self, transaction: str, result: str | None) -> Outcome:
+        """See `Joined.nest`."""
+        if (beginning := self._beginning) is not None:
+            async with beginning:
+                if self._beginning is not None:
+                    await self.begin((await self._choose(None, self._deadline))[0])
+        if (node := self._node) is None or self._is_over:
+            raise _ended()
+        request = build(lite.NestRequest, client=node.client, number=self._number, id=transaction, result=result or "")
+        return await ask_to_nest(node.stub, request)
+
+    def spoil(self, flaw: str) -> None:
+        """See `Joined.spoil`."""
+        self._flaw = self._flaw or flaw
+
+    async def commit(self, result: str) -> Outcome:
+        """See `Run.commit`."""
+        self._is_over = True
+        if self._flaw:
+            raise TransactionAborted(self._flaw, retryable=False)
+        if self._has_abandoned:
+            raise TransactionAborted(CANCELLED, retryable=True)
+        if (node := self._node) is None:
+            return Outcome(is_committed=True, result=result)
+        if not node.may_roll_back_late:
+            self._node = None
+        try:
+            reply = await node.stub.commit(lite.CommitRequest(node.client, self._number, result))
+        except (NetworkError, TimeoutError, TransactionInDoubt) as error:
+            return await self._learn(error)
+        except TransactionAborted:
+            self._node = None
+            raise
+        self._node = None
+        return OutcomeConverter.from_proto(reply)
+
+    async def _learn(self, error: OrbitError) -> Outcome:
+        """Ask the other nodes for the outcome, because the coordinator was lost while the transaction committed."""
+        try:
+            outcome = await self._settle(self._id)
+        except OrbitError as doubt:
+            problem = f"nobody knows whether transaction {quote(self._id)} has committed; ask for its outcome"
+            raise TransactionInDoubt(f"{problem}: {doubt}") from error
+        if not outcome.is_committed:
+            raise TransactionAborted(f"its coordinator was lost: {error}", retryable=True) from error
+        return outcome
+
+    async def roll_back(self) -> None:
+        """See `Run.roll_back`."""
+        self._is_over = True
+        if (node := self._node) is None:
+            return
+        try:
+            await node.stub.roll_back(lite.RollBackRequest(node.client, self._number))
+        except NetworkError as error:
+            raise TransactionAborted(f"its coordinator was lost: {error}", retryable=True) from error
+        self._node = None
+
+    async def abandon(self) -> None:
+        """See `Run.abandon`."""
+        self._is_over = True
+        node, self._node = self._node, None
+        if node is not None:
+            node.undo(self._number)
+
+
+def _ended() -> TransactionAborted:
+    return TransactionAborted("the transaction has ended", retryable=True)

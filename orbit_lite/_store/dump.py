@@ -1,0 +1,129 @@
+"""Walks the saved actors of one moment, with their rows and scheduled calls, in bounded memory.
+
+All of it blocks, so it is not for the event loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from heapq import merge
+from itertools import chain, groupby
+from operator import itemgetter
+from typing import Final, NamedTuple, Protocol
+
+from orbit_lite._store.layers import StoredCall, StoredSpace
+from orbit_lite._store.prepared import PREPARED, prepared_state
+from orbit_lite.converters.records import actor_from_text, call_from_proto
+from orbit_lite.model import AddressableReference, LaterCall
+from orbit_lite.model._rows import SpaceChange
+
+__all__ = ["Choice", "Part", "Snapshot", "StoredActor", "parts_of"]
+
+#: Bytes after which a part ends, and what a row or a call counts besides its own.
+_PART_BYTES: Final = 1 << 20
+_PER_ITEM: Final = 100
+
+
+@dataclass(slots=True)
+class Part:
+    """An actor, or about a megabyte of a large one.
+
+    Attributes:
+        version, state: only in the first part. A state of None: the actor has no record, but may have scheduled calls.
+        spaces: header and floor come with the first rows of a space.
+        number: counts the actor's parts, from 1.
+    """
+
+    actor: AddressableReference
+    version: int = 0
+    state: bytes | None = None
+    spaces: dict[str, SpaceChange] = field(default_factory=dict)
+    calls: list[LaterCall] = field(default_factory=list)
+    number: int = 1
+    has_more: bool = False
+
+
+class Choice(NamedTuple):
+    """One actor, or all whose text is empty or a type with its colon."""
+
+    text: str
+    is_one: bool = False
+
+
+class StoredActor(NamedTuple):
+    """An actor with a record."""
+
+    actor: str
+    version: int
+    state: bytes
+    spaces: Mapping[str, StoredSpace]
+
+
+class Snapshot(Protocol):
+    """A store as of one moment. Its methods raise OrbitError."""
+
+    def order(self, actor: str) -> bytes:
+        """Return what the next two methods sort by."""
+
+    def actors(self, choice: Choice) -> Iterator[StoredActor]: ...
+
+    def scheduled(self, choice: Choice) -> Iterator[StoredCall]: ...
+
+    def rows(self, space: StoredSpace) -> Iterator[tuple[bytes, bytes]]: ...
+
+
+def parts_of(snapshot: Snapshot, types: Collection[str] = (), actors: Collection[str] = ()) -> Iterator[Part]:
+    """Yield the actors of these types, and those with these texts; without either, all.
+
+    An actor that is named but has nothing saved gets an empty part. A prepared one is as before its transaction.
+    """
+    choices = [Choice(f"{name}:") for name in sorted({*types})]
+    choices += [Choice(actor, True) for actor in sorted({*actors})]
+    for choice in choices or [Choice("")]:
+        found: Iterable[StoredActor | StoredCall] = merge(
+            snapshot.actors(choice), snapshot.scheduled(choice), key=lambda item: snapshot.order(item[0])
+        )
+        is_absent = choice.is_one
+        for actor, items in groupby(found, itemgetter(0)):
+            is_absent = False
+            if not choice.is_one or actor.partition(":")[0] not in types:  # else it came with its type
+                yield from _parts(snapshot, actor_from_text(actor), items)
+        if is_absent:
+            yield Part(actor_from_text(choice.text))
+
+
+def _parts(
+    snapshot: Snapshot, actor: AddressableReference, items: Iterator[StoredActor | StoredCall]
+) -> Iterator[Part]:
+    """items: the actor's record if it has one, and then its scheduled calls."""
+    part, spaces = Part(actor), dict[str, StoredSpace]()
+    if not isinstance(first := next(items), StoredActor):
+        items = chain([first], items)
+    elif (prepared := prepared_state(first.state)) is None or first.version > 1:
+        part.version, part.state = first.version, first.state if prepared is None else prepared.before
+        spaces = {name: space for name, space in first.spaces.items() if name != PREPARED}
+    size = len(part.state or b"")
+
+    def next_part() -> Iterator[Part]:
+        nonlocal part, size
+        part.has_more = True
+        yield part
+        part, size = Part(actor, number=part.number + 1), 0
+
+    for name, space in sorted(spaces.items()):
+        rows: dict[bytes, bytes | None] = {}
+        part.spaces[name] = SpaceChange(rows, floor=space.floor, header=space.header)
+        for key, value in snapshot.rows(space):
+            if size >= _PART_BYTES:
+                yield from next_part()
+                part.spaces[name] = SpaceChange(rows := {})
+            rows[key] = value
+            size += _PER_ITEM + len(key) + len(value)
+    for item in items:
+        if not isinstance(item, StoredActor):
+            if size >= _PART_BYTES:
+                yield from next_part()
+            part.calls.append(call := call_from_proto(item[1]))
+            size += _PER_ITEM + len(call.arguments)
+    yield part

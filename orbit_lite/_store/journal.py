@@ -1,0 +1,540 @@
+"""Journal: writes the changes of this node's durable actors into the log.
+
+One entry is in flight at a time. Changes that arrive meanwhile go into the next entry, merged per actor. So a busy node
+needs few entries, and a busy actor is not limited to one call per write. An entry costs as much as ten calls, and a
+quick disk leaves no time for changes to arrive. So a busy journal also waits while they keep coming.
+
+An entry that may have been lost is resent with the same number, so the machine detects duplicates. So a commit is
+either done or refused, unless the cluster does not answer for `_PATIENCE` seconds.
+
+An entry has the oldest version that can express it, so a cluster that uses nothing new can go back to an older release.
+The first commit that needs a newer version waits until the log has confirmed that all members read it.
+
+A commit that is larger than an entry travels in parts, one such commit at a time. The parts have no effect until a last
+entry names them. Commits of other actors pass one that waits for either reason.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any, Final, Protocol, TypeVar
+
+from orbit_lite._store.commit import Commit
+from orbit_lite._store.machine import ACTORS, MOVED
+from orbit_lite._store.ports import Store
+from orbit_lite._store.rules import ENTRY_VERSION, RecordsState, Result
+from orbit_lite.background import spawn
+from orbit_lite.converters.records import actor_from_text, actor_to_text, call_from_proto
+from orbit_lite.errors import (
+    CommitRefused,
+    ConfigurationError,
+    DrainingError,
+    Executed,
+    IndexNotReady,
+    OrbitError,
+    ParseError,
+    StateUnavailable,
+    StateUnknown,
+    TransactionAborted,
+    UniqueViolation,
+    quote,
+)
+from orbit_lite.model import AddressableReference, ChangeSet, Life, Outcome, RecordedCall, TransactionEnd
+from orbit_lite.model._limits import LONGEST_ID
+from orbit_lite.model._rows import Page, Question
+from orbit_lite.model.records import delivery_of
+from orbit_lite.raft.core.errors import MachineMissing
+from orbit_lite.raft.driver import unix_ms
+from orbit_lite.telemetry import Sample
+from orbit_lite.telemetry.tracing import joint, moment
+from orbit_proto.orbit import lite
+
+__all__ = ["MOVED", "Journal", "Log"]
+
+_T = TypeVar("_T")
+
+#: Seconds before giving up on an entry that may be lost, and the pause before each retry.
+_PATIENCE: Final = 30.0
+_PAUSE: Final = 0.05
+#: Maximum bytes of a claim, an abort or an update.
+_LONGEST_QUESTION: Final = LONGEST_ID + 1024
+#: Seconds to wait for the members' versions, and for this node to catch up before a transaction with an id.
+_VERSION_PATIENCE: Final = 10.0
+_READ_PATIENCE: Final = 1.0
+#: Turns of the loop without a new change after which a busy journal sends: a call needs some from its socket to here.
+_QUIET_TURNS: Final = 4
+#: Most seconds for which it waits while they keep coming. It waits no longer than the last entry took, either.
+_LONGEST_GATHERING: Final = 0.01
+
+
+class Log(Protocol):
+    """The part of RaftConsensus that the journal needs."""
+
+    async def propose(self, machine: str, data: bytes, *, version: int = ..., timeout: float | None = ...) -> bytes:
+        """See `RaftConsensus.propose`. An empty entry has no effect on the records."""
+
+
+@dataclass(slots=True)
+class _Question:
+    """A claim, an abort or an update. piece: its bytes in an entry. answer: the new epoch, the outcome, or None.
+
+    aborts: how many ids it aborts; the first one's outcome is the answer.
+    """
+
+    piece: bytes
+    answer: asyncio.Future[Any]
+    aborts: int
+
+
+@dataclass(slots=True)
+class _Entry:
+    """An entry in flight. pieces: its bytes. left: room for more. partial: the commit of which it has a part."""
+
+    pieces: list[bytes]
+    left: int
+    version: int = 1
+    partial: Commit | None = None
+    commits: list[Commit] = field(default_factory=list)
+    questions: list[_Question] = field(default_factory=list)
+
+    def add(self, piece: bytes) -> bool:
+        """Add bytes if they fit, or if they are the first. Return whether they were added."""
+        if len(piece) > self.left and len(self.pieces) > 1:
+            return False
+        self.pieces.append(piece)
+        self.left -= len(piece)
+        return True
+
+    def settle(self, reply: lite.RecordsReply) -> None:
+        """Tell all callers what the cluster has decided."""
+        refused = {refusal.position: refusal for refusal in reply.refused}
+        for position, commit in enumerate(self.commits):
+            if position in refused:
+                _fail(commit.waiting, _error_of(refused[position]))
+            else:
+                for done in commit.waiting:
+                    _finish(done, None)
+        outcomes = iter(reply.outcomes)
+        for question in self.questions:
+            if question.aborts:
+                outcome, *_ = islice(outcomes, question.aborts)
+                _finish(question.answer, Outcome(outcome.is_committed, outcome.result))
+            else:
+                _finish(question.answer, reply.epoch)
+
+
+class Journal:
+    """See `Records`. Call `close` at the end.
+
+    name: never used before in this cluster. clock: returns the cluster's clock in milliseconds, which never goes back.
+    now: see `Records.now`. max_bytes: the size limit of an entry. read: waits until the store has all that the log has
+    committed, for at most so many seconds; None: it always has.
+    """
+
+    def __init__(
+        self,
+        log: Log,
+        store: Store,
+        *,
+        name: str,
+        clock: Callable[[], int],
+        now: Callable[[], int] = unix_ms,
+        max_bytes: int = 1 << 20,
+        read: Callable[[float], Awaitable[None]] | None = None,
+    ) -> None:
+        self._log = log
+        self._store = store
+        self.reports_commits = store.reports_commits
+        self._name = name
+        self._clock = clock
+        self._now = now
+        #: What an entry has for its pieces.
+        self._room = max_bytes - len(bytes(lite.RecordsEntry(name, 1 << 63, 1 << 63, version=ENTRY_VERSION)))
+        self._read = read
+        self._version = 1  # all members read entries up to this version
+        self._upgrading: asyncio.Task[None] | None = None
+        self._partial: Commit | None = None  # the commit whose parts are being sent
+        self._number = 0
+        self._commits: deque[Commit] = deque()
+        self._last: dict[str, Commit] = {}  # by actor: the commit that later changes may join
+        self._questions: list[_Question] = []
+        self._sending: asyncio.Task[None] | None = None
+        self._arrived = 0  # how many changes and questions have come since the last entry was taken
+        self._gathering: float | None = None  # while the journal is busy: the seconds that the last entry took
+        self._is_closed = False
+        self._committed = self._refused = self._claimed = 0
+        #: The actors that an operator is changing. Their claims wait for the event.
+        self._held: dict[str, asyncio.Event] = {}
+
+    # ------------------------------------------------------------ what this node knows
+
+    @property
+    def index(self) -> int:
+        return self._store.applied_index
+
+    def now(self) -> int:
+        return self._now()
+
+    def on_transaction(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
+        self._store.listen(listener, wanted)
+
+    async def begin(self, transaction: str, first: int | None = None) -> Outcome | int:
+        if first is None and self._read is not None:
+            # Else a final abort from before this transaction, which this node has yet to apply, would end its retries.
+            with suppress(OrbitError):
+                await self._read(_READ_PATIENCE)
+
+        def look(state: RecordsState) -> tuple[Result | None, Result | None, int]:
+            # One read: an attempt that begins after a final abort must see that it was final.
+            final = None if first is None else state.result(_final(transaction))
+            return state.result(transaction), final, state.head.horizon
+
+        result, final, horizon = await self._store.read(look)
+        if result is not None and result[2] is not None:
+            return Outcome(is_committed=True, result=result[2])
+        if first is not None and final is not None and final[1] > first:
+            raise TransactionAborted(
+                f"transaction {quote(transaction)} is not retried: `outcome` has answered that it did not commit"
+            )
+        if first is not None and first < horizon:
+            raise TransactionAborted(f"transaction {quote(transaction)} is not retried: it began too long ago")
+        return self.index if result is None else max(self.index, result[1])
+
+    async def recall(self, transaction: str) -> Outcome | None:
+        if self._is_closed:
+            raise DrainingError("the node has stopped: ask another one for the outcome")
+        result = await self._store.read(lambda state: state.result(transaction))
+        if result is None:
+            return None
+        return Outcome(is_committed=False) if result[2] is None else Outcome(is_committed=True, result=result[2])
+
+    async def answer(self, actor: AddressableReference, call: str) -> str | None:
+        if (delivery := delivery_of(call)) is None:
+            result = await self._store.read(lambda state: state.result(call, actor_to_text(actor)))
+            return None if result is None else result[2]
+        # The recorded call was answered, however long ago. Nobody waits for its result.
+        return "null" if await self._store.read(lambda state: state.is_delivered(*delivery)) else None
+
+    async def read(self, questions: Sequence[Question], *, is_fresh: bool = False) -> Sequence[Page]:
+        if self._is_closed:
+            raise DrainingError("the node has stopped: ask another one")
+        if is_fresh and self._read is not None:
+            await self._read(_PATIENCE)
+        return await self._store._pages(questions)
+
+    async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
+        return [
+            RecordedCall(call_from_proto(call), call.at_ms or None, call.attempts, call.problem)
+            for call in await self._store.read(lambda state: state.calls_of(actor_to_text(actor)))
+        ]
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield the counts of this node's commits and claims."""
+        yield Sample("orbit_actor_commits_total", self._committed)
+        yield Sample("orbit_actor_commits_refused_total", self._refused)
+        yield Sample("orbit_actor_claims_total", self._claimed)
+
+    def is_alive(self, actor: AddressableReference, epoch: int) -> bool:
+        return self._store.is_alive(actor_to_text(actor), epoch)
+
+    # ------------------------------------------------------------ what the cluster decides
+
+    async def claim(self, actor: AddressableReference) -> Life:
+        name = actor_to_text(actor)
+        if (released := self._held.get(name)) is not None:
+            await released.wait()
+        epoch = await self._ask(lite.RecordsEntry(claims=[name]))
+        self._claimed += 1
+        if (life := await self._store.read(lambda state: state.life(name, epoch))) is None:
+            raise _refusal("another node has claimed the actor since")
+        return life
+
+    async def _claim_all(self, actors: Sequence[str]) -> list[int]:
+        """Claim actors for an operator, even held or prepared ones. Return their epochs. Raises OrbitError."""
+        size = max(1, _LONGEST_QUESTION // (4 * max(map(len, actors)) + 4))
+        groups = [list(actors[start : start + size]) for start in range(0, len(actors), size)]
+        epochs = await asyncio.gather(*(self._ask(lite.RecordsEntry(claims=group)) for group in groups))
+        return [epoch for group, epoch in zip(groups, epochs, strict=True) for _ in group]
+
+    async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:
+        aborts = [transaction, _final(transaction)] if is_final else [transaction]
+        outcome: Outcome = await self._ask(lite.RecordsEntry(aborts=aborts))
+        return outcome
+
+    async def update(self, update: lite.RecordedCallUpdate) -> None:
+        """Note how an attempt to make a recorded call ended. Raises OrbitError."""
+        await self._ask(lite.RecordsEntry(updates=[update]))
+
+    async def _ask(self, question: lite.RecordsEntry) -> Any:
+        piece = bytes(question)
+        if len(piece) > _LONGEST_QUESTION:
+            raise ParseError(f"names have {len(piece)} bytes, and at most {_LONGEST_QUESTION} are possible")
+        answer = asyncio.get_running_loop().create_future()
+        self._questions.append(_Question(piece, answer, len(question.aborts)))
+        self._arrived += 1
+        self._wake()
+        return await answer
+
+    def commit(self, changes: ChangeSet) -> Awaitable[None]:
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        commit = Commit(changes, done)
+        self._arrived += 1
+        if (since := moment()) is not None:
+            commit.moments = (since,)
+        if commit.is_single:
+            actor = commit.actors[0]
+            earlier = self._last.get(actor)
+            if earlier is not None and earlier.take(commit, self._room):
+                return done
+            self._last[actor] = commit
+        else:
+            for actor in commit.actors:
+                self._last.pop(actor, None)
+        self._commits.append(commit)
+        self._wake()
+        return done
+
+    # ------------------------------------------------------------ sending
+
+    def _wake(self) -> None:
+        if self._is_closed:
+            self._give_up()
+        elif self._sending is None:
+            self._sending = spawn(self._send_all(), "records")
+
+    async def _send_all(self) -> None:
+        now = asyncio.get_running_loop().time
+        try:
+            while self._commits or self._questions:
+                if self._gathering is not None:
+                    await self._gather(now() + min(self._gathering, _LONGEST_GATHERING))
+                if (entry := self._take()) is None:
+                    break
+                began, is_shared, self._arrived = now(), self._arrived > 1, 0
+                try:
+                    with joint("entry", [since for commit in entry.commits for since in commit.moments]):
+                        reply = await self._decide(b"".join(entry.pieces))
+                    if reply.is_moved:
+                        raise StateUnavailable(MOVED)
+                    self._refused += len(reply.refused)
+                    self._committed += len(entry.commits) - len(reply.refused)
+                    entry.settle(reply)
+                except OrbitError as error:
+                    self._lose(entry, error)
+                except BaseException:
+                    self._lose(entry, StateUnknown("the node was stopped before the cluster answered"))
+                    raise
+                self._gathering = now() - began if is_shared or self._commits or self._questions else None
+                if (backlog := self._store._backlog()) is not None:
+                    await backlog
+        finally:
+            self._sending = None
+
+    async def _gather(self, deadline: float) -> None:
+        """Let other tasks run, at least once, until they bring no more changes or the deadline has passed."""
+        now, quiet = asyncio.get_running_loop().time, 0
+        while quiet < _QUIET_TURNS:
+            arrived = self._arrived
+            await asyncio.sleep(0)
+            quiet = quiet + 1 if self._arrived == arrived else 0
+            if now() >= deadline:
+                return
+
+    def _take(self) -> _Entry | None:
+        """Return the next entry, with as much pending work as fits; None: all of it waits for the members' versions."""
+        entry = _Entry([bytes(lite.RecordsEntry(self._name, self._number + 1, self._clock()))], self._room)
+        passed: list[Commit] = []  # they stay in the queue, and so do later commits of their actors
+        blocked: set[str] = set()
+        while self._commits:
+            commit = self._commits[0]
+            try:
+                piece = self._piece(commit, entry) if blocked.isdisjoint(commit.actors) else None
+            except OrbitError as error:
+                self._refuse(commit, _refusal(error.message, retryable=False))
+                continue
+            if piece is None:
+                passed.append(self._commits.popleft())
+                blocked.update(commit.actors)
+            elif entry.add(piece):
+                self._remove(commit)
+                entry.commits.append(commit)
+                entry.version = max(entry.version, commit.version)
+            else:
+                break
+        self._commits.extendleft(reversed(passed))
+        self._take_questions(entry)
+        if len(entry.pieces) == 1:
+            return None
+        if entry.version > 1:
+            entry.pieces.append(bytes(lite.RecordsEntry(version=entry.version)))
+        self._number += 1
+        return entry
+
+    def _piece(self, commit: Commit, entry: _Entry) -> bytes | None:
+        """Return what commits the changes in this entry, or None if they must wait. Raises SerializationError.
+
+        Of a commit that is too large, the next part goes into the entry. It leaves half of the room to others.
+        """
+        data = commit.encode(self._room)
+        is_whole = len(data) <= self._room or not self._store._needs_parts
+        if not is_whole:
+            commit.version = max(commit.version, 2)
+        if commit.version > self._version:
+            self._upgrading = self._upgrading or spawn(self._upgrade(commit.version), "version of the records")
+            return None
+        if is_whole:
+            return data
+        if entry.partial is not None or self._partial not in (None, commit):
+            return None
+        size = max(1, self._room // 2)
+        if not (part := data[commit.parts * size : (commit.parts + 1) * size]):
+            return bytes(lite.RecordsEntry(commits=[lite.RecordsCommit(parts=commit.parts)]))
+        if entry.add(bytes(lite.RecordsEntry(part=lite.RecordsPart(commit.parts, part)))):
+            commit.parts += 1
+            entry.version = max(entry.version, 2)
+            self._partial = entry.partial = commit
+        else:
+            entry.left = 0  # else later commits could keep it waiting for ever
+        return None
+
+    def _take_questions(self, entry: _Entry) -> None:
+        """Add the questions that fit to an entry."""
+        waiting, self._questions = self._questions, []
+        asked = set[bytes]()
+        for question in waiting:
+            # Two claims of an actor go into two entries: each life's epoch is its entry's index.
+            if question.piece not in asked and entry.add(question.piece):
+                asked.add(question.piece)
+                entry.questions.append(question)
+            else:
+                self._questions.append(question)
+
+    async def _decide(self, data: bytes) -> lite.RecordsReply:
+        """Propose an entry until the cluster has decided on it.
+
+        Raises StateUnknown when it may have taken effect, and any other OrbitError when it has not.
+        """
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + _PATIENCE
+        is_unsure = False
+        while True:
+            try:
+                if reply := await self._log.propose(ACTORS, data, timeout=deadline - loop.time()):
+                    return lite.RecordsReply.FromString(reply)
+                # The entry reached this node in another member's state, without the reply.
+                problem: OrbitError = StateUnknown("the reply was lost", retryable=True)
+            except OrbitError as error:
+                problem = error
+            is_unsure = is_unsure or problem.executed is not Executed.NO
+            if not problem.retryable or deadline - loop.time() <= _PAUSE:
+                if is_unsure:
+                    raise StateUnknown(f"the cluster did not say whether it took the change: {problem}") from problem
+                raise problem
+            await asyncio.sleep(_PAUSE)
+
+    # ------------------------------------------------------------ versions
+
+    async def _upgrade(self, version: int) -> None:
+        """Have the log confirm that all members read a version of entries, or refuse the commits that need it."""
+        try:
+            await self._log.propose(ACTORS, b"", version=version, timeout=_VERSION_PATIENCE)
+        except OrbitError as error:
+            for commit in [commit for commit in self._commits if commit.version >= version]:
+                is_old = isinstance(error, MachineMissing)
+                needs = "a newer release on all members" if is_old else "to know the members' releases"
+                problem = f"{commit.novelty} needs {needs}: {error.message}"
+                if isinstance(error, ConfigurationError | StateUnavailable):  # a database says what it lacks
+                    self._refuse(commit, _refusal(error.message, retryable=error.retryable))
+                else:
+                    self._refuse(commit, _refusal(problem, retryable=not is_old))
+        else:
+            self._version = version
+        finally:
+            self._upgrading = None
+        self._wake()
+
+    # ------------------------------------------------------------ the end
+
+    def _lose(self, entry: _Entry, error: OrbitError) -> None:
+        """Fail everything in an entry, and the later changes of its actors, which build on it."""
+        is_unsure = isinstance(error, StateUnknown)
+        for commit in entry.commits:
+            _fail(commit.waiting, error if is_unsure else _refusal(error.message, retryable=error.retryable))
+        _fail([question.answer for question in entry.questions], error)
+        if entry.partial is not None and entry.partial is self._partial:  # no entry will name its parts
+            self._refuse(entry.partial, _refusal(error.message, retryable=is_unsure or error.retryable))
+        if is_unsure:
+            lost = {actor for commit in entry.commits for actor in commit.actors}
+            for commit in [commit for commit in self._commits if not lost.isdisjoint(commit.actors)]:
+                self._refuse(commit, _refusal("nobody knows whether an earlier change of the actor was committed"))
+
+    def _refuse(self, commit: Commit, refusal: CommitRefused) -> None:
+        self._remove(commit)
+        _fail(commit.waiting, refusal)
+
+    def _remove(self, commit: Commit) -> None:
+        self._commits.remove(commit)
+        if self._partial is commit:
+            self._partial = None
+        for actor in commit.actors:
+            if self._last.get(actor) is commit:
+                del self._last[actor]
+
+    async def drain(self, limit: float) -> None:
+        """Wait until all pending requests are decided, for at most `limit` seconds."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(limit):
+                while task := self._upgrading or self._sending:
+                    await asyncio.wait([task])
+
+    async def close(self) -> None:
+        """Fail everything that is not decided. Later changes are refused."""
+        self._is_closed = True
+        tasks = [task for task in (self._sending, self._upgrading) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self._sending = self._upgrading = None
+        self._give_up()
+
+    def _give_up(self) -> None:
+        for commit in self._commits:
+            _fail(commit.waiting, _refusal("the node is shutting down"))
+        _fail([question.answer for question in self._questions], DrainingError("the node is shutting down"))
+        for waiting in (self._commits, self._last, self._questions):
+            waiting.clear()
+
+
+def _final(transaction: str) -> str:
+    """Return the id whose abort says that the transaction's abort was final. Nodes of every version keep it."""
+    return f"\0final {hashlib.sha256(transaction.encode(errors='surrogatepass')).hexdigest()}"
+
+
+def _refusal(reason: str, *, retryable: bool = True) -> CommitRefused:
+    return CommitRefused(f"nothing has changed: {reason}", retryable=retryable)
+
+
+def _error_of(refusal: lite.RefusedCommit) -> CommitRefused:
+    if not refusal.holder:
+        return IndexNotReady(f"nothing has changed: {refusal.reason}") if refusal.index else _refusal(refusal.reason)
+    actor, holder = (quote(str(actor_from_text(text))) for text in (refusal.actor, refusal.holder))
+    message = f"nothing has changed: {actor} would have the same {refusal.index.partition('/')[0]} as {holder}"
+    return UniqueViolation(message, index=refusal.index, actor=refusal.actor, holder=refusal.holder)
+
+
+def _finish(waiting: asyncio.Future[_T], result: _T) -> None:
+    if not waiting.done():  # its caller may have left
+        waiting.set_result(result)
+
+
+def _fail(waiting: Iterable[asyncio.Future[Any]], error: OrbitError) -> None:
+    for future in waiting:
+        if not future.done():
+            future.set_exception(error)
+            future.exception()  # marks it as retrieved: nobody need wait for it

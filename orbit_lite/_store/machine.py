@@ -1,0 +1,366 @@
+"""RecordsMachine: the replicated state machine "actors", with its file."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import sqlite3
+import threading
+import time
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import Any, BinaryIO, Final, NoReturn, TypeVar
+
+from orbit_lite._store.dump import Snapshot
+from orbit_lite._store.ports import Counts
+from orbit_lite._store.reading import answer
+from orbit_lite._store.rules import ENTRY_VERSION, Recent, RecordsState, Result, StoredCall
+from orbit_lite._store.sqlite.opening import distrust, draft_in, open_draft, open_tables
+from orbit_lite._store.sqlite.snapshot import reading
+from orbit_lite._store.sqlite.tables import Damaged, SqliteTables, dump_head, index_of
+from orbit_lite.converters.records import change_from_proto
+from orbit_lite.errors import InternalError, StateUnavailable
+from orbit_lite.model import Life, LiteCommand, LogEntry, TransactionEnd
+from orbit_lite.model._limits import LARGEST_TRANSACTION
+from orbit_lite.model._rows import Page, Question
+from orbit_lite.raft import StoreCorrupt, StoreFailed
+from orbit_lite.storage.database import is_damage
+from orbit_proto.orbit import lite
+
+__all__ = ["ACTORS", "RecordsMachine"]
+
+_Answer = TypeVar("_Answer")
+
+#: The machine's name in the log.
+ACTORS: Final = "actors"
+MOVED: Final = "the cluster has moved its records to a database: restart this node with the same `state` as the others"
+
+#: Bytes of buffered changes that trigger a write, that make this node's journal wait for the write before, and that
+#: make the event loop wait for it.
+_WRITE_BYTES: Final = 2 << 20
+_BACKLOG_BYTES: Final = 8 << 20
+_MOST_BYTES: Final = 2 * LARGEST_TRANSACTION
+#: Seconds for which the journal waits.
+_BACKLOG_PATIENCE: Final = 1.0
+#: Outdated keys that scans may pass before that triggers a write, too.
+_MOST_SKIPPED: Final = 10_000
+#: Bytes of a piece of a snapshot.
+_PIECE: Final = 1 << 20
+#: The first byte of an entry that has only the field `move`.
+_MOVE: Final = bytes(lite.RecordsEntry(move=lite.RecordsMove("-")))[:1]
+#: The clock stops this long after the last entry.
+_IDLE_MS: Final = 5_000
+
+
+class RecordsMachine:
+    """A LargeStateMachine and a Store: applies entries in the event loop, and writes their effects in a thread.
+
+    folder: holds the file, which belongs to `owner`; None: everything is in memory, and the machine has no thread.
+    """
+
+    command_version = ENTRY_VERSION
+    reports_commits = _needs_parts = _is_batched = True
+
+    def __init__(self, folder: Path | None = None, *, owner: str = "") -> None:
+        """Raises StoreFailed; ConfigurationError for a file of a newer format."""
+        self._folder = folder
+        self._owner = owner
+        self._tables = SqliteTables.create(None, owner) if folder is None else open_tables(folder, owner)
+        self.state = RecordsState(self._tables, self._tables.head()[0])
+        self._thread = None if folder is None else ThreadPoolExecutor(1, "records")
+        self._lock = threading.Lock()  # protects `state`, from which other threads take pending changes
+        self._writing: Future[Any] = Future()
+        self._writing.set_result(None)
+        self._erasing: Future[str] | None = None  # it takes the place of a write
+        self._may_erase = True
+        self._clock_ms = self._advanced_ms = 0
+        self._is_whole = True  # no entry was applied in part
+        self._is_restored = True  # no other member's records are about to replace these
+        self._listeners: list[tuple[Callable[[TransactionEnd], None], Container[str]]] = []
+        #: Called after an entry that has recorded or changed calls.
+        self.on_recorded: Callable[[], None] | None = None
+        #: Called after an entry with transactions, with their actors. These are locked until their nodes apply it.
+        self._on_transacted: Callable[[Sequence[str]], None] | None = None
+
+    def listen(self, listener: Callable[[TransactionEnd], None], wanted: Container[str]) -> None:
+        """See `Records.on_transaction`. The listener must not raise."""
+        self._listeners.append((listener, wanted))
+
+    @property
+    def applied_index(self) -> int:
+        """See LargeStateMachine."""
+        return self.state.head.index
+
+    def _is_in_database(self, entries: Iterable[LogEntry]) -> bool:
+        """Return whether the records have moved, so that a backup lacks them. entries: the file may lack these."""
+        head = self.state.head
+        commands = (entry.command for entry in entries if entry.index > head.index)
+        ours = (one.data for one in commands if isinstance(one, LiteCommand) and one.kind == ACTORS)
+        moves = (lite.RecordsEntry.FromString(data).move for data in ours if data.startswith(_MOVE))
+        return bool(head.moved_to) or any(not (move.only_if_empty and (head.records or head.calls)) for move in moves)
+
+    def advance_clock(self) -> int:
+        """Return the time for the next entry, by which results expire.
+
+        It stays close to that of the last entry. So members agree on it regardless of when they started, and an outage
+        expires no result that a caller still has to ask for.
+        """
+        last, now = self.state.head.now_ms, time.monotonic_ns() // 1_000_000
+        self._clock_ms = min(max(last, self._clock_ms + now - self._advanced_ms), last + _IDLE_MS)
+        self._advanced_ms = now
+        return self._clock_ms
+
+    def apply(self, index: int, data: bytes) -> bytes:
+        """Apply an entry. Raises StoreFailed, StoreCorrupt, ParseError: then this node cannot continue."""
+        entry = lite.RecordsEntry.FromString(data)
+        last_number = self.state.head.last_number
+        self.advance_clock()  # else each member would add the same pause to the clock
+        try:
+            with self._lock:
+                self._is_whole = False
+                reply = self.state.apply(index, entry)
+                self._is_whole = True
+                if self.state.recent.weight >= _WRITE_BYTES or self.state.skipped >= _MOST_SKIPPED:
+                    self._write_soon()
+        except (Damaged, sqlite3.Error, OSError) as error:
+            self._fail(error)
+        self._tell_ends(index, entry, reply)
+        if self._on_transacted is not None and (
+            locked := [change.actor for commit in entry.commits if commit.transaction for change in commit.changes]
+        ):
+            self._on_transacted(locked)
+        if self.on_recorded is not None and (entry.updates or self.state.head.last_number != last_number):
+            self.on_recorded()
+        return reply
+
+    def _tell_ends(self, index: int, entry: lite.RecordsEntry, reply: bytes) -> None:
+        """Tell the listeners which of their transactions an entry has ended."""
+        for listener, wanted in self._listeners:
+            commits = [(at, commit) for at, commit in enumerate(entry.commits) if commit.transaction in wanted]
+            aborts = [(at, transaction) for at, transaction in enumerate(entry.aborts) if transaction in wanted]
+            if commits or aborts:
+                for end in _ends(index, commits, aborts, lite.RecordsReply.FromString(reply)):
+                    listener(end)
+
+    def _backlog(self) -> Awaitable[object] | None:
+        """See Store. If the write fails, the next entry raises its error."""
+        if self.state.recent.weight < _BACKLOG_BYTES or self._writing.done() or self._writing is self._erasing:
+            return None
+        return asyncio.to_thread(wait, [self._writing], _BACKLOG_PATIENCE)
+
+    def ask(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
+        """Run a query function on the state. Raises as `apply` does."""
+        try:
+            with self._lock:
+                if self.state.skipped >= _MOST_SKIPPED and self._is_whole and self._is_restored:
+                    self._write_soon()
+                return question(self.state)
+        except (Damaged, sqlite3.Error, OSError) as error:
+            self._fail(error)
+
+    async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
+        """See Store."""
+        return self.ask(question)
+
+    async def _pages(self, questions: Sequence[Question]) -> list[Page]:
+        """See Store."""
+        if self.state.head.moved_to:
+            raise StateUnavailable(MOVED)
+        return self.ask(lambda state: [answer(state, question) for question in questions])
+
+    async def take_due(self, now_ms: int, limit: int, under_way: Container[int]) -> list[StoredCall]:
+        """See Store."""
+        return self.due(limit, under_way, now_ms) if limit else []
+
+    def is_alive(self, actor: str, epoch: int) -> bool:
+        """See Store."""
+        record = self.ask(lambda state: state.record(actor))
+        return record is not None and record[0] == epoch
+
+    def counts(self) -> Counts:
+        """See Store."""
+        head = self.state.head
+        return Counts(head.records, head.calls, head.parked, next((call.at_ms for _, call in self.due(1)), None))
+
+    def life(self, actor: str, epoch: int) -> Life | None:
+        """See `RecordsState.life`. Raises as `apply` does."""
+        return self.ask(lambda state: state.life(actor, epoch))
+
+    def result(self, call: str, actor: str = "") -> Result | None:
+        """Return the kept result of an actor's call, or of a transaction. Raises as `apply` does."""
+        return self.ask(lambda state: state.result(call, actor))
+
+    def due(self, limit: int, skip: Container[int] = (), until_ms: float = math.inf) -> list[StoredCall]:
+        """See `RecordsState.due`. Raises as `apply` does."""
+        return self.ask(lambda state: state.due(limit, skip, until_ms))
+
+    def calls_of(self, actor: str) -> list[lite.RecordedCall]:
+        """See `RecordsState.calls_of`. Raises as `apply` does."""
+        return self.ask(lambda state: state.calls_of(actor))
+
+    def _write_soon(self) -> None:
+        """Start writing the changes, unless the last write is still running. The caller must hold the lock."""
+        if self._writing.done() or self.state.recent.weight >= _MOST_BYTES:
+            self._interrupt_erasure()
+            self._writing.result()
+            self._writing = self._begin_to_write()
+
+    def _begin_to_write(self) -> Future[Any]:
+        state = self.state
+        head = dump_head(state.head, self._owner)
+        recent = state.take_recent()
+        if self._thread is not None:
+            return self._thread.submit(self._tables.write, recent, head, forget_before=state.oldest_span)
+        self._tables.write(recent, head, forget_before=state.oldest_span)
+        return self._writing
+
+    def _fail(self, error: Exception) -> NoReturn:
+        place = self._folder or "records of actors"
+        if not isinstance(error, Damaged) and not is_damage(error):
+            raise StoreFailed(f"{place}: {error}") from error
+        if self._folder is not None:
+            distrust(self._folder, str(error))
+        raise StoreCorrupt(f"{place}: {error}. Restart the node: it gets the records from the other members") from error
+
+    # ------------------------------------------------------------ the file
+
+    def flush(self) -> None:
+        """Return when the tables have everything that was applied before the call. Not for the event loop."""
+        self._in_turn(self._begin_to_write)
+
+    def _in_turn(self, begin: Callable[[], Future[_Answer]]) -> _Answer:
+        """Begin work on the tables once no other is running, and return its result."""
+        try:
+            while True:
+                writing = self._writing
+                writing.result()
+                with self._lock:
+                    if not self._is_whole:
+                        raise StoreFailed(f"{self._folder}: an entry was applied in part, so the file stays without it")
+                    if self._writing is writing:
+                        self._writing = work = begin()
+                        break
+            return work.result()
+        except (sqlite3.Error, OSError) as error:
+            self._fail(error)
+
+    def _erase(self, *, with_answers: bool) -> str:
+        """See `SqliteTables.erase`. Entries are applied meanwhile. Not for the event loop. Raises as `apply` does."""
+
+        def begin() -> Future[str]:
+            if self._thread is None or not self._is_restored or not self._may_erase:
+                refusal = Future[str]()
+                refusal.set_result("the node stops, or gets its records from another member")
+                return refusal
+            span = self.state.oldest_span
+            self._erasing = self._thread.submit(self._tables.erase, forget_before=span, with_answers=with_answers)
+            return self._erasing
+
+        self.flush()
+        return self._in_turn(begin)
+
+    def _stop_erasing(self) -> None:
+        """Make `_erase` return soon, now and later."""
+        with self._lock:
+            self._may_erase = False
+            self._interrupt_erasure()
+
+    def _interrupt_erasure(self) -> None:
+        """The caller must hold the lock."""
+        if self._writing is self._erasing and not self._writing.done():
+            self._tables.interrupt()
+
+    def sync(self) -> None:
+        """See LargeStateMachine."""
+        self.flush()
+        try:
+            self._tables.sync()
+        except OSError as error:
+            self._fail(error)
+
+    def snapshot(self) -> tuple[int, Iterator[bytes]]:
+        """See LargeStateMachine."""
+        self.flush()
+        with draft_in(self._folder) as copy:
+            try:
+                self._tables.copy_to(copy)
+                return index_of(copy), _pieces_of(open_draft(copy))
+            except (Damaged, sqlite3.Error, OSError) as error:
+                self._fail(error)
+
+    def export(self) -> Iterator[Recent]:
+        """Yield all rows in batches, once the records are sealed. Not for the event loop. Raises as `apply` does."""
+        self.flush()
+        tables = self._tables if self._folder is None else SqliteTables(self._tables.path)
+        try:
+            yield from tables.export(self.state.oldest_span)
+        except (Damaged, sqlite3.Error) as error:
+            self._fail(error)
+        finally:
+            if tables is not self._tables:
+                tables.close()
+
+    def _snapshot(self) -> AbstractContextManager[Snapshot]:
+        """See Store. Records in memory have one connection, which only this thread uses, so they are copied."""
+
+        def reopen() -> SqliteTables:
+            self.flush()
+            return SqliteTables(self._tables.path)
+
+        if self._folder is not None:
+            return reading(reopen)
+        copy = reopen()
+        self._tables._writer.backup(copy._writer)
+        return reading(lambda: copy)
+
+    def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
+        """See LargeStateMachine."""
+        self._is_restored = False
+        self.flush()
+        with draft_in(self._folder) as copy:
+            with copy.open("wb") as file:
+                file.writelines(pieces)
+            try:
+                head = self._tables.replace_with(copy, self._owner)
+            except (Damaged, sqlite3.Error, OSError) as error:
+                raise StoreFailed(f"the records from another member: {error}") from error
+        if head.index != index:
+            raise InternalError(f"the records from another member are as of entry {head.index}, not {index}")
+        self.state = RecordsState(self._tables, head)
+        self._is_restored = True
+
+    def close(self) -> None:
+        """Write everything out, unless `apply` has failed, and release the file. Raises StoreFailed."""
+        try:
+            if self._is_whole:
+                self.sync()
+        finally:
+            if self._thread is not None:
+                self._thread.shutdown()
+            self._tables.close()
+
+
+def _ends(
+    index: int,
+    commits: Sequence[tuple[int, lite.RecordsCommit]],
+    aborts: Sequence[tuple[int, str]],
+    reply: lite.RecordsReply,
+) -> Iterator[TransactionEnd]:
+    """Yield how transactions ended. Commits and aborts come with their positions in the entry."""
+    if reply.epoch != index:
+        return  # a duplicate entry, which changed nothing
+    refused = {commit.position for commit in reply.refused}
+    for position, commit in commits:
+        if position not in refused:
+            yield TransactionEnd(commit.transaction, index, [change_from_proto(change) for change in commit.changes])
+    for position, transaction in aborts:
+        if not reply.outcomes[position].is_committed:
+            yield TransactionEnd(transaction, index)
+
+
+def _pieces_of(file: BinaryIO) -> Iterator[bytes]:
+    with file:
+        while piece := file.read(_PIECE):
+            yield piece

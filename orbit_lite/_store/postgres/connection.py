@@ -1,0 +1,278 @@
+"""One connection to the database, with the thread that waits for it.
+
+Each statement is a transaction of its own. So a node that freezes or is cut off holds no lock for which others wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import re
+import socket
+import ssl
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, TypeAlias
+
+from orbit_lite._store.postgres.address import Address
+from orbit_lite._store.postgres.credentials import read_password, tls_context
+from orbit_lite._store.postgres.driver import Driver, Server, server_error, start_tls
+from orbit_lite._store.postgres.login import Refused
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
+
+__all__ = ["Conflict", "Connection", "Run"]
+
+#: Runs SQL without parameters in the connection's thread, and returns the rows.
+Run: TypeAlias = Callable[[str], list[Any]]
+
+_CONNECT: Final = 5.0  # seconds
+_REDIAL: Final = Backoff(0.05, longest=1.0, growth=2.0)
+#: SQLSTATEs of a lost race: serialization failure, deadlock, and a key or object that exists.
+_CONFLICTS: Final = ("40001", "40P01", "23505", "42P06", "42P07", "42710")
+#: The statement was rolled back: read-only server, refused statement, no lock. A timeout (57014) proves nothing:
+#: CockroachDB reports it in place of any other result.
+_ROLLED_BACK: Final = ("25", "42", "55P03")
+#: Waiting does not help: wrong login, unknown database, missing privilege.
+_MISCONFIGURED: Final = ("28", "3D", "42501")
+#: Nor does it help if a login fails with these: an unsupported feature, or a wrong setting in `options`.
+_WRONG_OPTIONS: Final = ("0A", "22", "42", "55P02")
+#: Poolers have one SQLSTATE for all their errors. So only the text tells a refused login from a server that is down.
+_POOLERS: Final = ("08P01", "XX000")
+_POOLER_REFUSES: Final = re.compile(
+    r"(?i)auth(entication)? failed|wrong password|password too long|no such (database|user)|does not exist"
+    r"|user not found|SSL required|unsupported (options )?startup parameter|login rejected|not allowed$"
+    r"|no authentication method|no pg_hba.conf entry|bouncer config error"
+)
+#: OpenSSL's reasons for a handshake that will fail again: the server refuses our certificate, or the versions differ.
+_TLS_REFUSED: Final = re.compile(r"CERTIFICATE|UNKNOWN_CA|PROTOCOL|HANDSHAKE_FAILURE|WRONG_VERSION")
+
+
+class Conflict(StateUnavailable):
+    """A statement conflicted with another transaction, and had no effect."""
+
+
+class Connection:
+    """Connects when it is needed, and again after a failure. Call `close` at the end.
+
+    Args:
+        schema: replaces `$schema` in statements.
+        check: runs first on each new connection; raises OrbitError if the database must not be used.
+        timeout: seconds of silence after which the connection counts as broken.
+        on_server: learns, in the event loop, which server has run each statement.
+    """
+
+    def __init__(
+        self,
+        address: Address,
+        schema: str,
+        check: Callable[[Run], None],
+        timeout: float,
+        on_server: Callable[[Server], None] = lambda _: None,
+    ) -> None:
+        #: Why the last statement failed; None: it did not.
+        self.failure: OrbitError | None = None
+        self._address = address
+        self._schema = f'"{schema}"'
+        self._check = check
+        self._timeout = timeout
+        self._on_server = on_server
+        self._thread = ThreadPoolExecutor(1, "database")
+        self._driver: Driver | None = None
+        self._socket: socket.socket | None = None
+        self._start = ""  # of the server that has passed the check
+        self._hosts = list(range(len(address.hosts)))  # their positions, the next one to try first
+        if address.load_balance_hosts == "random":
+            random.shuffle(self._hosts)
+        self._failures = 0
+        self._next_dial = 0.0
+        self._is_closed = False
+
+    async def run(self, statement: str, /, **values: object) -> list[Any]:
+        """Run a statement, and return its rows. Lists and tuples among the values are arrays.
+
+        Raises Conflict; StateUnavailable, whose `executed` says whether it may have taken effect; ConfigurationError
+        if the database refuses this node.
+        """
+        if self._is_closed:
+            raise StateUnavailable("the node is shutting down")
+        server, rows = await asyncio.get_running_loop().run_in_executor(self._thread, self._run, statement, values)
+        self._on_server(server)
+        return rows
+
+    def begin_snapshot(self) -> Callable[..., list[Any]]:
+        """Begin a transaction that sees one moment, until `close`. Return a blocking `run`. Raises as that does."""
+        driver = self._connect()
+
+        def run(statement: str, /, **values: object) -> list[Any]:
+            try:
+                return driver.transact(statement.replace("$schema", self._schema), values)[1]
+            except Exception as error:
+                raise self._translate(error) from error
+
+        try:
+            driver.begin_snapshot()
+        except Exception as error:
+            raise self._translate(error) from error
+        return run
+
+    def close(self) -> None:
+        """Interrupt the running statement, without waiting for the server."""
+        if self._is_closed:
+            return
+        self._is_closed = True
+        if (sock := self._socket) is not None:
+            with suppress(OSError):  # it is already broken
+                sock.shutdown(socket.SHUT_RDWR)
+        self._thread.submit(self._disconnect)
+        self._thread.shutdown(wait=False)
+
+    # ------------------------------------------------------------ in the thread
+
+    def _run(self, statement: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
+        driver = self._driver or self._connect()
+        try:
+            server, rows = driver.transact(statement.replace("$schema", self._schema), values)
+        except Exception as error:  # on a broken stream, the driver may raise anything
+            problem = self._translate(error)
+            if not isinstance(problem, Conflict):
+                self._fail(problem)
+            raise problem from error
+        if self._start not in ("", server.start):  # a pooler leads to another server now: check that one, too
+            self._disconnect()
+        else:
+            self._start = server.start
+        self.failure, self._failures = None, 0
+        return server, rows
+
+    def _connect(self) -> Driver:
+        """Connect to the first host that accepts writes."""
+        if self.failure is not None and (self._is_closed or time.monotonic() < self._next_dial):
+            raise type(self.failure)(self.failure.message)
+        problems: list[OrbitError] = []
+        for _ in range(len(self._hosts)):
+            try:
+                driver = self._driver = self._log_in(self._hosts[0])
+                if not driver.survey(self._timeout * 0.8):  # the server gives up first
+                    raise StateUnavailable(f"the database at {self._address} is read-only")
+                self._check(partial(self._run_text, driver))
+                return driver
+            except Exception as error:  # noqa: BLE001  # as in `_run`; one of them is raised
+                problem = error if isinstance(error, OrbitError) else self._translate(error, is_login=True)
+                problem.executed = Executed.NO
+                self._fail(problem)
+                problems.append(problem)
+        self.failure = next((one for one in problems if isinstance(one, ConfigurationError)), problems[0])
+        raise self.failure
+
+    def _log_in(self, position: int) -> Driver:
+        """Log in to a host. Where `sslmode` leaves the choice and the server refuses the first one, try the other."""
+        address = self._address
+        if address.hosts[position][0].startswith("/") or address.sslmode == "disable":
+            return self._dial(position, None)
+        try:
+            context = tls_context(address)
+        except (OSError, ValueError) as error:
+            raise ConfigurationError(f"state: cannot read the certificates: {error}") from error
+        insists = address.sslcert or address.sslrootcert or address.sslnegotiation == "direct"
+        if insists or address.sslmode not in ("allow", "prefer"):
+            return self._dial(position, context, needs_tls=True)
+        first, second = (None, context) if address.sslmode == "allow" else (context, None)
+        try:
+            return self._dial(position, first)
+        except Exception as error:
+            if not _refuses_transport(error):
+                raise
+            self._disconnect()
+            try:
+                return self._dial(position, second)
+            except Exception as later:
+                if _refuses_transport(later):
+                    raise error from later
+                raise
+
+    def _dial(self, position: int, context: ssl.SSLContext | None, *, needs_tls: bool = False) -> Driver:
+        address = self._address
+        host, port = address.hosts[position]
+        try:
+            password = read_password(address, host, port)
+        except (OSError, ValueError) as error:
+            raise ConfigurationError(f"state: cannot read the password: {error}") from error
+        target, patience = (address.hostaddr and address.hostaddr[position]) or host, address.connect_timeout
+        if target.startswith("/"):
+            if not hasattr(socket, "AF_UNIX"):  # Windows
+                raise ConfigurationError("state: this system has no Unix sockets: name the database's host")
+            sock = self._socket = socket.socket(socket.AF_UNIX)
+            sock.settimeout(patience or _CONNECT)
+            sock.connect(f"{target}/.s.PGSQL.{port}")
+        else:
+            sock = self._socket = socket.create_connection((target, port), patience or _CONNECT)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self._is_closed:
+            raise StateUnavailable("the node is shutting down")
+        sock.settimeout(patience or self._timeout)
+        theirs = sock.dup()  # TLS takes a socket over, and `close` needs one
+        try:
+            secure = context and start_tls(theirs, context, host, is_direct=address.sslnegotiation == "direct")
+            if needs_tls and secure is None:
+                raise Refused("the server refuses SSL, and the URL or PGSSLMODE demands it")
+            theirs = secure or theirs
+            driver = Driver(theirs, address, password)
+        except BaseException:
+            theirs.close()
+            raise
+        theirs.settimeout(self._timeout)
+        return driver
+
+    def _run_text(self, driver: Driver, text: str) -> list[Any]:
+        try:
+            server, rows = driver.transact(text.replace("$schema", self._schema), {})
+        except Exception as error:
+            raise self._translate(error) from error
+        self._start = server.start
+        return rows
+
+    def _translate(self, error: Exception, *, is_login: bool = False) -> OrbitError:
+        cause = error.__cause__ or error
+        code, text = server_error(error) or ("", str(cause) or type(cause).__name__)
+        message = f"the database at {self._address}: {text}{code and f' (SQLSTATE {code})'}"
+        if code in _CONFLICTS:
+            return Conflict(message)
+        if code.startswith(_MISCONFIGURED) or (is_login and _is_lasting(cause, code, text)):
+            return ConfigurationError(message, executed=Executed.NO)
+        return StateUnavailable(message, executed=Executed.NO if code.startswith(_ROLLED_BACK) else Executed.MAYBE)
+
+    def _fail(self, problem: OrbitError) -> None:
+        self._disconnect()
+        self.failure = problem
+        self._hosts.append(self._hosts.pop(0))
+        if self._failures:
+            self._next_dial = time.monotonic() + _REDIAL.after(self._failures, random.random())
+        self._failures += 1
+
+    def _disconnect(self) -> None:
+        driver, sock, self._driver, self._socket = self._driver, self._socket, None, None
+        self._start = ""
+        if sock is not None:
+            with sock, suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)  # else the driver's goodbye message could wait for a frozen server
+        if driver is not None:
+            driver.close()
+
+
+def _is_lasting(cause: BaseException, code: str, text: str) -> bool:
+    """Return whether a login that failed like this will fail again, however long the node waits."""
+    if code in _POOLERS:
+        return _POOLER_REFUSES.search(text) is not None
+    if isinstance(cause, ssl.SSLError):
+        return _TLS_REFUSED.search(getattr(cause, "reason", None) or "") is not None
+    return code.startswith(_WRONG_OPTIONS) or isinstance(cause, Refused | UnicodeError)  # the last: no host's name
+
+
+def _refuses_transport(error: Exception) -> bool:
+    """Return whether the server may take the login with TLS instead of without, or the other way round."""
+    code, text = server_error(error) or ("", "")
+    return code == "28000" or text == "SSL required" or isinstance(error, ssl.SSLError)  # 28000: by pg_hba.conf

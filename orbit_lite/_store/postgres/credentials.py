@@ -1,0 +1,80 @@
+"""Reads the passwords and certificates that an address names. Each connection does so, so that they can be rotated."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import ssl
+from typing import Final
+
+from orbit_lite._store.postgres.address import Address
+from orbit_lite._store.postgres.login import raw
+from orbit_lite._text import decode, path_of
+
+__all__ = ["read_password", "tls_context"]
+
+_log = logging.getLogger("orbit_lite.records")
+
+#: A line of .pgpass: host, port, database, user and password. A backslash escapes the next character.
+_ENTRY: Final = re.compile(rb":".join([rb"((?:\\.|[^:])*)"] * 5))
+_USUAL_ROOTS: Final = "~/.postgresql/root.crt"
+
+
+def read_password(address: Address, host: str, port: int) -> bytes:
+    """Return the password for one of the hosts; empty: there is none. Raises OSError, ValueError."""
+    if address.password_file:
+        return _read(address.password_file).strip(b"\n")
+    if address.password:
+        return raw(address.password)
+    try:
+        lines, mode = _read(address.passfile).splitlines(), path_of(address.passfile).stat().st_mode
+    except (OSError, ValueError):
+        return b""  # most users have none
+    if os.name == "posix" and mode & 0o077:
+        _log.warning("%s is ignored, because others may use it: chmod 600 it", address.passfile)
+        return b""
+    hosts = (host, "localhost") if host.startswith("/") else (host,)
+    wanted = hosts, (str(port),), (address.dbname or address.user,), (address.user,)
+    for entry in filter(None, map(_ENTRY.match, lines)):
+        fields = zip(entry.groups(), wanted, strict=False)
+        if all(field == b"*" or _unescaped(field) in map(raw, names) for field, names in fields):
+            return _unescaped(entry[5])
+    return b""
+
+
+def tls_context(address: Address) -> ssl.SSLContext:
+    """Return the context for a connection with TLS. Raises OSError, ValueError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = address.sslmode == "verify-full"
+    if address.sslrootcert not in ("", "system"):
+        context.load_verify_locations(path_of(address.sslrootcert))
+    elif address.sslrootcert or address.sslmode.startswith("verify"):
+        context.check_hostname = True  # public CAs sign for anybody
+        context.load_default_certs()
+        if not address.sslrootcert and os.path.isfile(roots := os.path.expanduser(_USUAL_ROOTS)):
+            context.load_verify_locations(roots)
+    else:
+        context.verify_mode = ssl.CERT_NONE
+    if address.sslcrl or address.sslcrldir:
+        file, folder = (path_of(name) if name else None for name in (address.sslcrl, address.sslcrldir))
+        context.load_verify_locations(file, folder)
+        context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
+    if address.sslcert and address.sslcertmode != "disable":
+        key = path_of(address.sslkey or address.sslcert)
+        context.load_cert_chain(path_of(address.sslcert), key, raw(address.sslpassword))  # never ask at the terminal
+    if address.ssl_min_protocol_version == "TLSv1.3":  # Python allows nothing before 1.2
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+    if address.ssl_max_protocol_version not in ("", "TLSv1.3"):
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+    if address.sslnegotiation == "direct":
+        context.set_alpn_protocols(["postgresql"])
+    return context
+
+
+def _read(name: str) -> bytes:
+    return raw(decode(path_of(name).read_bytes(), "surrogateescape"))
+
+
+def _unescaped(field: bytes) -> bytes:
+    return re.sub(rb"\\(.)", rb"\1", field)

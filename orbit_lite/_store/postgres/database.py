@@ -1,0 +1,197 @@
+"""One node's access to its cluster's tables: a connection that writes, one that reads, and the database's clock."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+import time
+import uuid
+from collections.abc import Collection
+from contextlib import closing, suppress
+from typing import Any, Final, TypeAlias
+
+from orbit_lite._store.postgres.address import Address
+from orbit_lite._store.postgres.connection import Conflict, Connection, Run
+from orbit_lite._store.postgres.driver import Server
+from orbit_lite._store.postgres.excerpt import SCANS, Lookup
+from orbit_lite._store.postgres.scans import Scan, hits_of, statement_for
+from orbit_lite._store.postgres.schema import (
+    IS_TICK_DUE,
+    NOW_MS,
+    TICK,
+    UPGRADE,
+    VERSION,
+    Row,
+    create,
+    identify,
+    schema_of,
+)
+from orbit_lite.errors import ConfigurationError, OrbitError, StateUnavailable
+
+__all__ = ["Database"]
+
+_log = logging.getLogger("orbit_lite.records")
+
+_Found: TypeAlias = dict[Lookup, list[Row]]
+
+#: Attempts to create the tables. Each failure means a lost race with another node.
+_ATTEMPTS: Final = 30
+#: Seconds for which a node extrapolates the database's clock, which stops during an outage.
+_EXTRAPOLATED: Final = 10.0
+#: Scans after which a statement takes no more callers. Each may return a megabyte.
+_MOST_SCANS: Final = 64
+#: All commits of the cluster wait while the upgrade waits for its lock. Autovacuum gives way after a second.
+_UPGRADE: Final = ";\n".join(("SELECT 1 WHERE set_config('lock_timeout', '1500', true) IS NULL", *UPGRADE))
+#: Seconds for which a failed upgrade is not tried again.
+_UPGRADE_PAUSE: Final = 5.0
+
+
+class Database:
+    """timeout: seconds of silence after which a connection counts as broken. Call `close` at the end."""
+
+    def __init__(self, address: Address, cluster_id: str, *, timeout: float = 10.0) -> None:
+        #: Identifies these records. Empty until the first connection, unless the node expects a specific id.
+        self.identity = ""
+        #: Of the schema. It may be outdated, but then statements about records fail.
+        self.version = 1
+        #: Set when another server answers, or the same one after a restart. It may lack changes that were committed.
+        self.has_new_server = asyncio.Event()
+        self._starts: set[str] = set()
+        self._fsync = "on"
+        self._address = address
+        self._schema = address.schema or schema_of(cluster_id)
+        self.writer, self.reader = self.connect(timeout), self.connect(timeout)
+        self._read_ms, self._read_at = 0, 0.0
+        self._batch: tuple[set[Lookup], asyncio.Task[_Found]] | None = None  # it has not begun
+        self._loading: set[asyncio.Task[_Found]] = set()
+        self._turn = asyncio.Lock()
+        self._refused_upgrade: tuple[float, OrbitError] | None = None
+
+    def connect(self, timeout: float) -> Connection:
+        """Return another connection, which the caller closes."""
+        return Connection(self._address, self._schema, self._check, timeout, self._note)
+
+    def _note(self, server: Server) -> None:
+        if self._starts and server.start not in self._starts:
+            self.has_new_server.set()
+        self._starts.add(server.start)
+        if server.fsync == "off" != self._fsync:
+            _log.warning(
+                "the database at %s has fsync=off: unless its storage makes up for that, a crash of its machine "
+                "loses acknowledged changes",
+                self._address,
+            )
+        self._fsync = server.fsync
+
+    def _check(self, run: Run) -> None:
+        """Create the tables at the first contact. Later, refuse a database that has others or none."""
+        drawn = str(uuid.uuid4())
+        for _ in range(_ATTEMPTS):
+            version, found = identify(run, self._schema)
+            if found or self.identity:
+                break
+            with suppress(Conflict):
+                create(run, self._schema, drawn)
+        else:
+            raise StateUnavailable(f"other nodes are still creating {self}")
+        if found == drawn:
+            _log.warning("created the tables for the state of actors in %s", self)
+        self.identity = self.identity or found
+        if found != self.identity:
+            raise ConfigurationError(
+                f"{self} does not hold this cluster's records ({self.identity}): set `state` to the database that "
+                "does, or restore a dump of it there"
+            )
+        self.version = version
+
+    async def upgrade(self) -> None:
+        """Add the tables for rows and indexes, which locks older releases out. Raises OrbitError."""
+        if self._refused_upgrade is not None and time.monotonic() < self._refused_upgrade[0]:
+            raise type(self._refused_upgrade[1])(self._refused_upgrade[1].message)
+        try:
+            with closing(self.connect(10.0)) as connection:  # so that a failure does not cost the node its readiness
+                await connection.run(_UPGRADE)
+            _log.warning("added the tables for collections and indexes to %s: older releases cannot use it", self)
+        except OrbitError as error:
+            await self.read_clock()
+            if self.version == VERSION:  # another node was faster
+                return
+            problem = f"{self} needs tables for collections and indexes, and this node cannot add them: {error.message}"
+            if isinstance(error, ConfigurationError):
+                problem += '. Their owner can: see "Use collections and indexes" in docs/guides/postgresql.md'
+            self._refused_upgrade = time.monotonic() + _UPGRADE_PAUSE, type(error)(problem)
+            raise type(error)(problem) from error
+        self.version = VERSION
+
+    @property
+    def now_ms(self) -> int:
+        """An estimate of the database's clock, once `read_clock` has run."""
+        return self._read_ms + int(1000 * min(time.monotonic() - self._read_at, _EXTRAPOLATED))
+
+    async def read_clock(self, columns: str = "1") -> list[Any]:
+        """Set `now_ms`, keep the clock running, and return these columns of the table `store`. Raises OrbitError."""
+        query = f"SELECT {NOW_MS}, {IS_TICK_DUE}, version, {columns} FROM $schema.store"
+        [(self._read_ms, is_due, version, *values)] = await self.reader.run(query)
+        self._read_at, self.version = time.monotonic(), min(version, VERSION)
+        if is_due:
+            with suppress(Conflict):  # another node was faster
+                await self.reader.run(TICK)
+        return list(values)
+
+    async def load(self, lookups: Collection[Lookup]) -> _Found:
+        """Return rows as they are at some time after the call. Concurrent callers share queries. Raises OrbitError."""
+        if self._batch is None:
+            wanted = set[Lookup]()
+            task = asyncio.create_task(self._load(wanted), name="read records", context=contextvars.Context())
+            task.add_done_callback(self._loaded)
+            self._loading.add(task)
+            self._batch = wanted, task
+        wanted, task = self._batch
+        wanted.update(lookups)
+        await asyncio.wait([task])  # it continues if this caller leaves
+        if isinstance(error := task.exception(), OrbitError):
+            raise type(error)(error.message) from error  # a read has changed nothing, however it failed
+        return {lookup: task.result()[lookup] for lookup in lookups}
+
+    def _loaded(self, task: asyncio.Task[_Found]) -> None:
+        self._loading.discard(task)
+        if not task.cancelled():
+            task.exception()  # marks it as retrieved: all callers may have left
+
+    async def _load(self, lookups: set[Lookup]) -> _Found:
+        async with self._turn:
+            self._batch = None
+            found: _Found = {lookup: [] for lookup in lookups}
+            by_query: dict[str, list[Any]] = {}
+            for query, key in lookups:
+                if isinstance(key, tuple) and query is not SCANS:
+                    found[query, key] = await self.reader.run(query, **dict(zip("abc", key, strict=False)))
+                else:
+                    by_query.setdefault(query, []).append(key)
+            await self._scan(by_query.pop(SCANS, []), found)
+            for query, keys in by_query.items():
+                for key, *row in await self.reader.run(query, keys=keys):
+                    found[query, key].append(row)
+            return found
+
+    async def _scan(self, groups: list[tuple[Scan, ...]], found: _Found) -> None:
+        """Add the hits of each group of scans. A statement makes whole groups."""
+        while groups:
+            taken, scans = [], list[Scan]()
+            while groups and len(scans) < _MOST_SCANS:
+                taken.append(groups.pop())
+                scans += taken[-1]
+            statement, values = statement_for(scans, self.version)
+            hits = iter(hits_of(await self.reader.run(statement, **values) if statement else [], len(scans)))
+            for group in taken:
+                found[SCANS, group] = [next(hits) for _ in group]
+
+    async def close(self) -> None:
+        """Close both connections. Pending requests fail."""
+        self.writer.close()
+        self.reader.close()
+        await asyncio.gather(*self._loading, return_exceptions=True)
+
+    def __str__(self) -> str:
+        return f"schema {self._schema} of the database at {self._address}"

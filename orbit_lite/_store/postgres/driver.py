@@ -1,0 +1,237 @@
+"""A session with one server, on pg8000. No other module knows that driver.
+
+**The session keeps no settings.** Behind a pooler each transaction may run in another session of the server, which
+others use too; and a reload of the server's configuration changes a session at any time. So each statement is a
+transaction that first makes its own settings. Both travel together, in one round trip.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import secrets
+import socket
+import ssl
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from pg8000 import converters, core, native
+
+from orbit_lite._store.postgres.address import Address
+from orbit_lite._store.postgres.login import Login, Refused, raw
+
+__all__ = ["Driver", "Server", "server_error", "start_tls"]
+
+_log = logging.getLogger("orbit_lite.records")
+
+_MOST_PREPARED: Final = 64
+_TLS_REQUEST: Final = (8).to_bytes(4) + (80877103).to_bytes(4)
+#: Each server gets the settings that it knows.
+_SETTINGS: Final = {
+    # A commit waits for the disk and for synchronous standbys. If that wait is cancelled, only a warning tells.
+    "synchronous_commit": "CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply'"
+    " ELSE 'on' END",
+    "client_min_messages": "'warning'",
+    # How values are written.
+    "bytea_output": "'hex'",
+    "array_nulls": "'on'",
+    # A plan is made once, perhaps for empty tables, and must suit full ones.
+    "plan_cache_mode": "'force_generic_plan'",
+    **dict.fromkeys(("jit", "enable_seqscan", "enable_hashjoin", "enable_mergejoin", "enable_bitmapscan"), "'off'"),
+    # Lets CockroachDB change different rows of a table in several parts of a statement.
+    "enable_multiple_modifications_of_table": "'on'",
+}
+_ASKED: Final = (*_SETTINGS, "statement_timeout", "fsync", "transaction_read_only", "default_transaction_isolation")
+_SURVEY: Final = f"SELECT name, setting FROM pg_settings WHERE name IN {_ASKED} UNION ALL SELECT 'version', version()"
+_START: Final = "concat(extract(epoch FROM pg_postmaster_start_time()), pg_is_in_recovery())"
+
+
+class Server(NamedTuple):
+    """The server that ran a statement.
+
+    start: differs after a restart, a failover or a promotion. fsync: its setting of that name; empty: it has none.
+    """
+
+    start: str
+    fsync: str
+
+
+def start_tls(sock: socket.socket, context: ssl.SSLContext, host: str, *, is_direct: bool) -> ssl.SSLSocket | None:
+    """Return the socket with TLS, or None if the server has none. Raises OSError or Refused."""
+    if not is_direct:
+        sock.sendall(_TLS_REQUEST)
+        answer = sock.recv(1)
+        if answer == b"N":
+            return None
+        if answer in (b"", b"E"):
+            raise ConnectionError("it does not take connections now")
+        if answer != b"S":
+            raise Refused("this is not the port of a PostgreSQL server")
+    return context.wrap_socket(sock, server_hostname=host)
+
+
+def server_error(error: Exception) -> tuple[str, str] | None:
+    """Return SQLSTATE and message of an error that the server has sent; None for any other."""
+    if isinstance(error, native.DatabaseError) and isinstance(told := error.args[0], dict):
+        return told.get("C", ""), told.get("M", "")
+    return None
+
+
+class _Statement:
+    """SQL with `:name` for its values. is_prepared: the server has it under `name`, as far as this side knows."""
+
+    def __init__(self, text: str) -> None:
+        sql, self.order = native.to_statement(text)
+        self.sql: bytes = sql.encode()
+        # A pooler may give us a session in which another client has used the name. So it always means the same.
+        self.name = b"orbit_" + hashlib.sha256(self.sql).hexdigest()[:32].encode()
+        self.is_prepared = False
+
+
+class Driver(native.Connection):  # type: ignore[misc]  # it has no types
+    """Logs in over a socket that has TLS already, or will have none. Call `survey` next, and `close` at the end.
+
+    Its methods raise Refused, or anything that pg8000 raises.
+    """
+
+    _sock: Any = None
+
+    def __init__(self, sock: socket.socket, address: Address, password: bytes) -> None:
+        certificate = sock.getpeercert(binary_form=True) if isinstance(sock, ssl.SSLSocket) else None
+        self._login = Login(address, password, certificate, secrets.token_urlsafe().encode())
+        self._opening: list[_Statement] = []
+        self._statements: dict[str, _Statement] = {}  # the least recently used first
+        self._keeps_prepared = True
+        try:
+            super().__init__(
+                raw(address.user),
+                database=raw(address.dbname) or None,
+                application_name=raw(address.application_name),
+                startup_params={"client_encoding": "UTF8", "options": raw(address.options) or None},
+                sock=sock,
+                ssl_context=False,
+            )
+            if not self._login.is_done:
+                raise Refused("it has skipped the login")
+        except BaseException:
+            self.close()  # the driver does not close itself if its first write fails
+            raise
+
+    def handle_AUTHENTICATION_REQUEST(self, data: bytes, _: object) -> None:  # noqa: N802  # pg8000 calls it
+        if answer := self._login.answer(data):
+            self._send(_message(b"p", answer))
+
+    def survey(self, statement_timeout: float) -> bool:
+        """Choose the settings that suit this server. Return whether it accepts writes. statement_timeout: seconds."""
+        context = core.Context(_SURVEY)
+        self._exchange(_message(b"Q", _SURVEY.encode(), b"\0"), context)
+        known = dict(context.rows)
+        wanted, start = {**_SETTINGS, "statement_timeout": f"'{int(statement_timeout * 1000)}'"}, _START
+        if "CockroachDB" in known["version"]:
+            del wanted["plan_cache_mode"]  # its generic plans use no index for a set of keys
+            start = "''"
+        settings = ", ".join(f"set_config('{name}', {value}, true)" for name, value in wanted.items() if name in known)
+        fsync = "current_setting('fsync')" if "fsync" in known else "''"
+        self._opening = [_Statement(f"SELECT {start}, {fsync}, concat({settings})")]
+        if known.get("default_transaction_isolation") != "read committed":  # other levels only cause more conflicts
+            self._opening.insert(0, _Statement("SET transaction_isolation = 'read committed'"))
+        return bool(known["transaction_read_only"] == "off")
+
+    def begin_snapshot(self) -> None:
+        """Let all later statements be part of one read-only transaction with repeatable reads."""
+        begin = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
+        self._exchange(_message(b"Q", begin.encode(), b"\0"), core.Context(begin))
+        self._opening = self._opening[-1:]
+
+    def transact(self, text: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
+        """Run a statement as a transaction. Return the server and the rows. Lists and tuples are sent as arrays.
+
+        Statements without values and rows may precede it, each followed by a semicolon and a new line.
+        """
+        try:
+            return self._transact(text, values)
+        except native.DatabaseError as error:
+            if not self._keeps_prepared or error.args[0].get("C") != "26000":  # no such prepared statement
+                raise
+        _log.info("the pooler loses prepared statements, so each statement is planned anew: that is slower")
+        self._keeps_prepared = False
+        return self._transact(text, values)
+
+    def _transact(self, text: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
+        messages = []
+        *earlier, text = text.split(";\n")
+        statement = self._statements.pop(text) if text in self._statements else _Statement(text)
+        self._statements[text] = statement
+        if len(self._statements) > _MOST_PREPARED:
+            messages.append(_close(self._statements.pop(next(iter(self._statements))).name))
+        for opening in (*self._opening, *map(_Statement, earlier)):
+            messages += self._bind(opening, {}), _EXECUTE
+        messages += self._bind(statement, values), _DESCRIBE, _EXECUTE, _SYNC
+        context = core.Context(text, columns=(), input_funcs=(str, str))  # for the first row, which is the opening's
+        self._exchange(b"".join(messages), context)
+        for one in (*self._opening, statement):
+            one.is_prepared = self._keeps_prepared
+        while self.notices:
+            if self.notices.pop().get(b"R") == b"SyncRepWaitForLSN":  # the server reports success all the same
+                raise native.InterfaceError("the wait for its synchronous standby was cancelled")
+        return Server(*context.rows[0]), context.rows[1:]
+
+    def _bind(self, statement: _Statement, values: Mapping[str, object]) -> bytes:
+        """Return the messages that make the statement ready to run."""
+        name, prepare = statement.name if self._keeps_prepared else b"", b""
+        if not (name and statement.is_prepared):
+            prepare = (name and _close(name)) + _message(b"P", name, b"\0", statement.sql, b"\0\0\0")
+        encoded = [self._encode(value) for value in statement.order(values)]
+        return prepare + _message(b"B", b"\0", name, b"\0\0\0", len(encoded).to_bytes(2), *encoded, b"\0\0")
+
+    def _encode(self, value: object) -> bytes:
+        text = _array(value) if isinstance(value, list | tuple) else converters.make_param(self.py_types, value)
+        if text is None:
+            return b"\xff\xff\xff\xff"
+        data: bytes = text.encode(self._client_encoding)
+        return len(data).to_bytes(4) + data
+
+    def _exchange(self, messages: bytes, context: Any) -> None:
+        self._send(messages)
+        try:
+            self.handle_messages(context)
+        except native.InterfaceError as error:
+            if context.error is None:
+                raise
+            raise context.error from error  # the server said why it closes the connection
+
+    def _send(self, messages: bytes) -> None:
+        self._sock.write(messages)
+        self._sock.flush()
+
+    def close(self) -> None:
+        """Close the socket's file, too. Else PyPy keeps a descriptor of each failed login until it collects garbage."""
+        if (file := self._sock) is None:
+            return
+        with suppress(native.Error, OSError):  # the connection has broken
+            super().close()
+        with suppress(OSError):
+            file.close()
+
+
+def _message(kind: bytes, *parts: bytes) -> bytes:
+    """Return a message of the protocol; see "Message Formats" in PostgreSQL's manual."""
+    return b"".join((kind, (4 + sum(map(len, parts))).to_bytes(4), *parts))
+
+
+def _close(name: bytes) -> bytes:
+    """Return the message that drops a prepared statement, if it exists."""
+    return _message(b"C", b"S", name, b"\0")
+
+
+#: The first two name the unnamed portal. The last one commits. Without a message Flush, all answers come at once.
+_DESCRIBE, _EXECUTE, _SYNC = _message(b"D", b"P\0"), _message(b"E", bytes(5)), _message(b"S")
+
+
+def _array(values: Iterable[int | bytes | None]) -> str:
+    """Return the text of an array. The driver would look at each character to find what needs quotes."""
+    items = [
+        '"\\\\x' + one.hex() + '"' if isinstance(one, bytes) else "NULL" if one is None else str(one) for one in values
+    ]
+    return "{" + ",".join(items) + "}"

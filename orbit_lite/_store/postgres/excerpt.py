@@ -1,0 +1,361 @@
+"""The few rows of the database that one entry or one query needs, as `Tables` for the rules in _store/rules.py.
+
+An excerpt does no I/O. It treats a row that it lacks as absent, and notes it in `missing`. The store loads those rows
+and runs the rules again, until nothing is missing. So only the rules know which rows matter.
+
+An actor's rows and index entries change only together with its record, whose check covers them.
+
+**Unique keys.** Nothing can check that no entry has appeared. So a node first reads the key's guard, a row of its own,
+then the key's holders, and writes the guard if it takes the key. Of two nodes that do so at once, one finds the guard
+changed, and decides again.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Container, Generator, Iterator, Mapping, Sequence
+from itertools import chain
+from operator import itemgetter
+from typing import Any, Final, TypeAlias, cast
+
+from orbit_lite._store.index_entries import IndexEntries, reservations_of
+from orbit_lite._store.layers import StoredSpace, Tables
+from orbit_lite._store.postgres.keys import PLAIN, entry_rows, guard_of, key_of, past, stored_entries
+from orbit_lite._store.postgres.reading import scan_of_actors, scan_of_key
+from orbit_lite._store.postgres.scans import Scan
+from orbit_lite._store.postgres.schema import (
+    ANSWERS,
+    CALLS,
+    DROPPED,
+    ENTRIES,
+    JOURNALS,
+    RECORDS,
+    REPEATED,
+    ROWS,
+    SAVED,
+    TRANSACTIONS,
+    Row,
+    Table,
+    Writes,
+)
+from orbit_lite._store.postgres.seen import Seen, SeenRecords
+from orbit_lite._store.rows import pack_spaces, unpack_spaces
+from orbit_lite._store.rules import SPAN_MS, Answer, Head, Recent, Record, RecordsState, Result, StoredCall
+from orbit_lite.model._rows import ScanActors
+from orbit_proto.orbit import lite
+
+__all__ = ["SCANS", "Excerpt", "Lookup", "rows_of"]
+
+#: A query, and what it looks for: one of its `:keys`, or a tuple with the values `:a`, `:b` and `:c`.
+Lookup: TypeAlias = tuple[str, Any]
+#: Table, id and row; None: the row is deleted.
+_Changed: TypeAlias = tuple[Table, Any, Row | None]
+
+#: In place of a query: the lookup has a tuple of `Scan`, which see one moment. Its rows are the hits of each.
+SCANS: Final = "scans"
+_BY_ID: Final = {
+    **{table: table.select() for table in (TRANSACTIONS, CALLS, ANSWERS, REPEATED, JOURNALS)},
+    **{
+        table: f"SELECT id, {', '.join(RECORDS[2].columns)} FROM {SAVED[version]} WHERE id = ANY(:keys::BYTEA[])"
+        for version, table in RECORDS.items()
+    },
+}
+_HAS_ROW: Final = "SELECT id FROM $schema.actor_rows WHERE id = ANY(:keys::BYTEA[])"
+_CALLS_OF, _CALL_NAMED = CALLS.select("actor_id"), CALLS.select("name_id")
+_CALLS: Final = f"SELECT {', '.join(CALLS.columns)} FROM $schema.calls"
+_PARKED: Final = f"{_CALLS} WHERE at_ms = 0 ORDER BY at_ms, id LIMIT :a"
+#: `at_ms > 0` lets the plan use the partial index `calls_due`.
+_DUE: Final = f"{_CALLS} WHERE at_ms > 0 AND (at_ms, id) > (:a::BIGINT, :b::BIGINT) ORDER BY at_ms, id LIMIT 16"
+_NAMES: Final = "SELECT name FROM {} WHERE id >= :a AND id < :b AND version > 0 ORDER BY id LIMIT :c"
+#: Larger than any index, and than the number of any recorded call.
+_LAST: Final = 1 << 62
+#: The positions of two columns in a row of the records.
+_KEYS, _SPACES = 5, 6
+_PLAIN_RECORD: Final = Seen(0, 0)
+_NO_RECORD: Final[Row] = (b"", 0, 0, None, b"", b"", b"")
+
+
+def _key_within(actor: str, name: str) -> bytes:
+    return key_of(f"{name} {actor} {len(actor)}")
+
+
+def _place_of_result(call: str, actor: str) -> tuple[Table, bytes]:
+    return (ANSWERS, _key_within(actor, call)) if actor else (TRANSACTIONS, key_of(call))
+
+
+def _stored_call(row: Row) -> StoredCall:
+    """Return the recorded call of a row that ends with actor and body."""
+    return row[-2].decode(), lite.RecordedCall.FromString(row[-1])
+
+
+def rows_of(recent: Recent, index: int, span: int) -> Iterator[_Changed]:
+    """Yield all that has changed, except for records and index entries."""
+    for (call, actor), (_, _, result) in recent.results.items():
+        table, key = _place_of_result(call, actor)
+        yield table, key, (key, index, span, None if result is None else result.encode())
+    for actor, answers in recent.repeated.items():
+        key = key_of(actor)
+        yield REPEATED, key, (key, span, json.dumps(answers).encode())
+    for number, stored in recent.calls.items():
+        if stored is None:
+            yield CALLS, number, None
+        else:
+            actor, body = stored
+            keys = key_of(actor), _key_within(actor, body.name)
+            yield CALLS, number, (number, index, *keys, body.at_ms, actor.encode(), bytes(body))
+    for space, rows in recent.rows.items():
+        for key, value in rows.items():
+            yield ROWS, space + key, None if value is None else (space + key, value)
+    for space, floor in recent.dropped.items():
+        yield DROPPED, space, (space, past(space) if floor is None else space + floor)
+
+
+def _stale(
+    state: RecordsState, entry: lite.RecordsEntry, reply: bytes, loaded: Container[bytes]
+) -> Iterator[tuple[str, int]]:
+    """Yield actor and epoch of the activations that have given a refused transaction a version that is not stored."""
+
+    def differs(change: lite.RecordChange) -> bool:
+        record = state.record(change.actor)
+        return record is not None and record[0] == change.epoch and record[1] != change.read
+
+    for refused in lite.RecordsReply.FromString(reply).refused:
+        commit = entry.commits[refused.position]
+        # The rules stop at the first reason. Only if that is a version are the other records worth loading.
+        if commit.transaction and any(key_of(one.actor) in loaded and differs(one) for one in commit.changes):
+            yield from ((change.actor, change.epoch) for change in commit.changes if differs(change))
+
+
+def _expected(change: lite.RecordChange, seen: SeenRecords) -> Seen | None:
+    """Return the record on which a change probably builds, or None if it has to be read.
+
+    Rows are counted before the statement. So one with spaces must have been seen: its commit may be under way.
+    """
+    if not change.read or (seen.is_plain(change.actor) and not change.index_keys and "spaces" not in vars(change)):
+        return _PLAIN_RECORD
+    record = seen.get(change.actor)
+    return record if record is not None and record[:2] == (change.epoch, change.read) else None
+
+
+class _Indexes(IndexEntries):
+    """Adds the actors that the database has to those that the entry has changed."""
+
+    def __init__(self, state: RecordsState, excerpt: Excerpt) -> None:
+        super().__init__(state)
+        self._excerpt = excerpt
+        self._changed = state.recent.index_keys
+
+    def holders(self, index: str, key: bytes, after: str = "", is_reversed: bool = False) -> Iterator[str]:
+        stored = self._excerpt.holders(index, key)
+        return chain(super().holders(index, key), (actor for actor in stored if actor not in self._changed))
+
+    def lacking(self, prefix: str, names: Collection[str], after: str = "", is_reversed: bool = False) -> Iterator[str]:
+        stored = self._excerpt.lacking(prefix, names)
+        return chain(super().lacking(prefix, names), (actor for actor in stored if actor not in self._changed))
+
+
+class Excerpt:
+    """now_ms: the database's clock. version: that of its schema."""
+
+    def __init__(self, now_ms: int, version: int) -> None:
+        self.now_ms = now_ms
+        self.version = version
+        #: The rows that are loaded or presumed, and what to load next.
+        self.found: dict[Lookup, Sequence[Row]] = {}
+        self.missing: set[Lookup] = set()
+        #: Actors and epochs of the activations whose version `apply` has refused to a transaction.
+        self.stale: set[tuple[str, int]] = set()
+        self._records = RECORDS[version]
+        self._guards: set[bytes] = set()
+        self._changes = 0
+
+    def state(self) -> RecordsState:
+        """Return the records, to answer a query."""
+        self.missing = set()
+        head = Head(index=_LAST, now_ms=self.now_ms, last_number=_LAST, parked=_LAST)
+        state = RecordsState(cast(Tables, self), head)  # reading.py reads the rows
+        state.head.horizon = state.oldest_span * SPAN_MS * 1000
+        return state
+
+    # ------------------------------------------------------------ entries
+
+    def presume(self, entry: lite.RecordsEntry, seen: SeenRecords) -> None:
+        """Assume that the rows are as the entry's commits expect, so that most entries need no read."""
+        found, records = self.found, _BY_ID[self._records]
+        found[_BY_ID[JOURNALS], key_of(entry.journal)] = ()
+        changes = [change for commit in entry.commits for change in commit.changes]
+        # A claim and a fill keep the state, so they must know it.
+        kept = {*entry.claims, *(one.actor for one in changes if one.version == one.read and one.index_keys)}
+        for commit in entry.commits:
+            if commit.transaction:
+                found[_BY_ID[TRANSACTIONS], key_of(commit.transaction)] = ()
+        for change in changes:
+            if change.actor not in kept:
+                kept.add(change.actor)
+                if (record := _expected(change, seen)) is not None:
+                    key = key_of(change.actor)
+                    found[records, key] = [(key, change.epoch, change.read, None, b"", *record[2:])]
+
+    def apply(self, entry: lite.RecordsEntry, last_number: int) -> tuple[bytes, Writes | None]:
+        """Return the reply to an entry, and the writes that apply it; None: it was applied before.
+
+        Both are valid only if nothing is `missing`. last_number: recorded calls get the numbers after it.
+        """
+        state = self.state()
+        state.head.last_number, state.indexes = last_number, _Indexes(state, self)
+        self._changes = sum([len(commit.changes) for commit in entry.commits])
+        if (author := self._row(JOURNALS, key_of(entry.journal))) is not None:
+            state.head.authors[entry.journal] = author[1], self.now_ms // SPAN_MS, author[3]
+        read = {
+            table: {key: rows[0] for (query, key), rows in self.found.items() if query is _BY_ID[table] and rows}
+            for table in (self._records, TRANSACTIONS, CALLS)
+        }
+        earlier = [row[1] for rows in read.values() for row in rows.values()]
+        begun = [one.begun for commit in entry.commits for one in (commit, *vars(commit).get("nested", ()))]
+        index = 1 + max([self.now_ms * 1000, *earlier, *begun])
+        reply = state.apply(index, entry)
+        is_new = author is None or entry.number > author[1]
+        self.stale = set(_stale(state, entry, reply, read[self._records])) if is_new else set()
+        if self.missing or not is_new:
+            return reply, None
+        writes: Writes = {("check", table): list(rows.values()) for table, rows in read.items() if rows}
+        span, before = self.now_ms // SPAN_MS, read[self._records]
+        entries = self._changed_entries(state.recent, before, index, span) if self.version > 1 else ()
+        for table, key, row in chain(self._changed_records(state, before), entries, rows_of(state.recent, index, span)):
+            if table.checked and key not in read[table]:
+                if row is not None:
+                    writes.setdefault(("insert", table), []).append(row)
+            else:
+                writes.setdefault(("put" if row else "delete", table), []).append(row or (key,))
+        return reply, {step: sorted(rows, key=itemgetter(0)) for step, rows in writes.items()}
+
+    def _changed_records(self, state: RecordsState, before: Mapping[bytes, Row]) -> Iterator[_Changed]:
+        recent = state.recent
+        for actor in recent.records.keys() | recent.index_keys.keys():
+            key, record = key_of(actor), state.record(actor)
+            keys, spaces = before.get(key, _NO_RECORD)[_KEYS:]
+            keys = recent.index_keys.get(actor, keys) or b""
+            if (changed := recent.spaces.get(actor)) is not None:
+                spaces = pack_spaces(changed) if changed else b""
+            yield self._records, key, record and (key, *record, actor.encode(), keys, spaces)
+
+    def _changed_entries(
+        self, recent: Recent, before: Mapping[bytes, Row], index: int, span: int
+    ) -> Iterator[_Changed]:
+        """Yield the index entries that have changed, and the guards of the unique keys that are taken."""
+        taken = set[bytes]()
+        for actor, packed in recent.index_keys.items():
+            row = before[key_of(actor)]
+            if (earlier := row[_KEYS] if row[2] else None) != packed:
+                old, new = stored_entries(actor, earlier), stored_entries(actor, packed)
+                yield from ((ENTRIES, entry[0], None) for entry in entry_rows(actor, old - new))
+                yield from ((ENTRIES, entry[0], entry) for entry in entry_rows(actor, new - old))
+                if self._guards:
+                    taken.update([guard_of(*entry) for entry in new - old])
+        for guard in taken & self._guards:
+            yield TRANSACTIONS, guard, (guard, index, span, None)
+
+    def note_records(self, writes: Writes, seen: SeenRecords) -> None:
+        """Keep the records that a committed entry has loaded or written."""
+        for step in (("check", self._records), ("insert", self._records), ("put", self._records)):
+            for _, epoch, version, _, actor, keys, spaces in writes.get(step, ()):
+                if actor:  # else it was presumed
+                    seen.note(actor.decode(), epoch, version, keys, spaces)
+
+    # ------------------------------------------------------------ unique keys
+
+    def holders(self, index: str, key: bytes) -> list[str]:
+        """Return stored actors that have or reserve a key: all, or more than the entry changes."""
+        index = index.removeprefix(reservations_of(""))
+        self._guards.add(guard := guard_of(index, key))
+        self._row(TRANSACTIONS, guard)
+        if (_BY_ID[TRANSACTIONS], guard) in self.missing:
+            return []
+        return self._actors(scan_of_key(index, key), scan_of_key(reservations_of(index), key))
+
+    def lacking(self, prefix: str, names: Collection[str]) -> list[str]:
+        """Return stored actors of a type that lack one of these indexes: all, or more than the entry changes."""
+        return self._actors(scan_of_actors(ScanActors(prefix[:-1], list(names), with_records=False)))
+
+    def _actors(self, *scans: Scan) -> list[str]:
+        wanted = tuple([scan._replace(limit=self._changes + 1, room=_LAST) for scan in scans])
+        return [hit.actor.decode() for hits in self._rows(SCANS, wanted) for hit in hits]
+
+    # ------------------------------------------------------------ Tables
+
+    def _rows(self, query: str, key: object) -> Sequence[Row]:
+        rows = self.found.get((query, key))
+        if rows is None:
+            self.missing.add((query, key))
+        return rows or ()
+
+    def _row(self, table: Table, key: object) -> Row | None:
+        rows = self._rows(_BY_ID[table], key)
+        return rows[0] if rows else None
+
+    def add(self, lookup: Lookup, rows: Sequence[Row]) -> None:
+        """Add the rows that a lookup has found."""
+        self.found[lookup] = rows
+        if lookup[0] in (_CALLS_OF, _CALL_NAMED, _PARKED, _DUE):
+            for row in rows:
+                self.found.setdefault((_BY_ID[CALLS], row[0]), [row])
+
+    def record(self, actor: str) -> Record | None:
+        row = self._row(self._records, key_of(actor))
+        return None if row is None else (row[1], row[2], row[3])
+
+    def repeated(self, actor: str) -> Sequence[Answer]:
+        row = self._row(REPEATED, key_of(actor))
+        return () if row is None else [(span, call, result) for span, call, result in json.loads(row[2])]
+
+    def result(self, call: str, actor: str, spans: Sequence[int]) -> Result | None:
+        if (row := self._row(*_place_of_result(call, actor))) is None:
+            return None
+        _, index, span, result = row
+        # Entries of different nodes have no order, so a commit refuses all other attempts, whenever they began.
+        return (span, index, None) if result is None else (span, _LAST, result.decode())
+
+    def call(self, number: int) -> StoredCall | None:
+        row = self._row(CALLS, number)
+        return None if row is None else _stored_call(row)
+
+    def number(self, actor: str, name: str) -> int | None:
+        return next((row[0] for row in self._rows(_CALL_NAMED, _key_within(actor, name))), None)
+
+    def numbers(self, actor: str) -> dict[str, int]:
+        return {_stored_call(row)[1].name: row[0] for row in self._rows(_CALLS_OF, key_of(actor))}
+
+    def due(self) -> Generator[tuple[int, int], None, None]:
+        last = 1, 0
+        while rows := self._rows(_DUE, last):
+            for row in rows:
+                last = row[4], row[0]
+                yield last
+
+    def parked(self, limit: int) -> list[StoredCall]:
+        return [_stored_call(row) for row in self._rows(_PARKED, (limit,))]
+
+    def spaces(self, actor: str) -> dict[str, StoredSpace]:
+        packed = (self._row(self._records, key_of(actor)) or _NO_RECORD)[_SPACES]
+        return unpack_spaces(packed) if packed else {}
+
+    def count_rows(self, space: bytes, keys: Collection[bytes]) -> int:
+        return sum([len(self._rows(_HAS_ROW, space + key)) for key in keys])
+
+    def index_keys(self, actor: str) -> bytes:
+        return cast(bytes, (self._row(self._records, key_of(actor)) or _NO_RECORD)[_KEYS])
+
+    def scan_index(self, *_: object) -> Iterator[object]:
+        """Return nothing: `_Indexes` adds what is stored."""
+        return iter(())
+
+    def names(self, start: str, end: str, limit: int) -> list[str]:
+        """Long names with the same beginning lie in the order of their digests, so read all of them or none."""
+        low, high, found = key_of(start)[:PLAIN], key_of(end)[:PLAIN] + b"\xff", list[str]()
+        while rows := self._rows(_NAMES.format(SAVED[self.version]), (low, high, limit + 1)):
+            found += [name for (actor,) in rows if start <= (name := actor.decode()) < end]
+            last = key_of(rows[-1][0].decode())
+            if len(rows) <= limit or sum(key_of(name) < last[:PLAIN] for name in found) >= limit:
+                break
+            low = last + b"\0"
+        return sorted(found)[:limit]

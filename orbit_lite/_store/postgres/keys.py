@@ -1,0 +1,81 @@
+"""The ids of rows in the database. Each table has one index, on its id, so no plan can choose a wrong one.
+
+Ids order as bytes, and stay below the 2,704 bytes that an index takes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import Final
+
+from orbit_lite._store.index_entries import entries_of, reservations_of, signatures_of
+
+#: Bytes of a text that are stored unhashed.
+PLAIN: Final = 1024
+#: Bytes of the digest of a name, and of the id of a space.
+DIGEST: Final = 16
+
+
+def key_of(text: str) -> bytes:
+    """Return the id for a text. A long one ends with a digest."""
+    key = text.encode(errors="surrogatepass")
+    return key if len(key) <= PLAIN else key[:PLAIN] + hashlib.sha256(key).digest()
+
+
+@lru_cache(1024)
+def digest(name: str) -> bytes:
+    """Return what stands for the name of an index, or for a signature."""
+    return hashlib.sha256(name.encode(errors="surrogatepass")).digest()[:DIGEST]
+
+
+def past(prefix: bytes) -> bytes:
+    """Return the first id after all that begin with a digest, or with the id of a space."""
+    return (int.from_bytes(prefix) + 1).to_bytes(DIGEST)
+
+
+def position(index: str, key: bytes) -> bytes:
+    """Return what precedes the actor in the ids of the entries with this key.
+
+    The key comes in groups of eight bytes, each followed by how many of them count. So keys keep their order, none is
+    the start of another, and the longest grows by an eighth. Escaping zeros could double it.
+    """
+    groups = (key[at : at + 8] for at in range(0, len(key) + 1, 8))
+    return digest(index) + b"".join([group.ljust(8, b"\0") + bytes([len(group)]) for group in groups])
+
+
+def digests(names: Iterable[str]) -> bytes:
+    """Return a set of indexes in the form that SQL can search."""
+    return b"".join(map(digest, names))
+
+
+def stored_entries(actor: str, packed: bytes | None) -> set[tuple[str, bytes]]:
+    """See `entries_of`. Only an actor without any keys has the empty signature, so its record can confirm that."""
+    entries = entries_of(actor, packed)
+    if packed and (empty := (signatures_of(actor), b"")) in entries:  # all its keys are reserved
+        entries ^= {empty, (empty[0], b'[""]')}
+    return entries
+
+
+def entry_rows(actor: str, entries: Iterable[tuple[str, bytes]]) -> list[tuple[bytes, bytes, bytes]]:
+    """Return the rows of the table `ENTRIES` for some of an actor's `stored_entries`."""
+    rows, actor_id = [], key_of(actor)
+    for index, key in entries:
+        if index != signatures_of(actor):
+            rows.append((position(index, key) + actor_id, key, actor_id))
+        else:  # a signature, which may have any length
+            names = digests(json.loads(key or "[]"))
+            rows.append((digest(index) + digest(key.decode()) + actor_id, names, actor_id))
+    return rows
+
+
+def all_entry_rows(actor: str, packed: bytes) -> list[tuple[bytes, bytes, bytes]]:
+    """Return the rows of the table `ENTRIES` for a saved actor with these index keys."""
+    return entry_rows(actor, stored_entries(actor, packed))
+
+
+def guard_of(index: str, key: bytes) -> bytes:
+    """Return the id of the guard of a unique key, which no text has. Its reservation has the same one."""
+    return b"\xff" + hashlib.sha256(digest(index.removeprefix(reservations_of(""))) + key).digest()

@@ -1,0 +1,154 @@
+"""Turns the questions of model/_rows.py into scans, and their hits into pages."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from orbit_lite._store.layers import StoredSpace
+from orbit_lite._store.postgres.keys import digest, digests, key_of, past, position
+from orbit_lite._store.postgres.scans import Hit, Scan
+from orbit_lite._store.postgres.seen import SeenRecords
+from orbit_lite._store.rows import NO_SPACE, unpack_spaces
+from orbit_lite.converters.records import actor_from_text, actor_to_text, unpack_index_keys
+from orbit_lite.errors import CommitRefused, quote
+from orbit_lite.model._rows import (
+    PAGE_ITEMS,
+    ActorPage,
+    GetActors,
+    GetRows,
+    Question,
+    RowPage,
+    SavedActor,
+    ScanActors,
+    ScanIndex,
+    ScanRows,
+)
+
+
+class RowRead:
+    """Reads rows together with their actor's record. It guesses the id of their space, which is in that record."""
+
+    def __init__(self, question: GetRows | ScanRows, seen: SeenRecords) -> None:
+        self._question = question
+        self._seen = seen
+        self._actor = actor_to_text(question.actor)
+        record = seen.get(self._actor)
+        self._spaces = b"" if record is None else record.spaces
+        self._space = self._unpack()
+
+    def _unpack(self) -> StoredSpace:
+        return unpack_spaces(self._spaces).get(self._question.space, NO_SPACE) if self._spaces else NO_SPACE
+
+    def scans(self) -> tuple[Scan, ...]:
+        """Return the scans that `page` needs next."""
+        question, space = self._question, self._space
+        if space is NO_SPACE:
+            rows = Scan("rows", ())
+        elif isinstance(question, GetRows):
+            rows = Scan("rows", tuple([_only(space.id + key) for key in question.keys[:PAGE_ITEMS]]))
+        else:
+            end = past(space.id) if question.end is None else space.id + question.end
+            ranges = ((space.id + max(question.start, space.floor), end),)
+            rows = Scan("rows", ranges, _limit(question.limit), is_reversed=question.is_reversed)
+        return Scan("spaces", (_only(key_of(self._actor)),)), rows
+
+    def page(self, found: Iterator[list[Hit]]) -> RowPage | None:
+        """Take the hits of the scans. Return None if the guess was wrong. Raises CommitRefused."""
+        question, guess, records, hits = self._question, self._space, next(found), next(found)
+        if not records or (record := records[0]).epoch != question.epoch:
+            raise CommitRefused(f"nothing has changed: {quote(self._actor)} has begun another life since")
+        if record.value != self._spaces:
+            self._spaces = record.value or b""
+            self._space = self._unpack()
+            self._seen.note(self._actor, record.epoch, record.version, record.index_keys, self._spaces)
+        space = self._space
+        if (space.id, space.floor) != (guess.id, guess.floor):
+            return None
+        if isinstance(question, ScanRows):
+            return RowPage(record.version, space.size, [(hit.key, hit.value) for hit in hits], _has_more(hits))
+        pairs = zip(question.keys, _by_range(hits, len(question.keys)), strict=False)
+        rows = [(key, None if hit is None or key < space.floor else hit.value) for key, hit in pairs]
+        return RowPage(record.version, space.size, rows, len(rows) < len(question.keys))
+
+
+class ActorRead:
+    """Reads saved actors."""
+
+    def __init__(self, question: GetActors | ScanIndex | ScanActors) -> None:
+        self._question = question
+
+    def scans(self) -> tuple[Scan, ...]:
+        """Return the scans that `page` needs."""
+        question = self._question
+        if not isinstance(question, GetActors):
+            return (scan_of_actors(question),)
+        ranges = [_only(key_of(actor_to_text(actor))) for actor in question.actors[:PAGE_ITEMS]]
+        return (Scan("records", tuple(ranges), with_state=True),)
+
+    def page(self, found: Iterator[list[Hit]]) -> ActorPage:
+        """Take the hits of the scans."""
+        question, hits = self._question, next(found)
+        if not isinstance(question, GetActors):
+            return ActorPage([_saved(hit, question.with_records, question.with_keys) for hit in hits], _has_more(hits))
+        pairs = zip(question.actors, _by_range(hits, len(question.actors)), strict=False)
+        actors = [SavedActor(actor) if hit is None else _saved(hit, True, True) for actor, hit in pairs]
+        return ActorPage(actors, len(actors) < len(question.actors))
+
+
+def read_of(question: Question, seen: SeenRecords) -> RowRead | ActorRead:
+    """Return what answers a question."""
+    return RowRead(question, seen) if isinstance(question, GetRows | ScanRows) else ActorRead(question)
+
+
+def scan_of_key(index: str, key: bytes) -> Scan:
+    """Return the scan for the actors with one key. index: its stored name."""
+    start = position(index, key)
+    return Scan("entries", ((start, start + b"\xff"),))
+
+
+def scan_of_actors(question: ScanIndex | ScanActors) -> Scan:
+    """Return the scan that answers a question."""
+    prefix, after = f"{question.actor_type}:", None
+    if isinstance(question, ScanIndex):
+        index, scan = prefix + question.index, Scan("entries", ())
+        start = position(index, question.start)
+        end = past(digest(index)) if question.end is None else position(index, question.end)
+        if question.after is not None:
+            after = position(index, question.after[0]) + key_of(actor_to_text(question.after[1]))
+    else:
+        scan = Scan("actors", (), signatures=digest(prefix), lacking=digests(question.lacking))
+        start, end = key_of(prefix), key_of(f"{question.actor_type};")
+        if question.after is not None:
+            after = key_of(actor_to_text(question.after))
+    if after is not None:
+        start, end = (start, min(end, after)) if question.is_reversed else (max(start, after + b"\0"), end)
+    return scan._replace(
+        ranges=((start, end),),
+        limit=_limit(question.limit),
+        is_reversed=question.is_reversed,
+        with_state=question.with_records,
+    )
+
+
+def _only(key: bytes) -> tuple[bytes, bytes]:
+    return key, key + b"\0"
+
+
+def _limit(wanted: int) -> int:
+    return min(max(wanted, 1), PAGE_ITEMS)
+
+
+def _has_more(hits: Sequence[Hit]) -> bool:
+    return bool(hits) and hits[0].total > len(hits)
+
+
+def _by_range(hits: Sequence[Hit], asked: int) -> list[Hit | None]:
+    """Return the hit of each range of one id, up to where the page ends."""
+    found = {hit.range: hit for hit in hits}
+    return [found.get(at) for at in range(hits[-1].range + 1 if _has_more(hits) else min(asked, PAGE_ITEMS))]
+
+
+def _saved(hit: Hit, with_record: bool, with_keys: bool) -> SavedActor:
+    record = (hit.epoch, hit.version, hit.value or b"") if with_record else (0, 0, b"")
+    keys = unpack_index_keys(hit.index_keys) if with_keys else ()
+    return SavedActor(actor_from_text(hit.actor.decode()), hit.key, *record, keys)

@@ -1,0 +1,151 @@
+"""Scans of ranges of ids, and the one statement that makes any number of them.
+
+So they all see one moment, and concurrent callers share a round trip. The text of the statement depends only on the
+kinds of scans.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
+
+from orbit_lite._store.postgres.keys import DIGEST
+from orbit_lite._store.postgres.schema import SAVED
+from orbit_lite.model._rows import PAGE_BYTES, PAGE_ITEMS
+
+_Source: TypeAlias = Literal["spaces", "rows", "records", "entries", "actors"]
+
+
+class Scan(NamedTuple):
+    """Asks for one page.
+
+    Attributes:
+        ranges: each from an id up to, but not including, another one.
+        limit, room: the most hits, and the bytes after which the page ends.
+        signatures, lacking: for `actors`: how the ids of the type's signatures begin, and `digests` of indexes.
+    """
+
+    source: _Source
+    ranges: tuple[tuple[bytes, bytes], ...]
+    limit: int = PAGE_ITEMS
+    room: int = PAGE_BYTES
+    is_reversed: bool = False
+    with_state: bool = False
+    signatures: bytes = b""
+    lacking: bytes = b""
+
+
+class Hit(NamedTuple):
+    """What a scan has found.
+
+    Attributes:
+        range: the position of its range.
+        total: how many hits there are, up to one more than the limit. The page may have fewer.
+        value: of a row; or the state of an actor, or its packed spaces.
+    """
+
+    range: int
+    total: int
+    key: bytes
+    value: bytes | None
+    actor: bytes
+    epoch: int
+    version: int
+    index_keys: bytes
+
+
+_IN_RANGE: Final = "id >= low AND id < high ORDER BY id {order} LIMIT most + 1"
+_RECORD: Final = "CASE WHEN with_state > 0 THEN state END, name, epoch, version, keys"
+#: With the limit, no plan begins with the records.
+_ITS_RECORD: Final = "LATERAL (SELECT * FROM $schema.records WHERE id = entry.actor_id LIMIT 1) AS record"
+#: Saved actors from before the upgrade get the entry of their signature in the background. Until then they count here.
+_UNLISTED: Final = f"""
+SELECT id, ''::BYTEA, {_RECORD} FROM {{saved}}
+WHERE version > 0 AND keys = '' AND id >= {{start}} AND id < high ORDER BY id {{order}} LIMIT most + 1
+"""
+#: Jumps from each signature of a type to the next, and scans those that lack an index. Listing takes no locks, so an
+#: entry for the empty signature may be outdated.
+_LISTED: Final = f"""
+WITH RECURSIVE signature (prefix, indexes) AS (
+    SELECT signatures, NULL::BYTEA UNION ALL
+    SELECT following.* FROM signature, LATERAL (
+        SELECT substring(id FOR {2 * DIGEST}), key FROM $schema.index_entries
+        WHERE id > CASE WHEN indexes IS NULL THEN prefix ELSE prefix || '\\xff' END
+        AND id < signatures || '\\x{"ff" * (DIGEST + 1)}' ORDER BY id LIMIT 1
+    ) AS following
+)
+SELECT listed.* FROM signature, LATERAL (
+    SELECT record.id, ''::BYTEA, {_RECORD} FROM $schema.index_entries AS entry, {_ITS_RECORD}
+    WHERE entry.id >= prefix || low AND entry.id < prefix || high AND (indexes <> '' OR keys = '' AND version > 0)
+    AND indexes IS NOT NULL AND (lacking = '' OR EXISTS (
+        SELECT 1 FROM generate_series(1, length(lacking), {DIGEST}) AS start
+        WHERE position(substring(lacking FROM start FOR {DIGEST}) IN indexes) = 0
+    )) ORDER BY entry.id {{order}} LIMIT most + 1
+) AS listed
+"""
+#: Each yields an id to sort by, and the columns of a `Hit` from `key` on.
+_SOURCES: Final[dict[_Source, str]] = {
+    "spaces": f"SELECT id, ''::BYTEA, spaces, name, epoch, version, keys FROM {{saved}} WHERE {_IN_RANGE}",
+    "records": f"SELECT id, ''::BYTEA, {_RECORD} FROM {{saved}} WHERE version > 0 AND {_IN_RANGE}",
+    "rows": f"SELECT id, substring(id FROM {DIGEST + 1}), value, ''::BYTEA, 0::BIGINT, 0::BIGINT, ''::BYTEA"
+    f" FROM $schema.actor_rows WHERE {_IN_RANGE}",
+    "entries": f"SELECT entry.id, key, {_RECORD}"
+    f" FROM (SELECT * FROM $schema.index_entries WHERE {_IN_RANGE}) AS entry, {_ITS_RECORD}",
+    "actors": f"SELECT DISTINCT ON (id) * FROM (({_LISTED}) UNION ALL ({_UNLISTED})) AS both_ways"
+    " ORDER BY id {order} LIMIT most + 1",
+}
+#: Version 1 has neither rows nor entries. Asking its records makes the statement fail once it is upgraded.
+_NOTHING: Final = f"SELECT id, ''::BYTEA, {_RECORD} FROM {{saved}} WHERE false"
+_OLD_SOURCES: Final[dict[_Source, str]] = {**_SOURCES, "rows": _NOTHING, "entries": _NOTHING, "actors": _UNLISTED}
+_GIVEN: Final = {
+    **dict.fromkeys(("scan", "part", "most", "room", "with_state"), "BIGINT"),
+    **dict.fromkeys(("low", "high", "signatures", "lacking"), "BYTEA"),
+}
+#: The size of a value is known without reading it, so the server reads only those that fit into the page.
+_PAGES: Final = f"""
+SELECT scan, place, part, total, key, value, name, epoch, version, keys FROM (
+    SELECT *, row_number() OVER page AS place, count(*) OVER (PARTITION BY scan) AS total, coalesce(sum(
+        length(key) + coalesce(length(value), 0) + length(name) + length(keys)
+    ) OVER (page ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0) AS bytes_before
+    FROM unnest({{arrays}}) AS given ({", ".join(_GIVEN)}),
+    LATERAL ({{source}}) AS hit (id, key, value, name, epoch, version, keys)
+    WINDOW page AS (PARTITION BY scan ORDER BY part, id {{order}})
+) AS hits WHERE place <= most AND bytes_before < room
+"""
+
+
+def statement_for(scans: Sequence[Scan], version: int) -> tuple[str, dict[str, object]]:
+    """Return the statement that makes scans in this version of the schema, and its values. See `hits_of`."""
+    given: dict[tuple[_Source, bool], list[tuple[object, ...]]] = {}
+    for number, scan in enumerate(scans):
+        for part, bounds in enumerate(scan.ranges):
+            row = number, part, scan.limit, scan.room, int(scan.with_state), *bounds, scan.signatures, scan.lacking
+            given.setdefault((scan.source, scan.is_reversed), []).append(row)
+    values: dict[str, object] = {
+        f"{source}_{is_reversed}_{name}": column
+        for (source, is_reversed), rows in given.items()
+        for name, column in zip(_GIVEN, zip(*rows, strict=True), strict=True)
+    }
+    return _text(tuple(sorted(given)), version), values
+
+
+@lru_cache(64)
+def _text(kinds: tuple[tuple[_Source, bool], ...], version: int) -> str:
+    sources = _OLD_SOURCES if version == 1 else _SOURCES
+    start = "low" if version == 1 else "greatest(low, (SELECT start FROM $schema.unlisted_records WHERE id = 1))"
+    parts = []
+    for source, is_reversed in kinds:
+        order = "DESC" if is_reversed else "ASC"
+        arrays = ", ".join(f":{source}_{is_reversed}_{name}::{kind}[]" for name, kind in _GIVEN.items())
+        query = sources[source].format(saved=SAVED[version], start=start, order=order)
+        parts.append(_PAGES.format(arrays=arrays, source=query, order=order))
+    return " UNION ALL ".join(parts)
+
+
+def hits_of(rows: list[Any], scans: int) -> list[list[Hit]]:
+    """Return the hits of each scan, from the rows of its statement."""
+    hits: list[list[Hit]] = [[] for _ in range(scans)]
+    for number, _, *hit in sorted(rows):
+        hits[number].append(Hit(*hit))
+    return hits

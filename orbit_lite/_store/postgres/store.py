@@ -1,0 +1,297 @@
+"""PostgresStore replaces both the Raft log and the machine: it takes a journal's entries and holds the records.
+
+**Entries.** The node applies an entry to an excerpt of the tables, by the same rules as with Raft. One statement then
+checks that the rows of the excerpt are unchanged, and writes the effects and the reply. If a row has changed, nothing
+is written, and the node reads and decides again. An entry whose connection broke is resent: it finds its reply, or
+keeps the first statement from taking effect later. Nodes wait for each other only where they touch the same rows.
+
+**Indexes.** There is no log. An entry's index is the database's clock in microseconds, or more: it exceeds the indexes
+in all rows that the entry has read. An attempt of a transaction counts as begun `_MARGIN_MS` ago, or at the last abort
+of its id. So every later abort refuses it: the margin exceeds all errors of the clock and of its estimates.
+
+**Lost changes.** After a failover or a restore, an activation may have a version that its record lacks. A transaction
+that is refused for that ends the activation's epoch, which the actor's node notices wherever the transaction ran.
+
+**Recorded calls.** Each node leases calls that are due, and renews the leases while it makes them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, suppress
+from typing import Final, TypeVar, cast
+
+from orbit_lite._store.dump import Snapshot
+from orbit_lite._store.ports import Counts
+from orbit_lite._store.postgres.connection import Conflict
+from orbit_lite._store.postgres.database import Database
+from orbit_lite._store.postgres.excerpt import SCANS, Excerpt
+from orbit_lite._store.postgres.keys import key_of
+from orbit_lite._store.postgres.reading import read_of
+from orbit_lite._store.postgres.scans import Hit
+from orbit_lite._store.postgres.schema import MAX_SKEW_MS, NOW_MS, Writes, entry_statement
+from orbit_lite._store.postgres.seen import SeenRecords
+from orbit_lite._store.postgres.snapshot import reading
+from orbit_lite._store.rules import SPAN_MS, RecordsState, StoredCall
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import Executed, OrbitError, StateUnavailable
+from orbit_lite.model import TransactionEnd
+from orbit_lite.model._rows import Page, Question
+from orbit_lite.telemetry import Sample
+from orbit_proto.orbit import lite
+
+__all__ = ["PostgresStore"]
+
+_Answer = TypeVar("_Answer")
+
+#: Entries of this version have rows or index keys, which need version 2 of the schema.
+_WITH_ROWS: Final = 3
+_MARGIN_MS: Final = 60_000 + MAX_SKEW_MS
+#: Attempts to write a conflicting entry before the journal takes over the retries, and the pauses in between.
+_ATTEMPTS: Final = 8
+_PAUSE: Final = Backoff(0.002, longest=0.2, growth=2.0)
+#: Seconds for which a read is retried.
+_READ_PATIENCE: Final = 2.0
+#: Maximum lives queued for a check, and maximum remembered as ended.
+_MOST_LIVES: Final = 1_000
+_EPOCHS: Final = "SELECT id, epoch FROM $schema.records WHERE id = ANY(:keys::BYTEA[])"
+_END_EPOCH: Final = "UPDATE $schema.records SET epoch = greatest(epoch + 1, :index) WHERE id = :id AND epoch = :epoch"
+#: A commit whose wait for the standby was interrupted is visible, and a failover would lose it. A write waits again.
+_CONFIRM: Final = "UPDATE $schema.journals SET span = span WHERE id = :id RETURNING 1"
+
+#: A lease covers one due time of a call, `leased_for`. So it ends when the call is postponed or repeats.
+_LEASE_MS: Final = 10_000
+#: It returns only numbers: a server that cannot send a long reply to a frozen node would keep its locks.
+#: Each `at_ms > 0` lets the plan use the partial index `calls_due`; a parameter alone does not.
+_TAKE: Final = f"""
+WITH chosen AS (
+    SELECT id FROM $schema.calls
+    WHERE at_ms > 0 AND at_ms <= :now AND (leased_for <> at_ms OR leased_ms < {NOW_MS}) AND id <> ALL(:ours::BIGINT[])
+    ORDER BY at_ms, id LIMIT :most FOR UPDATE SKIP LOCKED
+), taken AS (
+    UPDATE $schema.calls SET leased_for = at_ms, leased_ms = {NOW_MS} + {_LEASE_MS}
+    WHERE id = ANY(ARRAY(SELECT id FROM chosen)) RETURNING at_ms, id
+)
+SELECT * FROM taken UNION ALL
+(SELECT at_ms, id FROM $schema.calls WHERE at_ms > 0 AND at_ms > :now ORDER BY at_ms, id LIMIT 1)
+"""
+_RENEW: Final = f"""
+UPDATE $schema.calls SET leased_ms = {NOW_MS} + {_LEASE_MS}
+WHERE id = ANY(ARRAY(SELECT id FROM $schema.calls WHERE id = ANY(:ours::BIGINT[]) FOR UPDATE SKIP LOCKED))
+"""
+
+
+class PostgresStore:
+    """A `Log` and a `Store`. It serves once `waits` is empty; `Upkeep` does its periodic work.
+
+    check_members: raises OrbitError unless all members of the cluster can use version 2 of the schema.
+    """
+
+    reports_commits = _needs_parts = False
+
+    def __init__(self, database: Database, check_members: Callable[[], Awaitable[None]]) -> None:
+        self.database = database
+        self._check_members = check_members
+        self._seen = SeenRecords()
+        #: Why the records cannot be used yet.
+        self.waits = f"this node has not opened {database} yet"
+        self.counted = Counts()
+        self.on_recorded: Callable[[], None] | None = None
+        #: Learns of actors whose epoch has ended, and whose activation may still answer reads.
+        self.on_ended: Callable[[list[str]], object] = lambda _: None
+        self._listeners: list[tuple[Callable[[TransactionEnd], None], Collection[str]]] = []
+        self._awaited: set[str] = set()  # transactions that held actors at the last poll
+        self._doubted: set[tuple[str, int]] = set()
+        self._ended: dict[tuple[str, int], None] = {}
+        self._renewed_ms = 0
+        self._writes = self._conflicts = 0
+
+    @property
+    def problem(self) -> str:
+        """Why the records cannot be used now; empty: they can."""
+        failure = self.database.reader.failure or self.database.writer.failure
+        return self.waits if failure is None else failure.message
+
+    @property
+    def applied_index(self) -> int:
+        """See Store."""
+        return max(0, self.database.now_ms - _MARGIN_MS) * 1000
+
+    def _backlog(self) -> None:
+        """See Store. An entry is written before it is answered."""
+
+    def counts(self) -> Counts:
+        """See Store."""
+        return self.counted
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield this node's database metrics."""
+        yield Sample("orbit_actor_database_up", int(not self.problem))
+        yield Sample("orbit_actor_database_writes_total", self._writes)
+        yield Sample("orbit_actor_database_conflicts_total", self._conflicts)
+
+    # ------------------------------------------------------------ entries
+
+    async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
+        """Apply an entry, and return its reply. Raises OrbitError, whose `executed` says whether it may be applied."""
+        if not data:  # a question for a version: no other node reads this node's entries, only what they write
+            await self._excerpt_for(version)
+            return b""
+        entry = lite.RecordsEntry.FromString(data)
+        has_calls = any("later" in vars(change) for commit in entry.commits for change in commit.changes)
+        for attempt in range(_ATTEMPTS):
+            try:
+                excerpt, reply, writes = await self._decide(entry, has_calls=has_calls, presumes=not attempt)
+            except OrbitError as error:
+                error.executed = Executed.NO
+                raise
+            statement, values = (_CONFIRM, {}) if writes is None else entry_statement(writes)
+            values.update(id=key_of(entry.journal), number=entry.number, reply=reply)
+            values.update(now_ms=excerpt.now_ms, span=excerpt.now_ms // SPAN_MS)
+            with suppress(Conflict):
+                if await self.database.writer.run(statement, **values):
+                    self._writes += 1
+                    if writes and excerpt.version > 1:
+                        excerpt.note_records(writes, self._seen)
+                    if self.on_recorded is not None and (has_calls or entry.updates):
+                        self.on_recorded()
+                    await self._end_epochs(excerpt.stale)
+                    return reply
+            self._conflicts += 1
+            if attempt:
+                await asyncio.sleep(_PAUSE.after(attempt, random.random()))
+        raise StateUnavailable(f"other nodes keep changing the same rows in {self.database}")
+
+    async def _decide(
+        self, entry: lite.RecordsEntry, *, has_calls: bool, presumes: bool
+    ) -> tuple[Excerpt, bytes, Writes | None]:
+        """Return the excerpt for an entry, and what its `apply` returns."""
+        last_number = 0
+        if has_calls or not presumes:
+            [last_number] = await self.database.read_clock("nextval('$schema.call_numbers')" if has_calls else "0")
+        excerpt = await self._excerpt_for(entry.version)
+        if presumes:
+            excerpt.presume(entry, self._seen)
+        return excerpt, *await self._complete(excerpt, lambda: excerpt.apply(entry, last_number))
+
+    async def _excerpt_for(self, version: int) -> Excerpt:
+        """Return an excerpt for an entry of this version. Upgrade the schema if it needs that."""
+        while (excerpt := self._excerpt()).version == 1 and version >= _WITH_ROWS:
+            await self.database.read_clock()
+            if self.database.version == 1:
+                await self._check_members()
+                await self.database.upgrade()
+        return excerpt
+
+    async def _end_epochs(self, stale: Collection[tuple[str, int]]) -> None:
+        for actor, epoch in stale:
+            with suppress(OrbitError):  # the next refusal tries again
+                await self.database.writer.run(
+                    _END_EPOCH, id=key_of(actor), epoch=epoch, index=self.database.now_ms * 1000
+                )
+                self._note_ended([(actor, epoch)])
+
+    def _note_ended(self, ended: Collection[tuple[str, int]]) -> None:
+        if news := [life for life in ended if life not in self._ended]:
+            self._ended = dict.fromkeys([*self._ended, *news][-_MOST_LIVES:])
+            self.on_ended([actor for actor, _ in news])
+
+    def _excerpt(self) -> Excerpt:
+        if self.waits:
+            raise StateUnavailable(self.problem)
+        return Excerpt(self.database.now_ms, self.database.version)
+
+    async def _complete(self, excerpt: Excerpt, work: Callable[[], _Answer]) -> _Answer:
+        """Repeat the work until the excerpt has all rows that it needs."""
+        while True:
+            answer = work()
+            if not excerpt.missing:
+                return answer
+            for lookup, rows in (await self.database.load(excerpt.missing)).items():
+                excerpt.add(lookup, rows)
+
+    # ------------------------------------------------------------ questions
+
+    async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
+        """See Store."""
+        return await self._patiently(lambda: self._read(question))
+
+    async def _pages(self, questions: Sequence[Question]) -> list[Page]:
+        """See Store."""
+        return await self._patiently(lambda: self._scan(questions))
+
+    def _snapshot(self) -> AbstractContextManager[Snapshot]:
+        """See Store."""
+        return reading(lambda: self.database.connect(60.0), self.database._schema)
+
+    async def _patiently(self, read: Callable[[], Awaitable[_Answer]]) -> _Answer:
+        loop = asyncio.get_running_loop()
+        deadline, failures = loop.time() + _READ_PATIENCE, itertools.count(1)
+        while True:
+            try:
+                return await read()
+            except StateUnavailable:
+                if loop.time() >= deadline:
+                    raise
+            await asyncio.sleep(_PAUSE.after(next(failures), random.random()))
+
+    async def _read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
+        excerpt = self._excerpt()
+        return await self._complete(excerpt, lambda: question(excerpt.state()))
+
+    async def _scan(self, questions: Sequence[Question]) -> list[Page]:
+        """Answer questions in one statement. It guesses the ids of spaces, and is repeated if they were others."""
+        if self.waits:
+            raise StateUnavailable(self.problem)
+        reads = [read_of(question, self._seen) for question in questions]
+        while True:
+            lookup = SCANS, tuple([scan for read in reads for scan in read.scans()])
+            hits = iter(cast(list[list[Hit]], (await self.database.load([lookup]))[lookup]))
+            pages = [read.page(hits) for read in reads]
+            if None not in pages:
+                return cast(list[Page], pages)
+
+    async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> list[StoredCall]:
+        """See Store. For a call that is not due yet, return only the time."""
+        database, ours = self.database, list(under_way)
+        try:
+            if ours and abs(database.now_ms - self._renewed_ms) > _LEASE_MS / 4:
+                await database.reader.run(_RENEW, ours=ours)
+                self._renewed_ms = database.now_ms
+            rows = await database.reader.run(_TAKE, now=now_ms, most=limit, ours=ours) if limit else []
+        except Conflict:  # a server that serializes everything has given the calls to another node
+            return []
+        numbers = [number for at_ms, number in sorted(rows) if at_ms <= now_ms]
+        taken = await self._read(lambda state: [state.call(number) for number in numbers])
+        return [
+            *(stored for stored in taken if stored is not None and 0 < stored[1].at_ms <= now_ms),
+            *(("", lite.RecordedCall(at_ms=at_ms)) for at_ms, _ in rows if at_ms > now_ms),
+        ]
+
+    # ------------------------------------------------------------ what other nodes have written
+
+    def listen(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
+        """See Store. The listener hears only of aborts, from `poll`."""
+        self._listeners.append((listener, wanted))
+
+    def is_alive(self, actor: str, epoch: int) -> bool:
+        """See Store. The next `poll` finds out."""
+        if len(self._doubted) < _MOST_LIVES:
+            self._doubted.add((actor, epoch))
+        return (actor, epoch) not in self._ended
+
+    async def poll(self) -> None:
+        """Check the lives in doubt, and the transactions that have held actors since the last poll."""
+        lives, self._doubted = self._doubted, set()
+        if lives:
+            epochs = dict(await self.database.reader.run(_EPOCHS, keys=[key_of(actor) for actor, _ in lives]))
+            self._note_ended([(actor, epoch) for actor, epoch in lives if epochs.get(key_of(actor)) != epoch])
+        before, self._awaited = self._awaited, {name for _, wanted in self._listeners for name in wanted}
+        slow = before & self._awaited
+        for name, result in await self._read(lambda state: [(one, state.result(one)) for one in slow]):
+            for listener, wanted in self._listeners:
+                if result is not None and result[2] is None and name in wanted:
+                    listener(TransactionEnd(name, result[1]))

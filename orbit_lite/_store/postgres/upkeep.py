@@ -1,0 +1,164 @@
+"""The periodic work on a database, without a leader.
+
+Each node reads one row a second, which also tells it whether the database answers. The row says when to expire results,
+delete dropped rows and count next. The node that advances such a time does the work, on a connection of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from contextlib import closing, suppress
+from typing import Final, NoReturn
+
+from orbit_lite._store.ports import Counts
+from orbit_lite._store.postgres.connection import Conflict, Connection
+from orbit_lite._store.postgres.excerpt import Excerpt
+from orbit_lite._store.postgres.keys import all_entry_rows
+from orbit_lite._store.postgres.schema import ANSWERS, JOURNALS, NOW_MS, REPEATED, TRANSACTIONS
+from orbit_lite._store.postgres.store import PostgresStore
+from orbit_lite.errors import OrbitError
+
+__all__ = ["Upkeep"]
+
+_log = logging.getLogger("orbit_lite.records")
+
+_PROBE: Final = 1.0  # seconds
+_TURN_MS: Final = 10_000
+#: Seconds that counting may take, and the pause after it as a multiple of its duration.
+_LONGEST: Final = 300
+_REST: Final = 50
+#: Rows that one statement deletes.
+_ROWS: Final = 5_000
+_EXPIRE: Final = f"""
+WITH gone AS (
+    DELETE FROM $schema.{{0}}
+    WHERE id = ANY(ARRAY(SELECT id FROM $schema.{{0}} WHERE span < :span LIMIT {_ROWS} FOR UPDATE SKIP LOCKED))
+    RETURNING 1
+) SELECT count(*) FROM gone
+"""
+_DROPPED: Final = "SELECT id, until FROM $schema.dropped_rows WHERE id > :after ORDER BY id LIMIT 100"
+#: No commit writes these rows, so none waits for it.
+_SWEEP: Final = f"""
+WITH gone AS (
+    DELETE FROM $schema.actor_rows WHERE id = ANY(ARRAY(
+        SELECT id FROM unnest(:starts::BYTEA[], :ends::BYTEA[]) AS dropped (start, until), LATERAL (
+            SELECT id FROM $schema.actor_rows WHERE id >= start AND id < until
+            ORDER BY id LIMIT {_ROWS} FOR UPDATE SKIP LOCKED
+        ) AS garbage LIMIT {_ROWS}
+    )) RETURNING 1
+) SELECT count(*) FROM gone
+"""
+#: A range that has grown meanwhile stays.
+_SWEPT: Final = """
+DELETE FROM $schema.dropped_rows AS dropped WHERE id = ANY(:starts::BYTEA[]) AND until = ANY(:ends::BYTEA[])
+AND (SELECT id FROM $schema.actor_rows WHERE id >= dropped.id AND id < until ORDER BY id LIMIT 1) IS NULL
+"""
+_UNLISTED: Final = f"""
+SELECT id, name, version > 0 AND keys = '' FROM $schema.records
+WHERE id >= (SELECT start FROM $schema.unlisted_records WHERE id = 1) ORDER BY id LIMIT {_ROWS}
+"""
+_LIST: Final = """
+WITH listed AS (
+    INSERT INTO $schema.index_entries SELECT * FROM unnest(:ids::BYTEA[], :keys::BYTEA[], :actors::BYTEA[])
+    ON CONFLICT DO NOTHING
+) UPDATE $schema.unlisted_records SET start = :start WHERE id = 1 AND start < :start
+"""
+#: Follows the ids of all actors.
+_ALL_LISTED: Final = b"\xff"
+_COUNT: Final = """
+SELECT (SELECT count(*) FROM $schema.records WHERE version > 0), count(*), count(*) FILTER (WHERE at_ms = 0)
+FROM $schema.calls
+"""
+
+
+class Upkeep:
+    """One node's share of the periodic work."""
+
+    def __init__(self, store: PostgresStore) -> None:
+        self._store = store
+        self._database = store.database
+        self._is_due = asyncio.Event()
+
+    async def run(self) -> NoReturn:
+        """Work until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._tidy_when_due(), name="tidy the database")
+            while True:
+                with suppress(OrbitError):  # the store's `problem` reports it
+                    await self.probe()
+                await asyncio.sleep(_PROBE * random.uniform(0.8, 1.2))
+
+    async def probe(self) -> None:
+        """Learn the database's clock and counts, and what other nodes have decided. Raises OrbitError."""
+        database = self._database
+        due_ms, *counts = await database.read_clock(
+            "expire_ms, records, calls, parked, (SELECT min(at_ms) FROM $schema.calls WHERE at_ms > 0)"
+        )
+        self._store.counted = Counts(*counts)
+        if due_ms <= database.now_ms:
+            self._is_due.set()
+        if database.writer.failure is not None:  # a node that is not ready may get no call that would try it
+            await database.writer.run("UPDATE $schema.store SET version = version")
+        await self._store.poll()
+
+    async def _tidy_when_due(self) -> None:
+        while await self._is_due.wait():
+            self._is_due.clear()
+            try:
+                with suppress(Conflict):  # another node does it
+                    await self.tidy()
+            except OrbitError as error:
+                _log.warning("old results and rows stay in the database for now: %s", error)
+
+    async def tidy(self) -> None:
+        """Do the periodic work, if it is time and no other node was faster. Raises OrbitError."""
+        if await self._take_turn("expire_ms", _TURN_MS):
+            with closing(self._database.connect(_LONGEST)) as connection:
+                await self._expire(connection)
+                if self._database.version > 1:
+                    await self._list(connection)
+                    await self._sweep(connection)
+                if await self._take_turn("count_ms", _LONGEST * 1000):
+                    await self._count(connection)
+
+    async def _take_turn(self, column: str, pause_ms: int) -> bool:
+        statement = f"UPDATE $schema.store SET {column} = {NOW_MS} + {pause_ms} WHERE {column} <= {NOW_MS} RETURNING 1"
+        return bool(await self._database.reader.run(statement))
+
+    async def _expire(self, connection: Connection) -> None:
+        # One span later than the rules forget them: an entry in flight may have been decided a moment ago.
+        span = Excerpt(self._database.now_ms, self._database.version).state().oldest_span - 1
+        for table in (ANSWERS, TRANSACTIONS, REPEATED, JOURNALS):
+            while await connection.run(_EXPIRE.format(table.name), span=span) == [[_ROWS]]:
+                pass
+
+    async def _list(self, connection: Connection) -> None:
+        """Give the actors that were saved before the upgrade the entry of their empty signature."""
+        while records := await connection.run(_UNLISTED):
+            rows = sorted(row for _, name, is_due in records if is_due for row in all_entry_rows(name.decode(), b""))
+            ids, keys, actors = zip(*rows, strict=True) if rows else ((), (), ())
+            start = records[-1][0] + b"\0" if len(records) == _ROWS else _ALL_LISTED
+            await connection.run(_LIST, ids=ids, keys=keys, actors=actors, start=start)
+
+    async def _sweep(self, connection: Connection) -> None:
+        """Delete the rows of spaces that were cleared or trimmed, or whose actor was deleted."""
+        after = b""
+        while ranges := await connection.run(_DROPPED, after=after):
+            starts, ends = zip(*ranges, strict=True)
+            while await connection.run(_SWEEP, starts=starts, ends=ends) == [[_ROWS]]:
+                pass
+            await connection.run(_SWEPT, starts=starts, ends=ends)
+            after = starts[-1]
+
+    async def _count(self, connection: Connection) -> None:
+        began = self._database.now_ms
+        [(records, calls, parked)] = await connection.run(_COUNT)
+        await connection.run(
+            "UPDATE $schema.store SET records = :records, calls = :calls, parked = :parked, count_ms = :next_ms",
+            records=records,
+            calls=calls,
+            parked=parked,
+            next_ms=began + _REST * (self._database.now_ms - began),
+        )

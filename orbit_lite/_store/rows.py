@@ -1,0 +1,144 @@
+"""How a change alters an actor's rows, and how they are read.
+
+Rows are stored under the id of their space. To clear a space or to delete its actor forgets the id, and to raise its
+floor hides the keys below. So neither touches a row: the tables delete that garbage later, in pieces.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from contextlib import closing
+from hashlib import blake2b
+from typing import Final
+
+from orbit_lite._store.layers import OVERHEAD, Layers, StoredSpace
+from orbit_lite.converters.records import spaces_from_proto
+from orbit_lite.model._rows import SpaceChange, size_of
+from orbit_proto.orbit import lite
+
+#: Stands for a space that does not exist.
+NO_SPACE: Final = StoredSpace(b"", 0, b"", b"")
+
+
+def pack_spaces(spaces: Mapping[str, StoredSpace]) -> bytes:
+    """Return an actor's spaces as they are stored."""
+    return json.dumps(
+        {name: [one.id.hex(), one.size, one.floor.hex(), one.header.hex()] for name, one in spaces.items()}
+    ).encode()
+
+
+def unpack_spaces(packed: bytes) -> dict[str, StoredSpace]:
+    """Read what `pack_spaces` returned."""
+    return {
+        name: StoredSpace(bytes.fromhex(space_id), size, bytes.fromhex(floor), bytes.fromhex(header))
+        for name, (space_id, size, floor, header) in json.loads(packed).items()
+    }
+
+
+def new_space_id(change: lite.RecordChange, name: str) -> bytes:
+    """Return the id of a space that a change creates or clears. An actor's epoch and version never repeat together."""
+    seed = f"{change.epoch} {change.version} {len(name)} {name}{change.actor}"
+    return blake2b(seed.encode(), digest_size=16).digest()
+
+
+class Rows:
+    """The rows of all actors."""
+
+    def __init__(self, layers: Layers) -> None:
+        self._layers = layers
+
+    def spaces(self, actor: str) -> Mapping[str, StoredSpace]:
+        """Return an actor's spaces by name."""
+        layers = self._layers
+        for layer in (layers.recent, layers.before):
+            if actor in layer.spaces:
+                return layer.spaces[actor]
+        return layers.tables.spaces(actor)
+
+    def get(self, space: StoredSpace, key: bytes) -> bytes | None:
+        """Return the value of a row, or None."""
+        if key < space.floor:
+            return None
+        for rows in self._changed(space.id):
+            if key in rows:
+                return rows[key]
+        return self._layers.tables.row(space.id, key)
+
+    def scan(
+        self, space: StoredSpace, start: bytes, end: bytes | None, is_reversed: bool
+    ) -> Generator[tuple[bytes, bytes | None], None, None]:
+        """Yield the rows with start <= key < end. Close it at the end."""
+        layers, bounds = self._layers, (max(start, space.floor), end, is_reversed)
+        in_memory = layers.recent, layers.before
+        changed = [layer.rows.get(space.id, {}) for layer in in_memory]
+        scans = [
+            _with_values(layer.sorted_rows[space.id].scan(*bounds) if rows else (), rows)
+            for layer, rows in zip(in_memory, changed, strict=True)
+        ]
+        with closing(layers.tables.scan_rows(space.id, *bounds)) as written:
+            yield from layers.merged([*scans, written], changed, 0, is_reversed)
+
+    def _changed(self, space_id: bytes) -> list[dict[bytes, bytes | None]]:
+        """Return the changed rows of a space in each layer, the newest first."""
+        layers = self._layers
+        return [rows for layer in (layers.recent, layers.before) if (rows := layer.rows.get(space_id))]
+
+    # ------------------------------------------------------------ changes
+
+    def apply(self, change: lite.RecordChange) -> None:
+        """Change the spaces of an actor."""
+        spaces = dict(self.spaces(change.actor))
+        for name, changed in spaces_from_proto(change.spaces).items():
+            space = spaces.pop(name, NO_SPACE)
+            if changed.is_cleared and space is not NO_SPACE:
+                self._drop(space.id)
+                space = NO_SPACE
+            space = self._change(space.id or new_space_id(change, name), space, changed)
+            if space.size != 0 or space.header:
+                spaces[name] = space
+        recent = self._layers.recent
+        recent.spaces[change.actor] = spaces
+        recent.weight += OVERHEAD * len(spaces)
+
+    def delete(self, actor: str) -> None:
+        """Drop all rows of an actor."""
+        for space in self.spaces(actor).values():
+            self._drop(space.id)
+            self._layers.recent.spaces[actor] = {}
+
+    def _drop(self, space_id: bytes) -> None:
+        self._layers.recent.dropped[space_id] = None
+
+    def _change(self, space_id: bytes, space: StoredSpace, change: SpaceChange) -> StoredSpace:
+        size, floor, rows = None, max(space.floor, change.floor), change.rows
+        if floor or space.size is None:
+            if min(rows, default=floor) < floor:
+                rows = {key: value for key, value in rows.items() if key >= floor}
+            if floor != space.floor and space is not NO_SPACE:
+                self._layers.recent.dropped[space_id] = floor
+        else:
+            replaced = self._count(space_id, rows) if space.size else 0
+            size = space.size - replaced + sum([value is not None for value in rows.values()])
+        self.write(space_id, rows)
+        return StoredSpace(space_id, size, floor, space.header if change.header is None else change.header)
+
+    def write(self, space_id: bytes, rows: Mapping[bytes, bytes | None]) -> None:
+        """Write or delete rows, without counting them."""
+        if rows:
+            recent = self._layers.recent
+            recent.rows.setdefault(space_id, {}).update(rows)
+            recent.sorted_rows[space_id].update(rows)
+            recent.weight += OVERHEAD * len(rows) + size_of(rows)
+
+    def _count(self, space_id: bytes, keys: Iterable[bytes]) -> int:
+        """Return how many of these keys have a row."""
+        count, unknown = 0, list(keys)
+        for rows in self._changed(space_id):
+            count += sum([rows.get(key) is not None for key in unknown])
+            unknown = [key for key in unknown if key not in rows]
+        return count + self._layers.tables.count_rows(space_id, unknown)
+
+
+def _with_values(keys: Iterable[bytes], rows: Mapping[bytes, bytes | None]) -> Iterator[tuple[bytes, bytes | None]]:
+    return ((key, rows[key]) for key in keys)

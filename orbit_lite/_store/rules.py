@@ -1,0 +1,442 @@
+"""The records of all durable actors as of one log entry, and the rules by which an entry changes them.
+
+- **A life** of an actor begins with a claim, and its epoch is the index of the claim's entry. A change is valid only if
+  its epoch is that of the actor's latest life, and if it builds on the record's current version.
+- **An entry applies once.** Its author numbers its entries and sends one at a time, so the last reply to each author is
+  enough to detect a duplicate.
+- **Results** of calls and transactions are kept for two to three spans of `SPAN_MS` by the cluster's clock, which the
+  entries carry. So every replica forgets them at the same entry. An attempt to commit a transaction that began before
+  the oldest results is refused, because nobody knows any more whether it was aborted.
+- **A recorded call** disappears in the entry in which its receiver commits the answer.
+- **The parts** of a large commit are rows in a space of their author's. They go when a commit names them, when their
+  author begins anew, or when it is forgotten.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Container
+from contextlib import closing
+from dataclasses import dataclass, field
+from heapq import merge
+from typing import Final
+
+from orbit_lite._store.index_entries import IndexEntries
+from orbit_lite._store.layers import OVERHEAD, Answer, Layers, Recent, Record, Result, StoredCall, StoredSpace, Tables
+from orbit_lite._store.rows import NO_SPACE, Rows
+from orbit_lite.converters.records import check_fields, unpack_index_keys
+from orbit_lite.errors import ParseError, quote
+from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, Life
+from orbit_lite.model._answers import failure_in
+from orbit_lite.model._rows import Space
+from orbit_lite.model.records import delivery_of
+from orbit_proto.orbit import lite
+
+__all__ = [
+    "SPAN_MS",
+    "Answer",
+    "Head",
+    "Recent",
+    "Record",
+    "RecordsState",
+    "Result",
+    "StoredCall",
+    "Tables",
+]
+
+#: The newest version of entries. 2: nested transactions, and commits in parts. 3: rows and index keys.
+ENTRY_VERSION: Final = 3
+
+#: Results expire in groups, one group per span of time.
+SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
+_SPANS_KEPT: Final = 2
+
+#: Fields that most changes lack. Reading an absent list creates it.
+_RARE: Final = frozenset({"repeated", "cancelled", "later"})
+
+
+@dataclass(slots=True)
+class Head:
+    """The metadata stored with the rows.
+
+    index: the last applied entry's index. now_ms: the cluster's clock. horizon: results of entries up to this one may
+    be forgotten. spans: number → index of the span's last entry. last_number: the last number given to a recorded call.
+    authors: recent author → number and span of its last entry, and the reply. records, calls, parked: how many records
+    and recorded calls there are, and how many of the calls are no longer retried. moved_to: the id of the database that
+    has the records now; they do not change here any more.
+    """
+
+    index: int = 0
+    now_ms: int = 0
+    horizon: int = 0
+    spans: dict[int, int] = field(default_factory=dict)
+    last_number: int = 0
+    authors: dict[str, tuple[int, int, bytes]] = field(default_factory=dict)
+    records: int = 0
+    calls: int = 0
+    parked: int = 0
+    moved_to: str = ""
+
+
+def _check_version(entry: lite.RecordsEntry) -> None:
+    if entry.version > ENTRY_VERSION:
+        raise ParseError(f"its version is {entry.version}, and this node knows up to {ENTRY_VERSION}: upgrade it")
+    check_fields(entry)
+
+
+def _parts_of(author: str) -> StoredSpace:
+    """Return the space for an author's parts. Its id is longer than that of any actor's space."""
+    return NO_SPACE._replace(id=f"the parts of a commit by {author}".encode())
+
+
+class RecordsState(Layers):
+    """tables: may do I/O; `take_recent` returns what they lack."""
+
+    def __init__(self, tables: Tables, head: Head | None = None) -> None:
+        self.head = head or Head()
+        super().__init__(tables, self.head.index)
+        self.rows = Rows(self)
+        self.indexes = IndexEntries(self)
+
+    def take_recent(self) -> Recent:
+        """Return what has changed since the last call. It must be in the tables before the next call."""
+        self.before, self.recent, self.skipped = self.recent, Recent(self.head.index), 0
+        return self.before
+
+    # ------------------------------------------------------------ look-ups
+
+    def repeated(self, actor: str) -> list[Answer]:
+        """Return the kept answers to calls of the actor that came more than once."""
+        for layer in (self.recent, self.before):
+            if actor in layer.repeated:
+                answers = layer.repeated[actor]
+                break
+        else:
+            answers = self.tables.repeated(actor)
+        return [answer for answer in answers if self._is_kept(answer[0])]
+
+    def result(self, call: str, actor: str = "", *, after: int = 0) -> Result | None:
+        """Return the kept result of an actor's call, or of a transaction, if it is from an entry after `after`."""
+        key = call, actor
+        result = self.recent.results.get(key) or self.before.results.get(key)
+        if result is None and after <= self.before.since:  # a look-up in the tables takes longer than a commit
+            result = self.tables.result(call, actor, range(self._span, self.oldest_span - 1, -1))
+        return result if result is not None and self._is_kept(result[0]) and result[1] > after else None
+
+    def call(self, number: int) -> StoredCall | None:
+        """Return a recorded call by its number."""
+        for layer in (self.recent, self.before):
+            if number in layer.calls:
+                return layer.calls[number]
+        return self.tables.call(number)
+
+    def _number(self, actor: str, name: str) -> int | None:
+        for layer in (self.recent, self.before):
+            if name in (numbers := layer.numbers.get(actor, {})):
+                return numbers[name]
+        return self.tables.number(actor, name)
+
+    def is_delivered(self, number: int, due_ms: int) -> bool:
+        """Return whether a recorded call need not be made any more: it was answered, cancelled or replaced.
+
+        A replica may hear of a call before it has the entry that recorded it, or the one that moved it to this time.
+        """
+        stored = self.call(number)
+        return number <= self.head.last_number if stored is None else stored[1].due_ms > due_ms
+
+    def due(self, limit: int, skip: Container[int] = (), until_ms: float = math.inf) -> list[StoredCall]:
+        """Return the recorded calls that are to be tried next, the earliest first.
+
+        skip: numbers to leave out. until_ms: the first call after this time is the last one.
+        """
+        for times in (self.before.times, self.recent.times):  # else each scan would pass all calls that have ended
+            while times and ((first := self.call(times[0][1])) is None or first[1].at_ms != times[0][0]):
+                del times[0]
+        found = dict[int, StoredCall]()
+        with closing(self.tables.due()) as written:
+            for at_ms, number in merge(written, self.before.times, self.recent.times):
+                stored = None if number in found or number in skip else self.call(number)
+                if stored is not None and stored[1].at_ms == at_ms:  # else it was rescheduled
+                    found[number] = stored
+                    if len(found) == limit or at_ms > until_ms:
+                        break
+        return list(found.values())
+
+    def calls_of(self, actor: str) -> list[lite.RecordedCall]:
+        """Return the calls that an actor has recorded, by number."""
+        numbers: dict[str, int | None] = {**self.tables.numbers(actor)}
+        for layer in (self.before, self.recent):
+            numbers |= layer.numbers.get(actor, {})
+        there = sorted(number for number in numbers.values() if number is not None)
+        return [stored[1] for number in there if (stored := self.call(number)) is not None]
+
+    def parked(self, limit: int) -> list[StoredCall]:
+        """Return at most `limit` recorded calls that are no longer retried, by number."""
+        if not self.head.parked:
+            return []
+        changed = self.before.calls | self.recent.calls
+        found = {stored[1].number: stored for stored in self.tables.parked(limit + len(changed))} | changed
+        return [stored for _, stored in sorted(found.items()) if stored is not None and not stored[1].at_ms][:limit]
+
+    def names(self, start: str, end: str, limit: int) -> list[str]:
+        """Return at most `limit` actors with a state from `start` up to `end`, sorted."""
+        recent = {**self.before.records, **self.recent.records}
+        changed = {actor: record for actor, record in recent.items() if start <= actor < end}
+        found = {*self.tables.names(start, end, limit + len(changed))} - changed.keys()
+        found |= {actor for actor, record in changed.items() if record is not None and record[2] is not None}
+        return sorted(found)[:limit]
+
+    # ------------------------------------------------------------ entries
+
+    def apply(self, index: int, entry: lite.RecordsEntry) -> bytes:
+        """Apply an entry and return the reply. Raises ParseError for an entry of a newer version.
+
+        Afterwards the entry has the commits that its parts stood for.
+        """
+        _check_version(entry)
+        head = self.head
+        self._advance(index, entry.now_ms)
+        if not entry.number and not head.moved_to and not (entry.move.only_if_empty and (head.records or head.calls)):
+            head.moved_to = entry.move.store
+            for author in head.authors if head.moved_to else ():
+                self._take_parts(author)
+        last, _, reply = head.authors.get(entry.journal, (0, 0, b""))
+        if entry.number <= last:
+            return reply if entry.number == last else b""
+        if head.moved_to:
+            return bytes(lite.RecordsReply(is_moved=True))
+        for position, commit in enumerate(entry.commits):
+            if commit.parts and len(parts := self._take_parts(entry.journal)) == commit.parts:
+                whole = lite.RecordsEntry.FromString(b"".join(parts))
+                _check_version(whole)
+                [entry.commits[position]] = whole.commits
+        refused = []
+        for position, commit in enumerate(entry.commits):
+            if (refusal := self._refusal(commit)) is None:
+                self._commit(commit)
+            else:
+                refusal.position = position
+                refused.append(refusal)
+        for actor in entry.claims:
+            self._claim(actor)
+        outcomes = [self._abort(transaction) for transaction in entry.aborts]
+        for update in entry.updates:
+            self._update(update)
+        if "part" in vars(entry):
+            self._keep_part(entry.journal, entry.part)
+        reply = bytes(lite.RecordsReply(index, refused, outcomes))
+        head.authors[entry.journal] = entry.number, self._span, reply
+        return reply
+
+    def _advance(self, index: int, now_ms: int) -> None:
+        head = self.head
+        head.index = index
+        head.now_ms = max(head.now_ms, now_ms)
+        span = self._span
+        if span not in head.spans:
+            for old in [old for old in head.spans if not self._is_kept(old)]:
+                head.horizon = max(head.horizon, head.spans.pop(old))
+            for name in [name for name, author in head.authors.items() if not self._is_kept(author[1])]:
+                del head.authors[name]
+                self._take_parts(name)
+        head.spans[span] = index
+
+    @property
+    def _span(self) -> int:
+        return self.head.now_ms // SPAN_MS
+
+    @property
+    def oldest_span(self) -> int:
+        """The first span whose results are kept."""
+        return self._span - _SPANS_KEPT
+
+    def _is_kept(self, span: int) -> bool:
+        return span >= self.oldest_span
+
+    # ------------------------------------------------------------ commits
+
+    def _keep_part(self, author: str, part: lite.RecordsPart) -> None:
+        """Keep a part of a commit, unless the one before it is gone."""
+        space = _parts_of(author)
+        if not part.position:
+            self._take_parts(author)
+        elif self.rows.get(space, (part.position - 1).to_bytes(4)) is None:
+            return
+        self.rows.write(space.id, {part.position.to_bytes(4): part.data})
+
+    def _take_parts(self, author: str) -> list[bytes]:
+        """Delete an author's parts, and return them."""
+        space = _parts_of(author)
+        parts = dict(self.rows.scan(space, b"", None, is_reversed=False))
+        self.rows.write(space.id, dict.fromkeys(parts))
+        return [part or b"" for part in parts.values()]
+
+    def _refusal(self, commit: lite.RecordsCommit) -> lite.RefusedCommit | None:
+        """Return why none of a commit's changes may be applied, or None."""
+        if reason := self._conflict(commit):
+            return lite.RefusedCommit(reason=reason)
+        for change in commit.changes:
+            if change.index_keys:
+                return self.indexes.refusal(commit.changes)
+        return None
+
+    def _conflict(self, commit: lite.RecordsCommit) -> str:
+        """Return how a commit conflicts with earlier entries, or an empty text."""
+        if commit.parts:
+            return "its first parts came too long ago"
+        changes, transaction = commit.changes, commit.transaction
+        if transaction and (problem := self._problem_with(transaction, commit.begun)):
+            return problem
+        for inner in vars(commit).get("nested", ()):
+            if problem := self._problem_with(inner.id, inner.begun):
+                return f"nested transaction {quote(inner.id)}: {problem}"
+        for change in changes:
+            record = self.record(change.actor)
+            if record is None or record[0] != change.epoch:
+                return f"{quote(change.actor)} has begun another life since"
+            if record[1] != change.read:
+                return f"the record of {quote(change.actor)} has version {record[1]}, not {change.read}"
+        if len(changes) > 1 and len({change.actor for change in changes}) < len(changes):
+            return "it changes an actor twice"
+        return ""
+
+    def _commit(self, commit: lite.RecordsCommit) -> None:
+        for change in commit.changes:
+            self._change(change)
+        for inner in vars(commit).get("nested", ()):
+            self._remember(inner.id, "", inner.result)
+        if commit.transaction:
+            self._remember(commit.transaction, "", commit.result)
+
+    def _problem_with(self, transaction: str, begun: int) -> str:
+        """Return why an attempt cannot commit, or an empty text. begun: its coordinator knew the results up to then."""
+        result = self.result(transaction, after=begun)
+        if result is None:
+            return "" if begun >= self.head.horizon else "it began too long ago"
+        if result[2] is not None:
+            return "a transaction of this id has committed before"
+        return "it was aborted"
+
+    def _change(self, change: lite.RecordChange) -> None:
+        actor, state = change.actor, change.state
+        recent, present = self.recent, vars(change)  # reading an absent list creates it
+        if change.version != change.read:
+            recent.records[actor] = None if state is None else (change.epoch, change.version, state)
+            self.head.records += (state is not None) - (change.read > 0)  # version 0: there was none
+            recent.weight += OVERHEAD + len(state or b"")
+            self.indexes.replace(actor, None if state is None else change.index_keys)
+            if state is None:
+                self.rows.delete(actor)
+            elif present.get("spaces"):
+                self.rows.apply(change)
+        elif change.read and change.index_keys:
+            self.indexes.fill(actor, change.index_keys)
+        if answers := present.get("answers"):
+            for call, result in zip(answers[::2], answers[1::2], strict=True):
+                if not self._is_delivery(call, result):
+                    self._remember(call, actor, result)
+        if not _RARE.isdisjoint(present):
+            self._change_calls(actor, change)
+
+    def _change_calls(self, actor: str, change: lite.RecordChange) -> None:
+        """Note the answers to calls that came more than once, and what the actor has cancelled and recorded."""
+        recent = self.recent
+        if change.repeated:
+            pairs = zip(change.repeated[::2], change.repeated[1::2], strict=True)
+            new = [(self._span, call, result) for call, result in pairs if not self._is_delivery(call, result)]
+            for _, call, result in new:
+                self._remember(call, actor, result)
+            if new:
+                recent.repeated[actor] = [*self.repeated(actor), *new][-MOST_REPEATED:]
+        for name in change.cancelled:
+            if (number := self._number(actor, name)) is not None:
+                self._drop(number)
+        for later in change.later:
+            self._record(actor, later)
+
+    def _remember(self, call: str, actor: str, result: str | None) -> None:
+        head, recent = self.head, self.recent
+        recent.results[call, actor] = head.now_ms // SPAN_MS, head.index, result
+        recent.weight += OVERHEAD + len(result or "")
+
+    def _claim(self, actor: str) -> None:
+        """Begin a new life of the actor."""
+        _, version, state = self.record(actor) or (0, 0, None)
+        self.recent.records[actor] = self.head.index, version, state
+        self.recent.weight += OVERHEAD + len(state or b"")
+
+    def life(self, actor: str, epoch: int) -> Life | None:
+        """Return the actor's current life, or None if it no longer has this epoch."""
+        record = self.record(actor)
+        if record is None or record[0] != epoch:
+            return None
+        repeated = {call: result for _, call, result in self.repeated(actor)}
+        if not record[1]:
+            return Life(*record, repeated)
+        spaces = {name: Space(space.size, space.floor, space.header) for name, space in self.rows.spaces(actor).items()}
+        return Life(*record, repeated, spaces, unpack_index_keys(self.indexes.packed(actor)))
+
+    def _abort(self, transaction: str) -> lite.TransactionOutcome:
+        """Abort all attempts of a transaction that have begun, unless one has committed."""
+        result = self.result(transaction)
+        if result is not None and (text := result[2]) is not None:
+            return lite.TransactionOutcome(is_committed=True, result=text)
+        self._remember(transaction, "", None)
+        return lite.TransactionOutcome()
+
+    # ------------------------------------------------------------ recorded calls
+
+    def _record(self, actor: str, call: lite.RecordedCall) -> None:
+        if (number := self._number(actor, call.name)) is not None:
+            self._drop(number)
+        number = self.head.last_number = self.head.last_number + 1
+        stored = lite.RecordedCall.FromString(bytes(call))  # the entry keeps its own
+        stored.number, stored.at_ms = number, max(1, call.due_ms)
+        self.head.calls += 1
+        self.recent.keep(actor, stored)
+
+    def _drop(self, number: int) -> None:
+        if (stored := self.call(number)) is not None:
+            actor, call = stored
+            self.head.calls -= 1
+            self.head.parked -= not call.at_ms
+            self.recent.calls[number] = self.recent.numbers.setdefault(actor, {})[call.name] = None
+            self.recent.weight += OVERHEAD
+
+    def _is_delivery(self, call_id: str, result: str) -> bool:
+        """Note the answer to a recorded call, which need not be kept: the call is then removed or retried."""
+        if (delivery := delivery_of(call_id)) is None:
+            return False
+        if failure_in(result) is None:
+            self._answered(*delivery)
+        return True
+
+    def _answered(self, number: int, due_ms: int) -> None:
+        """Drop a recorded call that was answered, or move it to its next time."""
+        if self.is_delivered(number, due_ms) or (stored := self.call(number)) is None:
+            return
+        actor, call = stored
+        if not call.next_ms:
+            self._drop(number)
+            return
+        moved = lite.RecordedCall.FromString(bytes(call))
+        moved.due_ms = moved.at_ms = call.next_ms
+        moved.next_ms, moved.attempts, moved.problem = 0, 0, ""
+        self._replace(actor, call, moved)
+
+    def _replace(self, actor: str, call: lite.RecordedCall, moved: lite.RecordedCall) -> None:
+        self.head.parked += (not moved.at_ms) - (not call.at_ms)
+        self.recent.keep(actor, moved)
+
+    def _update(self, update: lite.RecordedCallUpdate) -> None:
+        """Note the result of an attempt to make a recorded call."""
+        if update.is_cancelled:
+            self._drop(update.number)
+        elif update.is_done:
+            self._answered(update.number, update.due_ms)
+        elif not self.is_delivered(update.number, update.due_ms) and (stored := self.call(update.number)):
+            actor, call = stored
+            moved = lite.RecordedCall.FromString(bytes(call))
+            moved.next_ms, moved.at_ms = update.next_ms, update.at_ms
+            moved.attempts, moved.problem = update.attempts, update.problem
+            self._replace(actor, call, moved)

@@ -1,0 +1,1 @@
+"""The SQLite file in which a member of Raft keeps the records of all durable actors."""

@@ -1,0 +1,72 @@
+"""A `Snapshot` of the SQLite file: a read transaction on a connection of its own, which delays no write."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+
+from orbit_lite._store.dump import Choice, Snapshot, StoredActor
+from orbit_lite._store.layers import StoredCall, StoredSpace
+from orbit_lite._store.rows import unpack_spaces
+from orbit_lite._store.sqlite.rows import _checked
+from orbit_lite._store.sqlite.sql import Damaged
+from orbit_lite._store.sqlite.tables import SqliteTables, _checksum
+from orbit_lite.raft import StoreCorrupt, StoreFailed
+from orbit_proto.orbit import lite
+
+__all__ = ["reading"]
+
+_WITHOUT_ROWS = "SELECT actor, epoch, version, state, checksum, NULL, NULL FROM records"
+_WITH_ROWS = (
+    "SELECT actor, epoch, version, state, records.checksum, packed, spaces.checksum"
+    " FROM records LEFT JOIN spaces USING (actor)"
+)
+
+
+@contextmanager
+def reading(open_tables: Callable[[], SqliteTables]) -> Iterator[Snapshot]:
+    """Open tables, and yield them as they are now. Raises StoreCorrupt, StoreFailed."""
+    try:
+        with closing(open_tables()) as tables:
+            tables._reader.execute("BEGIN")
+            tables.head()  # the first read fixes the moment
+            yield _SqliteSnapshot(tables)
+    except Damaged as error:
+        raise StoreCorrupt(f"the records of actors: {error}. Ask another node") from error
+    except sqlite3.Error as error:
+        raise StoreFailed(f"the records of actors: {error}") from error
+
+
+class _SqliteSnapshot:
+    def __init__(self, tables: SqliteTables) -> None:
+        self._tables = tables
+        self._execute = tables._reader.execute
+
+    def order(self, actor: str) -> bytes:
+        return actor.encode()
+
+    def actors(self, choice: Choice) -> Iterator[StoredActor]:
+        condition, values = _condition(choice)
+        query = f"{_WITH_ROWS if self._tables._has_rows() else _WITHOUT_ROWS} WHERE {condition} ORDER BY actor"
+        for actor, epoch, version, state, checksum, packed, packed_checksum in self._execute(query, values):
+            if checksum != _checksum(epoch, version, state):
+                raise Damaged(f"the record of {actor} is not what was written")
+            if version:
+                spaces = unpack_spaces(_checked(actor.encode(), packed, packed_checksum)) if packed else {}
+                yield StoredActor(actor, version, state, spaces)
+
+    def scheduled(self, choice: Choice) -> Iterator[StoredCall]:
+        condition, values = _condition(choice)
+        query = f"SELECT actor, call FROM calls WHERE {condition} ORDER BY actor, name"  # noqa: S608
+        for actor, call in self._execute(query, values):
+            yield actor, lite.RecordedCall.FromString(call)
+
+    def rows(self, space: StoredSpace) -> Iterator[tuple[bytes, bytes]]:
+        return self._tables.scan_rows(space.id, space.floor, None, is_reversed=False)
+
+
+def _condition(choice: Choice) -> tuple[str, tuple[str, ...]]:
+    if choice.is_one:
+        return "actor = ?", (choice.text,)
+    return ("actor >= ? AND actor < ?", (choice.text, f"{choice.text[:-1]};")) if choice.text else ("1", ())

@@ -1,0 +1,454 @@
+"""The SQLite file that holds the records of all durable actors.
+
+One thread writes: many changes at a time. Another thread reads concurrently, on its own connection. The file is in WAL
+mode with `synchronous=NORMAL`: after a crash it holds the state of an earlier write, completely, and the log has the
+entries since.
+
+**What is noticed.** The head names the file's owner and its last entry, and has a checksum. So does each record and
+each row, which is checked when it is read. SQLite detects damaged pages when it uses them. The whole file is only
+checked when it comes from another member, because that takes a second for a million records. A file that was found
+damaged is never used again: see opening.py.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import sqlite3
+import weakref
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any, Final
+from zlib import crc32
+
+from orbit_lite._store.rules import Answer, Head, Recent, Record, Result, StoredCall
+from orbit_lite._store.sqlite.rows import SCHEMA, RowTables, add_tables, copy_rows, has_rows
+from orbit_lite._store.sqlite.sql import COPY, ROWS, Damaged, batches, first, for_keys, put
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.model._answers import Failure, failure_in
+from orbit_lite.model._formats import check_format
+from orbit_lite.storage._vacuum import vacuum
+from orbit_lite.storage.files import sync
+from orbit_proto.orbit import lite
+
+__all__ = ["Damaged", "SqliteTables", "dump_head", "index_of"]
+
+#: "ORBA" in SQLite's header.
+_APPLICATION: Final = 0x4F524241
+#: The newest format. 2 adds the tables of `rows`.
+_VERSION: Final = 2
+_SCHEMA: Final = (
+    "CREATE TABLE head (id INTEGER PRIMARY KEY CHECK (id = 1), body TEXT NOT NULL, checksum INTEGER NOT NULL)",
+    "CREATE TABLE records (id INTEGER PRIMARY KEY, actor TEXT NOT NULL UNIQUE, epoch INTEGER NOT NULL,"
+    " version INTEGER NOT NULL, state BLOB, checksum INTEGER NOT NULL)",
+    "CREATE TABLE repeated (actor TEXT PRIMARY KEY, span INTEGER NOT NULL, answers TEXT NOT NULL) WITHOUT ROWID",
+    # Sorted by span, because whole spans are deleted; then by id, because the ids of one caller come in order.
+    "CREATE TABLE results (span INTEGER NOT NULL, call TEXT NOT NULL, actor TEXT NOT NULL, entry INTEGER NOT NULL,"
+    " result TEXT, PRIMARY KEY (span, call, actor)) WITHOUT ROWID",
+    "CREATE TABLE calls (number INTEGER PRIMARY KEY, actor TEXT NOT NULL, name TEXT NOT NULL, at_ms INTEGER NOT NULL,"
+    " call BLOB NOT NULL, UNIQUE (actor, name))",
+    "CREATE INDEX due ON calls (at_ms) WHERE at_ms > 0",
+    "CREATE INDEX parked ON calls (number) WHERE at_ms = 0",
+)
+_TABLES: Final = ("records", "repeated", "results", "calls")
+_WRITER: Final = (
+    "journal_mode=WAL",
+    "synchronous=NORMAL",
+    "fullfsync=1",  # macOS: through the drive's cache
+    "checkpoint_fullfsync=1",
+    "wal_autocheckpoint=0",
+    "cache_size=-2048",  # KiB
+    "temp_store=MEMORY",
+    "journal_size_limit=67108864",  # shrinks the -wal file again after a state from another member
+)
+#: Prepared statements that a connection keeps. Each of the writer's is for a number of rows, and takes up to 500 KB.
+_STATEMENTS, _WRITER_STATEMENTS = 128, 4
+_FORGET: Final = (
+    "DELETE FROM results WHERE (span, call, actor) IN (SELECT span, call, actor FROM results WHERE span < ? LIMIT ?)"
+)
+#: Holds for the answers of an actor without a state.
+_IS_DELETED: Final = "actor != '' AND actor NOT IN (SELECT actor FROM records WHERE version > 0)"
+_ERASED_RESULT: Final = Failure("the call has taken effect, but its result was erased with deleted data").to_answer()
+_ERASED_FAILURE: Final = Failure("the call has failed, and its error was erased with deleted data").to_answer()
+#: Bytes of garbage that one transaction of `erase` deletes.
+_SWEPT: Final = 16 << 20
+#: The first SQLite with ON CONFLICT … DO UPDATE. No statement may need a later one: RHEL 8 has 3.26.
+_OLDEST_SQLITE: Final = (3, 24)
+
+
+class SqliteTables(RowTables):
+    """The rows as of the last `write`. path: the database file; None: in memory."""
+
+    def __init__(self, path: Path | None) -> None:
+        """Raises sqlite3.Error, OSError; ConfigurationError if Python's SQLite is too old."""
+        if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
+            raise ConfigurationError(
+                f"this Python has SQLite {sqlite3.sqlite_version}, and a node needs "
+                f"{'.'.join(map(str, _OLDEST_SQLITE))} or later: use a Python that has a newer one"
+            )
+        self.path = path
+        self._is_interrupted = False
+        self._connections: list[sqlite3.Connection] = []
+        self._writer = self._reader = self._connect(_STATEMENTS if path is None else _WRITER_STATEMENTS)
+        try:
+            for pragma in _WRITER:
+                self._writer.execute(f"PRAGMA {pragma}").fetchall()
+        except sqlite3.Error:
+            self.close()  # Windows cannot set a damaged file aside while it is open
+            raise
+        if path is not None:
+            self._reader = self._connect(_STATEMENTS)
+
+    def _connect(self, statements: int) -> sqlite3.Connection:
+        connection = _connect(self.path, statements)
+        self._connections.append(connection)
+        # For a node that never started. No `__del__`: PyPy crashes if it collects an open connection with its cursors.
+        weakref.finalize(self, connection.close).atexit = False
+        return connection
+
+    @classmethod
+    def create(cls, path: Path | None, owner: str) -> SqliteTables:
+        """Make an empty file."""
+        tables = cls(path)
+        _begin_file(tables._writer)
+        tables._write_head(dump_head(Head(), owner))
+        tables._writer.execute("COMMIT")
+        return tables
+
+    def close(self) -> None:
+        for connection in self._connections:
+            connection.close()
+
+    # ------------------------------------------------------------ reading
+
+    def head(self) -> tuple[Head, str]:
+        """Return the head and the file's owner. Raises Damaged; ConfigurationError for a newer format."""
+        return _read_head(self._reader, "main")
+
+    def record(self, actor: str) -> Record | None:
+        row = first(self._reader, "SELECT epoch, version, state, checksum FROM records WHERE actor = ?", actor)
+        if row is None:
+            return None
+        epoch, version, state, checksum = row
+        if checksum != _checksum(epoch, version, state):
+            raise Damaged(f"the record of {actor} is not what was written")
+        return epoch, version, state
+
+    def repeated(self, actor: str) -> Sequence[Answer]:
+        row = first(self._reader, "SELECT answers FROM repeated WHERE actor = ?", actor)
+        return () if row is None else [(span, call, result) for span, call, result in json.loads(row[0])]
+
+    def result(self, call: str, actor: str, spans: Sequence[int]) -> Result | None:
+        query = "SELECT span, entry, result FROM results WHERE span = ? AND call = ? AND actor = ?"
+        rows = (first(self._reader, query, span, call, actor) for span in spans)
+        return next((row for row in rows if row is not None), None)
+
+    def number(self, actor: str, name: str) -> int | None:
+        row = first(self._reader, "SELECT number FROM calls WHERE actor = ? AND name = ?", actor, name)
+        return None if row is None else row[0]
+
+    def call(self, number: int) -> StoredCall | None:
+        row = first(self._reader, "SELECT actor, call FROM calls WHERE number = ?", number)
+        return None if row is None else (row[0], lite.RecordedCall.FromString(row[1]))
+
+    def numbers(self, actor: str) -> dict[str, int]:
+        return dict(self._reader.execute("SELECT name, number FROM calls WHERE actor = ?", (actor,)).fetchall())
+
+    def due(self) -> Generator[tuple[int, int], None, None]:
+        query = "SELECT at_ms, number FROM calls WHERE at_ms > 0 ORDER BY at_ms, number"
+        with closing(self._reader.execute(query)) as rows:  # an open statement keeps the -wal file
+            yield from rows
+
+    def parked(self, limit: int) -> list[StoredCall]:
+        query = "SELECT actor, call FROM calls WHERE at_ms = 0 ORDER BY number LIMIT ?"
+        rows = self._reader.execute(query, (limit,)).fetchall()
+        return [(actor, lite.RecordedCall.FromString(call)) for actor, call in rows]
+
+    def names(self, start: str, end: str, limit: int) -> list[str]:
+        query = "SELECT actor FROM records WHERE actor >= ? AND actor < ? AND version > 0 ORDER BY actor LIMIT ?"
+        return [actor for (actor,) in self._reader.execute(query, (start, end, limit)).fetchall()]
+
+    def export(self, oldest_span: int) -> Iterator[Recent]:
+        """Yield all rows in batches, omitting results before this span. Nothing may change meanwhile."""
+        query = "SELECT span, call, actor, entry, result FROM results WHERE span >= ? ORDER BY span DESC"
+        execute = self._reader.execute
+        for rows in batches(execute(query, (oldest_span,))):  # the last result of an id comes first, and wins
+            batch = Recent()
+            batch.results = {(call, actor): (span, entry, text) for span, call, actor, entry, text in reversed(rows)}
+            yield batch
+        for rows in batches(execute("SELECT actor, state FROM records")):
+            batch = Recent()
+            batch.records = {actor: self.record(actor) for actor, _ in rows}  # which checks it
+            yield batch
+        for rows in batches(execute("SELECT actor, answers FROM repeated")):
+            batch = Recent()
+            batch.repeated = {actor: json.loads(answers) for actor, answers in rows}
+            yield batch
+        for rows in batches(execute("SELECT number, actor, call FROM calls")):
+            batch = Recent()
+            batch.calls = {number: (actor, lite.RecordedCall.FromString(call)) for number, actor, call in rows}
+            yield batch
+        yield from self._export_rows()
+
+    # ------------------------------------------------------------ writing
+
+    def write(self, recent: Recent, head: str, *, forget_before: int) -> None:
+        """Write changes and the head that goes with them, all or none.
+
+        head: from `dump_head`. forget_before: drop results of earlier spans, some of them each time. Raises
+        sqlite3.Error.
+        """
+        execute = self._writer.execute
+        execute("BEGIN IMMEDIATE").fetchall()
+        try:
+            self._write_records(recent)
+            self._write_rows(recent)
+            execute(_FORGET, (forget_before, max(ROWS, 2 * len(recent.results)))).fetchall()
+            execute("DELETE FROM repeated WHERE span < ?", (forget_before,)).fetchall()
+            self._write_head(head)
+            execute("COMMIT").fetchall()
+        except BaseException:
+            if self._writer.in_transaction:
+                execute("ROLLBACK").fetchall()
+            raise
+        execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+
+    def _write_head(self, head: str) -> None:
+        self._writer.execute("REPLACE INTO head VALUES (1, ?, ?)", (head, crc32(head.encode()))).fetchall()
+
+    def _write_records(self, recent: Recent) -> None:
+        records = sorted(recent.records.items())
+        for_keys(
+            self._writer, "DELETE FROM records WHERE actor IN", [actor for actor, record in records if record is None]
+        )
+        put(
+            self._writer,
+            "INSERT INTO records (actor, epoch, version, state, checksum) VALUES",
+            [(actor, *record, _checksum(*record)) for actor, record in records if record is not None],
+            " ON CONFLICT (actor) DO UPDATE SET epoch = excluded.epoch, version = excluded.version,"
+            " state = excluded.state, checksum = excluded.checksum",
+        )
+        repeated = [(actor, answers[-1][0], json.dumps(answers)) for actor, answers in sorted(recent.repeated.items())]
+        put(self._writer, "REPLACE INTO repeated (actor, span, answers) VALUES", repeated)
+        results = sorted((span, *key, entry, result) for key, (span, entry, result) in recent.results.items())
+        put(self._writer, "REPLACE INTO results (span, call, actor, entry, result) VALUES", results)
+        calls = sorted(recent.calls.items())
+        for_keys(
+            self._writer, "DELETE FROM calls WHERE number IN", [number for number, _ in calls]
+        )  # a name may have got another number
+        put(
+            self._writer,
+            "INSERT INTO calls (number, actor, name, at_ms, call) VALUES",
+            [
+                (number, stored[0], stored[1].name, stored[1].at_ms, bytes(stored[1]))
+                for number, stored in calls
+                if stored
+            ],
+        )
+
+    def erase(self, *, forget_before: int, with_answers: bool) -> str:
+        """Remove all that was deleted from the file, and shrink it. Return what prevented it, or "".
+
+        with_answers: also replace the kept answers of actors without a state; a retry of such a call still does not run
+        again. Call it in place of a `write`. Raises sqlite3.Error, OSError.
+        """
+        writer, self._is_interrupted = self._writer, False
+        try:
+            while has_rows(writer) and first(writer, "SELECT 1 FROM garbage LIMIT 1") and not self._is_interrupted:
+                writer.execute("BEGIN IMMEDIATE").fetchall()
+                self._sweep(_SWEPT)
+                for statement in ("COMMIT", "PRAGMA wal_checkpoint(PASSIVE)"):
+                    writer.execute(statement).fetchall()
+            writer.execute("DELETE FROM results WHERE span < ?", (forget_before,)).fetchall()
+            if with_answers:
+                self._erase_answers()
+            if not self._is_interrupted:
+                return "" if self.path is None else vacuum(writer, self.path)
+        except sqlite3.OperationalError:
+            if not self._is_interrupted:
+                raise
+        finally:
+            if writer.in_transaction:
+                writer.execute("ROLLBACK").fetchall()
+        return f"too many changes arrived while {self.path} was rewritten: `orbit-lite raft snapshot` at a quiet time"
+
+    def _erase_answers(self) -> None:
+        writer = self._writer
+        writer.create_function("erased", 1, _erased)
+        writer.create_function("all_erased", 1, _all_erased)
+        writer.execute(f"UPDATE results SET result = erased(result) WHERE {_IS_DELETED}").fetchall()  # noqa: S608
+        writer.execute(f"UPDATE repeated SET answers = all_erased(answers) WHERE {_IS_DELETED}").fetchall()  # noqa: S608
+
+    def interrupt(self) -> None:
+        """Make a running `erase` return soon. Any thread may call this, but only while no `write` can begin."""
+        self._is_interrupted = True
+        self._writer.interrupt()
+
+    def sync(self) -> None:
+        """Make everything written durable. Raises OSError."""
+        if self.path is not None:
+            # Never the database: closing it would drop SQLite's locks. Windows syncs only a file that may be written.
+            with open(f"{self.path}-wal", "r+b") as file:
+                sync(file.fileno())
+
+    def copy_to(self, path: Path) -> None:
+        """Write a copy to an empty file, in any thread, while others continue reading and writing."""
+        connection = self._writer if self.path is None else _connect(self.path)
+        try:
+            while not _copy_file(connection, path):
+                pass
+        finally:
+            if connection is not self._writer:
+                connection.close()
+
+    def replace_with(self, path: Path, owner: str) -> Head:
+        """Replace all rows with those of a copy, and return their head. Raises Damaged, sqlite3.Error."""
+        execute = self._writer.execute
+        with _attached(self._writer, path):
+            head, _ = _read_head(self._writer, "copy")
+            _check(self._writer, "copy")
+            execute("BEGIN IMMEDIATE").fetchall()
+            if has_rows(self._writer, "copy") and not has_rows(self._writer):
+                add_tables(self._writer)
+            _copy_tables(self._writer, _TABLES, "copy", "main")
+            self._write_head(dump_head(head, owner))
+            execute("COMMIT").fetchall()
+        execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        return head
+
+
+def _erased(answer: str | None) -> str | None:
+    """Return what a retry gets in place of an answer that may hold deleted data."""
+    if answer in (None, "", "null", "true", "false", _ERASED_RESULT):
+        return answer
+    return _ERASED_RESULT if failure_in(answer or "") is None else _ERASED_FAILURE
+
+
+def _all_erased(answers: str) -> str:
+    return json.dumps([(span, call, _erased(answer)) for span, call, answer in json.loads(answers)])
+
+
+def _begin_file(connection: sqlite3.Connection) -> None:
+    """Create the tables in an empty file. The caller commits."""
+    for statement in ("BEGIN", f"PRAGMA application_id={_APPLICATION}", "PRAGMA user_version=1", *_SCHEMA):
+        connection.execute(statement).fetchall()
+
+
+def _copy_file(connection: sqlite3.Connection, path: Path) -> bool:
+    """Copy all tables to another file, in the same format. Return False if the format has changed meanwhile."""
+    with closing(_connect(path)) as copy:
+        if not first(copy, "PRAGMA user_version")[0]:
+            _begin_file(copy)
+            copy.execute("COMMIT")
+        if has_rows(connection):
+            copy.execute("BEGIN")
+            add_tables(copy)
+            copy.execute("COMMIT")
+    with _attached(connection, path):  # VACUUM INTO needs SQLite 3.27
+        for statement in ("PRAGMA copy.synchronous=OFF", "BEGIN"):
+            connection.execute(statement).fetchall()
+        if has_rows(connection) != has_rows(connection, "copy"):
+            return False
+        _copy_tables(connection, ("head", *_TABLES), "main", "copy")
+        connection.execute("COMMIT").fetchall()
+    return True
+
+
+@contextmanager
+def _attached(connection: sqlite3.Connection, path: Path) -> Iterator[None]:
+    """Attach a file under the name `copy`. At the end, roll back what was not committed."""
+    connection.execute("ATTACH ? AS copy", (str(path),)).fetchall()
+    try:
+        yield
+    finally:
+        if connection.in_transaction:
+            connection.execute("ROLLBACK").fetchall()
+        connection.execute("DETACH copy").fetchall()
+
+
+def _copy_tables(connection: sqlite3.Connection, tables: Iterable[str], source: str, target: str) -> None:
+    """Replace the rows of these tables. source, target: SQLite's names for the files."""
+    for table in tables:
+        connection.execute(f"DELETE FROM {target}.{table}").fetchall()  # noqa: S608  # constants
+        connection.execute(f"{COPY} {target}.{table} SELECT * FROM {source}.{table}").fetchall()  # noqa: S608
+    if has_rows(connection, target):
+        copy_rows(connection, source, target)
+
+
+def _connect(path: Path | None, statements: int = _STATEMENTS) -> sqlite3.Connection:
+    return sqlite3.connect(
+        ":memory:" if path is None else path,
+        isolation_level=None,  # the code begins and ends its transactions itself
+        check_same_thread=False,  # any thread may use it, one at a time
+        cached_statements=statements,
+    )
+
+
+def _read_head(connection: sqlite3.Connection, schema: str) -> tuple[Head, str]:
+    """schema: SQLite's name for the file."""
+    [(application,)] = connection.execute(f"PRAGMA {schema}.application_id").fetchall()
+    [(version,)] = connection.execute(f"PRAGMA {schema}.user_version").fetchall()
+    if application != _APPLICATION:
+        raise Damaged(f"it holds no records of actors (application id {application:#x})")
+    check_format("the file with the records of actors", max(version, 1), _VERSION)
+    statements = connection.execute(f"SELECT sql FROM {schema}.sqlite_master WHERE sql IS NOT NULL").fetchall()  # noqa: S608
+    rows = connection.execute(f"SELECT body, checksum FROM {schema}.head").fetchall()  # noqa: S608
+    expected = {*_SCHEMA, *(SCHEMA if version >= 2 else ())}
+    if {sql for (sql,) in statements} != expected or len(rows) != 1 or crc32(rows[0][0].encode()) != rows[0][1]:
+        raise Damaged("its head is not what was written")
+    document = json.loads(rows[0][0])
+    return _load_head(document), document["owner"]
+
+
+def _check(connection: sqlite3.Connection, schema: str) -> None:
+    [(finding, *_), *_] = connection.execute(f"PRAGMA {schema}.quick_check(1)").fetchall()
+    if finding != "ok":
+        raise Damaged(f"its pages do not fit together: {finding}")
+
+
+def _checksum(epoch: int, version: int, state: bytes | None) -> int:
+    return crc32(state or b"", (epoch * 31 + version) & 0xFFFFFFFF)
+
+
+def index_of(path: Path) -> int:
+    """Return the index of the last entry in a copy. Raises Damaged, sqlite3.Error."""
+    connection = _connect(path)
+    try:
+        return _read_head(connection, "main")[0].index
+    finally:
+        connection.close()
+
+
+def dump_head(head: Head, owner: str) -> str:
+    """Return the text of the head's row."""
+    authors = {name: [*author[:2], base64.b64encode(author[2]).decode()] for name, author in head.authors.items()}
+    document = {
+        "owner": owner,
+        "index": head.index,
+        "now_ms": head.now_ms,
+        "horizon": head.horizon,
+        "spans": list(head.spans.items()),
+        "last_number": head.last_number,
+        "authors": authors,
+        "records": head.records,
+        "calls": head.calls,
+        "parked": head.parked,
+        "moved_to": head.moved_to,
+    }
+    return json.dumps(document, separators=(",", ":"))
+
+
+def _load_head(document: Any) -> Head:
+    return Head(
+        document["index"],
+        document["now_ms"],
+        document["horizon"],
+        dict(document["spans"]),
+        document["last_number"],
+        {name: (number, span, base64.b64decode(reply)) for name, (number, span, reply) in document["authors"].items()},
+        document["records"],
+        document["calls"],
+        document["parked"],
+        document.get("moved_to", ""),
+    )

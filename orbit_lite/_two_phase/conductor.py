@@ -1,0 +1,351 @@
+"""Conducts transactions: performs the duties that `coordinator` defines, over the log and the network."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import logging
+import random
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TypeAlias
+
+from orbit_lite._two_phase.coordinator import DUTIES, FINAL, Coordinator, Duty
+from orbit_lite._two_phase.entries import Begin, Decide, End, Refused
+from orbit_lite._two_phase.ledger import Ledger, insist
+from orbit_lite._two_phase.participant import branch_name
+from orbit_lite._two_phase.ports import Resource
+from orbit_lite._two_phase.resources import attempt
+from orbit_lite.background import Tasks
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import (
+    ClusterError,
+    ConfigurationError,
+    Executed,
+    OrbitError,
+    OverloadedError,
+    TransactionAborted,
+    TransactionInDoubt,
+)
+from orbit_lite.model import (
+    Abort,
+    Acknowledge,
+    AddressableReference,
+    Change,
+    ChangeSet,
+    Commit,
+    Life,
+    Prepare,
+    Records,
+    StateType,
+    TransactionMessage,
+    TransactionOperation,
+    TransactionSender,
+    TransactionVote,
+    Vote,
+    VoteType,
+)
+
+__all__ = ["CommitOwn", "Conductor"]
+
+_log = logging.getLogger("orbit_lite.transactions")
+
+#: Maximum transactions that a node conducts at a time.
+MAX_RUNS = 10_000
+#: Seconds in which the log must record a decision, before the caller is told that it is in doubt.
+DECISION_TIME = 10.0
+#: Seconds until a participant that has not answered is asked again.
+_PAUSES = Backoff(0.5, longest=60.0, growth=2.0)
+
+#: Commits the changes of this cluster's actors together with one more, in one entry of the log. Raises OrbitError.
+CommitOwn: TypeAlias = Callable[[Change], Awaitable[None]]
+
+
+class _Run:
+    """A transaction in progress. outcome: the future that its caller awaits."""
+
+    def __init__(self, begin: Begin, core: Coordinator) -> None:
+        self.begin = begin
+        self.core = core
+        self.operations: Mapping[AddressableReference, tuple[TransactionOperation, ...]] = {}
+        self.deadline = 0.0
+        self.own: CommitOwn | None = None
+        self.change: Change | None = None  # the change to the marker
+        self.news = asyncio.Event()
+        self.turns: defaultdict[AddressableReference, asyncio.Lock] = defaultdict(asyncio.Lock)  # one per resource
+        self.outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.outcome.add_done_callback(lambda outcome: outcome.cancelled() or outcome.exception())
+        # Messages lose the kind of a key.
+        self.names = {(member.addressable_type, str(member.key)): member for member in begin.participants}
+
+    @property
+    def time_left(self) -> float:
+        return max(0.0, self.deadline - asyncio.get_running_loop().time())
+
+    def settle(self, error: OrbitError | None) -> None:
+        if not self.outcome.done():
+            if error is None:
+                self.outcome.set_result(None)
+            else:
+                self.outcome.set_exception(error)
+
+    def waits_for(self, participant: AddressableReference, state: StateType) -> bool:
+        return self.core.state is state and participant in self.core.unanswered
+
+    def vote(self, participant: AddressableReference, vote: TransactionVote) -> None:
+        self.core.vote(participant, vote)
+        self.news.set()
+
+    def acknowledge(self, participant: AddressableReference) -> None:
+        self.core.acknowledge(participant)
+        self.news.set()
+
+    def give_up(self, reason: str) -> None:
+        self.core.give_up(reason)
+        self.news.set()
+
+
+class Conductor:
+    """The coordinator's side of a node. resources: the resources that take part without messages, by actor type."""
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        sender: TransactionSender,
+        resources: Mapping[str, Resource],
+        records: Records | None,
+        tasks: Tasks,
+    ) -> None:
+        self._ledger = ledger
+        self._sender = sender
+        self._resources = resources
+        self._records = records
+        self._spawn = tasks.spawn
+        self._runs: dict[str, _Run] = {}
+
+    async def commit(
+        self,
+        begin: Begin,
+        operations: Mapping[AddressableReference, tuple[TransactionOperation, ...]],
+        *,
+        timeout: float,
+        own: CommitOwn | None,
+    ) -> None:
+        """Begin the transaction, and return when the commit is decided. See `TwoPhaseCommit.commit`."""
+        if len(self._runs) >= MAX_RUNS:
+            raise OverloadedError(f"{MAX_RUNS} transactions are under way on this node")
+        run = self._runs[begin.transaction.id] = _Run(begin, Coordinator(begin.participants))
+        run.operations = operations
+        run.deadline = asyncio.get_running_loop().time() + timeout
+        run.own = own
+        self._spawn(self._conduct(run), f"transaction {begin.transaction.id}")
+        try:
+            async with asyncio.timeout(timeout + DECISION_TIME):
+                await asyncio.shield(run.outcome)
+        except asyncio.CancelledError:
+            run.give_up("its caller has left")
+            raise
+        except builtins.TimeoutError as error:
+            if isinstance(error, OrbitError):
+                raise
+            raise TransactionInDoubt(f"the log did not take the outcome of {begin.transaction} in time") from error
+
+    def is_conducting(self, transaction: str) -> bool:
+        """Return whether the transaction is under way here."""
+        return transaction in self._runs
+
+    def take_over(self, begin: Begin) -> bool:
+        """Finish a transaction that another node or an earlier life of this one began. False: not now."""
+        if len(self._runs) >= MAX_RUNS:
+            return False
+        decision = self._ledger.machine.decision(begin.transaction.id)
+        state = StateType.PREPARING
+        if decision is not None:
+            state = StateType.COMMITTING if decision.is_commit else StateType.ABORTING
+        run = self._runs[begin.transaction.id] = _Run(begin, Coordinator(begin.participants, state))
+        self._spawn(self._conduct(run, is_resumed=True), f"transaction {begin.transaction.id}")
+        return True
+
+    def take(self, message: Vote | Acknowledge) -> None:
+        """Take a participant's answer. Raises ClusterError if nobody here waits for it."""
+        run = self._runs.get(message.transaction_id.id)
+        name = message.participant.addressable_type, str(message.participant.key)
+        if run is None or (participant := run.names.get(name)) is None:
+            raise ClusterError(f"{message.participant} has no part in a transaction {message.transaction_id} here")
+        if isinstance(message, Vote):
+            run.vote(participant, message.vote)
+        elif message.success:
+            run.acknowledge(participant)
+        else:
+            _log.error(
+                "%s could not follow the outcome %s: %s",
+                participant,
+                run.core.state.name,
+                message.error or "it gave no reason",
+                extra={"tx": str(message.transaction_id)},
+            )
+
+    # ------------------------------------------------------------ one transaction
+
+    async def _conduct(self, run: _Run, *, is_resumed: bool = False) -> None:
+        """Run a transaction to completion."""
+        try:
+            if is_resumed and run.core.state is StateType.PREPARING:
+                await self._resume(run)
+            while not await self._follow(run):
+                pass
+        except TransactionInDoubt as error:
+            run.settle(error)
+        finally:
+            del self._runs[run.begin.transaction.id]
+            if run.core.state is StateType.PREPARING:
+                run.settle(TransactionAborted("its node has stopped"))
+            run.settle(TransactionInDoubt(f"the node stopped while {run.begin.transaction} committed"))
+
+    async def _resume(self, run: _Run) -> None:
+        """Check whether our own changes decided the transaction. If not, it aborts: nobody counts its votes."""
+        marker = run.begin.marker
+        if marker is not None and (await self._claim(marker)).version:
+            run.core = Coordinator(run.core.participants, StateType.COMMITTING)
+        else:
+            run.give_up("its coordinator has failed")
+
+    async def _follow(self, run: _Run) -> bool:
+        """Perform the duties of the current state, and return when it has changed. Return True at the end."""
+        core, state = run.core, run.core.state
+        if state in (StateType.ABORTING, StateType.ABORTED):
+            run.settle(TransactionAborted(core.reason, retryable=not core.refused))
+        for duty in DUTIES[state]:
+            await self._do(run, duty)
+            if core.state is not state:
+                return False
+        if state is StateType.COMMITTING:
+            run.settle(None)
+        if state not in FINAL:
+            await self._wait(run, state)
+        return state in FINAL
+
+    async def _wait(self, run: _Run, state: StateType) -> None:
+        """Return when the transaction has left the state."""
+        try:
+            async with asyncio.timeout_at(run.deadline if state is StateType.PREPARING else None):
+                while run.core.state is state:
+                    run.news.clear()
+                    await run.news.wait()
+        except builtins.TimeoutError:
+            silent = ", ".join(sorted(map(str, run.core.unanswered))[:3])
+            run.core.give_up(f"{silent} did not vote in time")
+
+    async def _do(self, run: _Run, duty: Duty) -> None:
+        match duty:
+            case Duty.BEGIN:
+                await self._begin(run)
+            case Duty.DECIDE:
+                await self._decide(run)
+            case Duty.TELL:
+                for participant in run.begin.participants:
+                    self._spawn(self._tell(run, participant), f"transaction {run.begin.transaction.id}")
+            case Duty.END:
+                if run.begin.marker is not None:
+                    await self._drop_marker(run.begin.marker)
+                await self._ledger.write(End(run.begin.transaction.id))
+
+    async def _begin(self, run: _Run) -> None:
+        marker = run.begin.marker
+        try:
+            async with asyncio.timeout_at(run.deadline):
+                if marker is not None:
+                    run.change = Change(
+                        marker, (await self._claim(marker)).epoch, read=0, version=1, state=b"committed"
+                    )
+                reply = await self._ledger.write(run.begin)
+        except builtins.TimeoutError:
+            run.core.drop("the log did not take it in time")
+        except OrbitError as error:
+            run.core.drop(error.message)
+        else:
+            if isinstance(reply, Refused):
+                run.core.drop(reply.reason)
+
+    async def _decide(self, run: _Run) -> None:
+        core, id = run.core, run.begin.transaction.id
+        is_commit = core.state is StateType.COMMITTING
+        if is_commit and run.own is not None and run.change is not None:
+            try:
+                await run.own(run.change)
+            except OrbitError as error:
+                if not (await self._claim(run.change.actor)).version:
+                    core.overrule(error.message)
+                    return
+        reply = await self._ledger.write(Decide(id, is_commit, core.reason))
+        if isinstance(reply, Decide):
+            if reply.is_commit is not is_commit:
+                core.overrule(reply.reason)
+        elif is_commit:
+            raise TransactionInDoubt(f"{run.begin.transaction} ended on another node, and its outcome is forgotten")
+
+    # ------------------------------------------------------------ participants
+
+    async def _tell(self, run: _Run, participant: AddressableReference) -> None:
+        """Resend the transaction's state to a participant until it answers."""
+        state, failures, may_be_ready = run.core.state, 0, False
+        while run.waits_for(participant, state):
+            try:
+                await self._send(run, state, participant)
+            except OrbitError as error:
+                level = logging.DEBUG if state is StateType.PREPARING else logging.WARNING
+                _log.log(level, "%s did not take %s: %s", participant, state.name, error)
+                may_be_ready = may_be_ready or error.executed is not Executed.NO
+                if state is StateType.PREPARING and not error.retryable:
+                    vote = VoteType.UNCERTAIN if may_be_ready else VoteType.NO
+                    run.vote(participant, TransactionVote(vote, error.message))
+            if run.waits_for(participant, state):
+                failures += 1
+                await asyncio.sleep(_PAUSES.after(failures, random.random()))
+
+    async def _send(self, run: _Run, state: StateType, participant: AddressableReference) -> None:
+        transaction = run.begin.transaction
+        if (resource := self._resources.get(participant.addressable_type)) is not None:
+            async with run.turns[participant]:  # else it could abort before it has prepared
+                await self._ask_resource(run, state, participant, resource)
+            return
+        message: TransactionMessage
+        if state is StateType.PREPARING:
+            message = Prepare(transaction, run.operations[participant], run.time_left)
+        elif state is StateType.COMMITTING:
+            message = Commit(transaction)
+        else:
+            message = Abort(transaction, run.core.reason)
+        await self._sender.send_message(participant, message)
+
+    async def _ask_resource(
+        self, run: _Run, state: StateType, participant: AddressableReference, resource: Resource
+    ) -> None:
+        name = branch_name(run.begin.transaction.id, participant)
+        if state is StateType.PREPARING:
+            await attempt(resource.prepare(name, run.operations[participant]), participant, run.time_left)
+            run.vote(participant, TransactionVote(VoteType.YES))
+        else:
+            await attempt(resource.commit(name) if state is StateType.COMMITTING else resource.abort(name), participant)
+            run.acknowledge(participant)
+
+    # ------------------------------------------------------------ the marker of own changes
+
+    async def _claim(self, marker: AddressableReference) -> Life:
+        """Return the marker's record. An in-flight commit of our own changes is refused from now on."""
+        records = self._records_or_fail()
+        return await insist(lambda: records.claim(marker))
+
+    async def _drop_marker(self, marker: AddressableReference) -> None:
+        records = self._records_or_fail()
+
+        async def drop() -> None:
+            life = await records.claim(marker)
+            await records.commit(ChangeSet([Change(marker, life.epoch, life.version, life.version + 1)]))
+
+        await insist(drop)
+
+    def _records_or_fail(self) -> Records:
+        if self._records is None:
+            raise ConfigurationError("this node keeps no records of actors")
+        return self._records

@@ -1,0 +1,131 @@
+"""Actors that take part in transactions of coordinators outside the cluster.
+
+`HoldingJournal` lets no actor be activated while it is prepared for such a transaction; see `durable._prepared`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, cast
+
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._store.journal import Journal
+from orbit_lite._store.prepared import PREPARED, PreparedState, aborted, committed, prepared_state
+from orbit_lite.converters.records import actor_to_text
+from orbit_lite.errors import CommitRefused, IndexNotReady, InvocationFailed, UniqueViolation
+from orbit_lite.model import AddressableReference, ChangeSet, Json, Life, TransactionOperation
+from orbit_lite.model._rows import RowPage, ScanRows
+from orbit_lite.model.messages import PREPARE
+
+__all__ = ["ActorResource", "HoldingJournal"]
+
+#: Seconds between polls for the end of a transaction that holds an actor. They double: it may last for days.
+_LOOK, _LONGEST_LOOK = 0.05, 1.0
+
+
+class HoldingJournal(Journal):
+    """is_in_doubt: returns whether the transaction of this name, by which an actor is prepared, is open in the log.
+
+    catch_up: waits until this node has applied that log; None: a claim goes through the same log, and does so itself.
+    """
+
+    def __init__(
+        self,
+        *args: Any,
+        is_in_doubt: Callable[[str], bool],
+        catch_up: Callable[[], Awaitable[None]] | None = None,
+        **options: Any,
+    ) -> None:
+        super().__init__(*args, **options)
+        self._is_in_doubt = is_in_doubt
+        self._catch_up = catch_up
+        #: Transactions whose operations an actor refused, so that it has nothing to undo.
+        self.refused: set[tuple[AddressableReference, str]] = set()
+
+    async def claim(self, actor: AddressableReference) -> Life:
+        """See `Records.claim`. Wait while a transaction holds the actor."""
+        while True:
+            life = await super().claim(actor)
+            prepared = prepared_state(life.state)
+            if prepared is None:
+                return life
+            if self._catch_up is not None:
+                await self._catch_up()
+            if not self._is_in_doubt(prepared.transaction):
+                # The call that holds the actor came after its transaction had ended, which therefore has aborted.
+                await self._end(actor, life, prepared, is_commit=False)
+            await self._wait(actor, life, prepared.transaction)
+
+    async def _wait(self, actor: AddressableReference, life: Life, transaction: str) -> None:
+        """Wait until the transaction has ended, or the actor's record has changed."""
+        name, pause = actor_to_text(actor), _LOOK
+        while self._is_in_doubt(transaction):
+            record = await self._store.read(lambda state: state.record(name))
+            if record is None or record[1] != life.version:
+                return
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LONGEST_LOOK)
+
+    async def release(self, actor: AddressableReference, transaction: str, *, is_commit: bool) -> None:
+        """Give an actor the state with or without the transaction's operations, if the transaction holds it."""
+        is_released = False
+        while not is_released:
+            life = await super().claim(actor)
+            prepared = prepared_state(life.state)
+            if prepared is None or prepared.transaction != transaction:
+                return
+            is_released = await self._end(actor, life, prepared, transaction, is_commit=is_commit)
+
+    async def _end(
+        self, actor: AddressableReference, life: Life, prepared: PreparedState, name: str = "", *, is_commit: bool
+    ) -> bool:
+        """Write the outcome for a prepared actor. Return False if somebody has claimed it meanwhile."""
+        try:
+            if is_commit:
+                change = committed(actor, life, prepared, await self._parts(actor, life) if prepared.parts else ())
+            else:
+                change = aborted(actor, life, prepared)
+            await self.commit(ChangeSet([change], name, begun=self.index))
+        except CommitRefused:
+            return False
+        return True
+
+    async def _parts(self, actor: AddressableReference, life: Life) -> list[bytes]:
+        parts: list[bytes] = []
+        start = b""
+        while True:
+            [page] = cast("list[RowPage]", await self.read([ScanRows(actor, life.epoch, PREPARED, start)]))
+            parts += [part or b"" for _, part in page.rows]
+            if not page.has_more:
+                return parts
+            start = page.rows[-1][0] + b"\0"
+
+
+class ActorResource:
+    """One durable actor as a participant; it is a Resource of `orbit_lite.transactions`."""
+
+    def __init__(self, actor: AddressableReference, caller: ActorCaller, records: HoldingJournal) -> None:
+        self._actor = actor
+        self._caller = caller
+        self._records = records
+
+    async def prepare(self, transaction: str, operations: Sequence[TransactionOperation]) -> None:
+        """Call the method of each operation, and let the actor wait for the outcome."""
+        steps: Json = [[operation.operation_type, operation.operation_data] for operation in operations]
+        try:
+            await self._caller.invoke(self._actor, PREPARE, [transaction, steps])
+        except (InvocationFailed, UniqueViolation, IndexNotReady):
+            self._records.refused.add((self._actor, transaction))
+            raise
+
+    async def commit(self, transaction: str) -> None:
+        """Give the actor the state that the operations left."""
+        await self._records.release(self._actor, transaction, is_commit=True)
+
+    async def abort(self, transaction: str) -> None:
+        """Give the actor the state from before the operations."""
+        if (self._actor, transaction) in self._records.refused:
+            self._records.refused.remove((self._actor, transaction))
+            return  # releasing the actor would end its activation
+        await self._records.release(self._actor, transaction, is_commit=False)

@@ -1,0 +1,55 @@
+"""Writes entries about transactions to the log, however long that takes."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from orbit_lite._two_phase.entries import Entry, decode, encode
+from orbit_lite._two_phase.machine import DecisionMachine
+from orbit_lite._two_phase.ports import TransactionLog
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import ClusterError, NetworkError, TimeoutError
+
+__all__ = ["DECISIONS", "Ledger", "insist"]
+
+#: Name of the state machine in the log.
+DECISIONS = "decisions"
+
+_PAUSES = Backoff(0.05, longest=2.0, growth=2.0)
+
+_Result = TypeVar("_Result")
+
+
+async def insist(work: Callable[[], Awaitable[_Result]]) -> _Result:
+    """Retry a request to the cluster until it is answered. Raises permanent errors."""
+    failures = 0
+    while True:
+        try:
+            return await work()
+        except (ClusterError, NetworkError, TimeoutError):
+            failures += 1
+            await asyncio.sleep(_PAUSES.after(failures, random.random()))
+
+
+class Ledger:
+    """The log, and this node's copy of the state that follows from it. The copy may lag behind: see `refresh`."""
+
+    def __init__(self, log: TransactionLog, machine: DecisionMachine) -> None:
+        self.machine = machine
+        self._log = log
+
+    async def write(self, entry: Entry) -> Entry:
+        """Write the entry, and return the one in effect; it is durable, and this node has applied it.
+
+        An entry may be written twice: the second one has no effect. Raises OrbitError only if the log can never take
+        it, for example because the entry is too large.
+        """
+        data = encode(entry)
+        return decode(await insist(lambda: self._log.propose(DECISIONS, data)))
+
+    async def refresh(self) -> None:
+        """Return when this node's copy holds all that was written before the call."""
+        await self._log.read()

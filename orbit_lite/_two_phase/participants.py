@@ -1,0 +1,297 @@
+"""Takes part in the transactions of other coordinators: performs the duties that `participant` defines."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import secrets
+import time
+from collections.abc import Awaitable, Callable
+
+from orbit_lite._two_phase.entries import Close, Hold, Refused
+from orbit_lite._two_phase.ledger import Ledger
+from orbit_lite._two_phase.machine import Branch
+from orbit_lite._two_phase.participant import DUTIES, BranchState, Duty, Order, branch_name
+from orbit_lite._two_phase.ports import Resource
+from orbit_lite._two_phase.resources import attempt
+from orbit_lite.background import Tasks
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import (
+    AddressableNotFound,
+    ClusterError,
+    DrainingError,
+    InvocationFailed,
+    OrbitError,
+    OverloadedError,
+    ParseError,
+)
+from orbit_lite.model import (
+    Abort,
+    Acknowledge,
+    AddressableReference,
+    Commit,
+    NodeId,
+    Prepare,
+    QueryStatus,
+    StateType,
+    StatusResponse,
+    StringKey,
+    TransactionId,
+    TransactionOperation,
+    TransactionSender,
+    TransactionState,
+    TransactionVote,
+    Vote,
+    VoteType,
+)
+
+__all__ = ["Participants", "coordinator_of"]
+
+_log = logging.getLogger("orbit_lite.transactions")
+
+#: Seconds in which a participant must be ready, unless its coordinator gives it less.
+LONGEST_PREPARATION = 300.0
+#: Maximum orders that a node carries out at a time.
+MAX_WORK = 10_000
+#: Maximum status queries started at once.
+MOST_QUESTIONS = 500
+#: Seconds between queries for the outcome of a transaction.
+_PATIENCE = Backoff(5.0, longest=60.0, growth=2.0)
+
+_ORDERS = {
+    StateType.COMMITTING: Order.COMMIT,
+    StateType.COMMITTED: Order.COMMIT,
+    StateType.ABORTING: Order.ABORT,
+    StateType.ABORTED: Order.ABORT,
+    StateType.TIMED_OUT: Order.ABORT,
+}
+
+
+def coordinator_of(transaction: TransactionId) -> AddressableReference:
+    """Return the target of messages to a coordinator. Nodes recognise them by their kind and transaction."""
+    return AddressableReference("TransactionCoordinator", StringKey(transaction.id))
+
+
+class _Task:
+    """One order for one participant."""
+
+    def __init__(self, transaction: TransactionId, participant: AddressableReference, sender: NodeId) -> None:
+        self.transaction = transaction
+        self.participant = participant
+        self.sender = sender
+        self.operations: tuple[TransactionOperation, ...] = ()
+        self.time_limit = LONGEST_PREPARATION
+        self.name = branch_name(transaction.id, participant)
+        self.reason = ""
+
+
+class Participants:
+    """The participants' side of a node. find: returns the resource for an actor, or None."""
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        sender: TransactionSender,
+        find: Callable[[AddressableReference], Resource | None],
+        tasks: Tasks,
+        check: Callable[[TransactionId], Awaitable[None]] | None = None,
+    ) -> None:
+        self._check = check
+        self._ledger = ledger
+        self._sender = sender
+        self._find = find
+        self._spawn = tasks.spawn
+        self._working: dict[Branch, asyncio.Task[None]] = {}
+        self._is_closed = False
+        self._ready: set[Branch] = set()  # those for which this node has voted YES
+        self._questions: dict[str, tuple[float, int]] = {}  # transaction → when to ask next, and how often it was asked
+
+    # ------------------------------------------------------------ orders
+
+    async def take(self, message: Prepare | Commit | Abort, participant: AddressableReference, sender: NodeId) -> None:
+        """Carry out a coordinator's order, and return when the coordinator has the answer.
+
+        Raises OrbitError if the order must be resent.
+        """
+        task = _Task(message.transaction_id, participant, sender)
+        if isinstance(message, Prepare):
+            self._resource(participant)
+            if self._check is not None:
+                await self._check(message.transaction_id)
+            # Orbit-RS sends every participant all operations.
+            task.operations = tuple(item for item in message.operations if item.target_actor == participant)
+            task.time_limit = min(message.timeout or LONGEST_PREPARATION, LONGEST_PREPARATION)
+            await self._carry_out(Order.PREPARE, task)
+        else:
+            await self._carry_out(Order.COMMIT if isinstance(message, Commit) else Order.ABORT, task)
+
+    async def learn(self, message: StatusResponse, sender: NodeId) -> None:
+        """Apply the outcome that a coordinator reports. Raises OrbitError if it must be resent."""
+        if (order := _ORDERS.get(message.state.type)) is None:
+            return
+        tasks = []
+        for hold in self._ledger.machine.held_in(message.transaction_id.id):
+            tasks.append(task := _Task(hold.transaction, hold.participant, sender))
+            task.reason = message.state.details or ""
+        results = await asyncio.gather(*(self._carry_out(order, task) for task in tasks), return_exceptions=True)
+        for error in results:
+            if error is not None:
+                raise error
+
+    def _resource(self, participant: AddressableReference) -> Resource:
+        if (resource := self._find(participant)) is None:
+            raise AddressableNotFound(str(participant))
+        return resource
+
+    async def _carry_out(self, order: Order, task: _Task) -> None:
+        """Carry out each participant's orders one at a time, even if the caller leaves."""
+        branch = task.transaction.id, task.participant
+        while (running := self._working.get(branch)) is not None:
+            await asyncio.wait([running])
+        if self._is_closed:
+            raise DrainingError("the node takes no part in transactions any more")
+        if len(self._working) >= MAX_WORK:
+            raise OverloadedError(f"{MAX_WORK} participants are at work on this node")
+        work = self._working[branch] = asyncio.create_task(self._begin(order, task), name=f"{order.value} {task.name}")
+        work.add_done_callback(lambda done: self._finished(branch, done))
+        await asyncio.shield(work)
+
+    def _finished(self, branch: Branch, work: asyncio.Task[None]) -> None:
+        del self._working[branch]
+        if not work.cancelled():
+            work.exception()  # the caller has it, if it still waits
+
+    async def _begin(self, order: Order, task: _Task) -> None:
+        machine = self._ledger.machine
+        state = machine.branch(task.transaction, task.participant)
+        if state is BranchState.UNKNOWN and order is not Order.PREPARE:
+            await self._ledger.refresh()  # another node may have prepared it
+            state = machine.branch(task.transaction, task.participant)
+        await self._follow(state, order, task)
+
+    async def _follow(self, state: BranchState, order: Order, task: _Task) -> None:
+        for duty in DUTIES[state, order]:
+            turn = await self._do(duty, state, task)
+            if turn is not None:
+                await self._follow(*turn, task)
+                return
+
+    async def _do(self, duty: Duty, state: BranchState, task: _Task) -> tuple[BranchState, Order] | None:
+        """Do one duty. Return None, or the row of the table that replaces the remaining duties."""
+        branch = task.transaction.id, task.participant
+        match duty:
+            case Duty.HOLD:
+                return await self._hold(task)
+            case Duty.PREPARE:
+                return await self._prepare(task)
+            case Duty.COMMIT:
+                await attempt(self._resource(task.participant).commit(task.name), task.participant)
+            case Duty.ABORT:
+                await attempt(self._resource(task.participant).abort(task.name), task.participant)
+            case Duty.CLOSE_COMMITTED | Duty.CLOSE_ABORTED:
+                is_commit = duty is Duty.CLOSE_COMMITTED
+                await self._ledger.write(Close(task.transaction, task.participant, is_commit, task.reason))
+            case Duty.VOTE_YES:
+                self._ready.add(branch)
+                await self._vote(task, VoteType.YES)
+            case Duty.VOTE_AGAIN:
+                if (task.transaction.id, task.participant) not in self._ready:
+                    raise ClusterError(
+                        f"{task.participant} waits for the outcome of {task.transaction}", retryable=True
+                    )
+                await self._vote(task, VoteType.YES)
+            case Duty.VOTE_NO:
+                await self._vote(task, VoteType.NO, task.reason or state.value)
+            case Duty.ACKNOWLEDGE:
+                await self._answer(task, Acknowledge(task.transaction, task.participant, success=True))
+            case Duty.OBJECT:
+                _log.error("%s got an order against its state: %s", task.participant, state.value)
+                await self._answer(task, Acknowledge(task.transaction, task.participant, False, state.value))
+        return None
+
+    async def _hold(self, task: _Task) -> tuple[BranchState, Order] | None:
+        since = time.time_ns() // 1_000_000
+        hold = Hold(task.transaction, task.participant, task.operations, secrets.token_hex(8), since)
+        try:
+            reply = await self._ledger.write(hold)
+        except ParseError as error:  # it is too large for the log
+            reply = Refused(error.message)
+        match reply:
+            case Hold(attempt=attempt) if attempt == hold.attempt:
+                return None
+            case Close(is_commit=is_commit, reason=reason):
+                task.reason = reason
+                return BranchState.COMMITTED if is_commit else BranchState.ABORTED, Order.PREPARE
+            case Refused(reason):
+                task.reason = reason
+                return BranchState.UNKNOWN, Order.REFUSE
+        return BranchState.HELD, Order.PREPARE
+
+    async def _prepare(self, task: _Task) -> tuple[BranchState, Order] | None:
+        try:
+            if not task.operations:
+                raise InvocationFailed("the transaction has no operation for this actor")
+            work = self._resource(task.participant).prepare(task.name, task.operations)
+            await attempt(work, task.participant, task.time_limit)
+        except OrbitError as error:
+            task.reason = error.message
+        else:
+            return None
+        return BranchState.HELD, Order.REFUSE
+
+    # ------------------------------------------------------------ answers and questions
+
+    async def _vote(self, task: _Task, vote: VoteType, reason: str | None = None) -> None:
+        await self._answer(task, Vote(task.transaction, task.participant, TransactionVote(vote, reason)))
+
+    async def _answer(self, task: _Task, answer: Vote | Acknowledge) -> None:
+        """Send to the coordinator, or to the node that gave the order: it may have taken over from the coordinator."""
+        target = coordinator_of(task.transaction)
+        try:
+            await self._sender.send_message(target, answer, node=task.transaction.coordinator)
+        except OrbitError:
+            if task.sender == task.transaction.coordinator:
+                raise
+            await self._sender.send_message(target, answer, node=task.sender)
+
+    def ask(self, now: float) -> None:
+        """Ask for the outcome of transactions whose coordinators are silent. now: seconds of the event loop."""
+        held = {hold.transaction.id: hold for hold in self._ledger.machine.held.values()}
+        self._questions = {id: when for id, when in self._questions.items() if id in held}
+        left = MOST_QUESTIONS
+        for id, hold in held.items():
+            due, asked = self._questions.setdefault(id, (now + _PATIENCE.after(1, random.random()), 0))
+            if due <= now and left:
+                left -= 1
+                self._questions[id] = now + _PATIENCE.after(asked + 2, random.random()), asked + 1
+                self._spawn(self._ask(hold), f"question about {id}")
+
+    def tidy(self) -> None:
+        """Forget votes whose transactions have ended, perhaps on another node."""
+        self._ready &= self._ledger.machine.held.keys()
+
+    async def _ask(self, hold: Hold) -> None:
+        transaction = hold.transaction
+        known = self._ledger.machine.state(transaction.id)
+        try:
+            if known is not None and known[0] in _ORDERS:  # from another participant, or from our own coordinator
+                await self.learn(StatusResponse(transaction, TransactionState(known[0])), transaction.coordinator)
+            else:
+                question = QueryStatus(transaction)
+                await self._sender.send_message(coordinator_of(transaction), question, node=transaction.coordinator)
+        except OrbitError as error:
+            _log.warning(
+                "%s is in doubt, and its coordinator does not answer: %s",
+                hold.participant,
+                error,
+                extra={"tx": str(transaction)},
+            )
+
+    async def close(self) -> None:
+        """Stop all work. The log knows what is left to do."""
+        self._is_closed = True
+        work = list(self._working.values())
+        for task in work:
+            task.cancel()
+        await asyncio.gather(*work, return_exceptions=True)

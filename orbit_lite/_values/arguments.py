@@ -1,0 +1,209 @@
+"""Arguments and results as JSON values, and as the JSON text in which they travel and wait.
+
+The text of arguments is an array. Orbit-RS's client puts each argument into an object `{"value": …, "type_name":
+"dynamic"}`; others write bare values. We read both. We wrap a bare value that itself looks like such an object, so the
+receiver always reads what was sent. We also wrap a value that has notes, such as a time zone: its `type_name` holds
+them, which other receivers ignore.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from json.encoder import encode_basestring
+from typing import Any, TypeGuard
+
+from orbit_lite._values.base import ARGUMENT, Run
+from orbit_lite._values.notes import attach, detach, note_of
+from orbit_lite.errors import Executed, SerializationError, quote
+from orbit_lite.model import Json, JsonText
+from orbit_lite.model._limits import DEEPEST_VALUE, MOST_INTEGER_BITS
+from orbit_lite.model.json import kind_of, parse_strictly, write_json
+
+__all__ = [
+    "hold_arguments",
+    "json_copy",
+    "parse_arguments",
+    "parse_result",
+    "parsed_size",
+    "render_arguments",
+    "render_json",
+]
+
+_WRAPPER = frozenset({"value", "type_name"})
+_TYPE_NAME = "dynamic"
+_NOTES = "dynamic;notes="
+
+MAX_DEPTH = DEEPEST_VALUE
+
+#: Integers between these are written without checking their size.
+_LOW, _HIGH = -(1 << 64), 1 << 64
+
+#: Types whose values need no copy.
+_SCALARS = frozenset({str, int, float, bool, type(None)})
+#: Bytes that parsed text takes for each value (we count commas), and in addition for each list and object.
+_VALUE_SIZE, _LIST_SIZE, _OBJECT_SIZE = 48, 64, 232
+
+
+def parse_arguments(text: JsonText) -> list[Json]:
+    """Return the argument values of an invocation request.
+
+    Accepts only what JSON allows: no NaN, no number beyond a double. Raises SerializationError.
+    """
+    try:
+        values: object = parse_strictly(text)
+    except (ValueError, RecursionError) as error:
+        raise SerializationError(f"arguments {_shown(text)!r} are not JSON: {_problem(error)}") from error
+    if not isinstance(values, list):
+        raise SerializationError(f"arguments {_shown(text)!r} are not a JSON array; write [] for none")
+    if dict not in map(type, values):
+        return values
+    return [_unwrapped(value) if type(value) is dict and _is_wrapper(value) else value for value in values]
+
+
+def _unwrapped(wrapper: dict[str, Any]) -> Any:
+    if not wrapper["type_name"].startswith(_NOTES):
+        return wrapper["value"]
+    try:
+        return attach(wrapper["value"], parse_strictly(wrapper["type_name"].removeprefix(_NOTES)), Run(ARGUMENT))
+    except (AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
+        raise SerializationError("the notes in the `type_name` of an argument do not fit its value") from error
+
+
+def parsed_size(text: JsonText) -> int:
+    """Return the most bytes that the values of this text take once it is parsed.
+
+    Text such as `[[],[],…` takes more than twenty times its own size.
+    """
+    if isinstance(text, str):
+        values, lists, objects = text.count(","), text.count("["), text.count("{")
+    else:
+        values, lists, objects = text.count(b","), text.count(b"["), text.count(b"{")
+    return len(text) + values * _VALUE_SIZE + lists * _LIST_SIZE + objects * _OBJECT_SIZE
+
+
+def parse_result(text: JsonText, *, peer: str | None = None, method: str | None = None) -> Json:
+    """Return the value of a result that another node wrote. Raises SerializationError (the call may have run)."""
+    try:
+        value: Json = parse_strictly(text)
+    except (ValueError, RecursionError) as error:
+        problem = f"the result cannot be read: {_shown(text)!r} is not JSON: {_problem(error)}"
+        raise SerializationError(problem, executed=Executed.MAYBE, peer=peer, method=method) from error
+    return value
+
+
+def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
+    """Return the text of an invocation request's arguments. wrapped: write every value as Orbit-RS does.
+
+    Raises SerializationError when an argument is not a JSON value; the message says which.
+    """
+    if not wrapped and (texts := _simple_texts(args)) is not None:
+        return f"[{','.join(texts)}]"
+    values: list[Json] = []
+    for position, arg in enumerate(args, 1):
+        value = json_copy(arg, f"argument {position}")
+        if note_of(arg):
+            value = {"value": value, "type_name": _NOTES + write_json(detach(arg))}
+        elif wrapped or _is_wrapper(value):
+            value = {"value": value, "type_name": _TYPE_NAME}
+        values.append(value)
+    return write_json(values)
+
+
+def hold_arguments(args: Sequence[Json]) -> tuple[Json, ...] | str:
+    """Return the arguments in the form that a queued local call holds: immutable values, or else their text.
+
+    Raises SerializationError when an argument is not a JSON value; the message says which.
+    """
+    for position, arg in enumerate(args, 1):
+        if (type(arg) is int and _LOW < arg < _HIGH) or (type(arg) is str and arg.isascii()):
+            continue
+        if type(arg) not in _SCALARS:
+            return render_arguments(args)
+        json_copy(arg, f"argument {position}")  # only to check it
+    return tuple(args)
+
+
+def render_json(value: object, name: str) -> str:
+    """Return the text of a value.
+
+    Raises SerializationError when it is not a JSON value; the message begins with `name`.
+    """
+    if type(value) is int and _LOW < value < _HIGH:
+        return repr(value)
+    texts = _simple_texts((value,))
+    return write_json(json_copy(value, name)) if texts is None else texts[0]
+
+
+def _simple_texts(values: Sequence[object]) -> list[str] | None:
+    """Return the texts of values if all are of the simplest kinds; None: `json_copy` has to check them."""
+    texts = []
+    for value in values:
+        if type(value) is int and _LOW < value < _HIGH:
+            texts.append(repr(value))
+        elif type(value) is str and value.isascii():
+            texts.append(encode_basestring(value))
+        elif value is None:
+            texts.append("null")
+        elif type(value) is bool:
+            texts.append("true" if value else "false")
+        else:
+            return None
+    return texts
+
+
+def json_copy(value: object, name: str, depth: int = MAX_DEPTH) -> Json:
+    """Return a deep copy, so that a call within a node passes the same as a call between nodes.
+
+    Tuples become lists, as in JSON. Raises SerializationError for any other value; the message begins with `name`.
+    """
+    if value is None or (type(value) is int and _LOW < value < _HIGH) or isinstance(value, bool):
+        return value
+    if isinstance(value, str):
+        _check_text(value, name)
+        return str.__str__(value)  # JSON keeps only the text of a subclass, such as an enum
+    if isinstance(value, int):
+        if value.bit_length() > MOST_INTEGER_BITS:
+            raise SerializationError(f"{name}: integer of more than {MOST_INTEGER_BITS} bits")
+        return int.__index__(value)
+    if isinstance(value, float):
+        if not math.isfinite(value):
+            raise SerializationError(f"{name}: {value} is not JSON")
+        return float.__float__(value)
+    if depth <= 0:
+        raise SerializationError(f"{name}: nested more than {MAX_DEPTH} levels deep, or within itself")
+    if isinstance(value, list | tuple):
+        return [json_copy(item, name, depth - 1) for item in value]
+    if isinstance(value, dict):
+        copy: dict[str, Json] = {}
+        for key, item in value.items():
+            if not isinstance(key, str):
+                raise SerializationError(f"{name}: names in a JSON object are text, not {type(key).__name__}")
+            _check_text(key, name)
+            copy[str.__str__(key)] = json_copy(item, name, depth - 1)
+        return copy
+    raise SerializationError(f"{name}: {kind_of(value)} is not a JSON value")
+
+
+def _check_text(text: str, name: str) -> None:
+    if text.isascii():
+        return
+    try:
+        text.encode()
+    except UnicodeEncodeError as error:
+        raise SerializationError(f"{name}: text {quote(text, 80)!r} holds a lone surrogate") from error
+
+
+def _is_wrapper(value: object) -> TypeGuard[dict[str, Json]]:
+    return isinstance(value, dict) and value.keys() == _WRAPPER and isinstance(value["type_name"], str)
+
+
+def _shown(text: JsonText) -> str:
+    start = text[:320]  # enough for the 80 characters that are quoted, of up to four bytes each
+    return quote(start if isinstance(start, str) else start.decode(errors="replace"), 80)
+
+
+def _problem(error: Exception) -> str:
+    if isinstance(error, UnicodeEncodeError):
+        return "lone surrogate"
+    return "nested too deeply" if isinstance(error, RecursionError) else str(error)

@@ -1,0 +1,221 @@
+"""Converters of dataclasses, attrs classes, named tuples, typed dicts and messages."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping, Sequence
+from dataclasses import MISSING, is_dataclass
+from functools import partial
+from types import MemberDescriptorType
+from typing import Annotated, Any, NotRequired, Required, get_args, get_origin
+
+from orbit_lite._values.base import STATE, Builder, Converter, Run, misfit, placed
+from orbit_lite._values.containers import ANY
+from orbit_lite._values.defaults import has_constant_hooks, is_constant
+from orbit_lite._values.fields import Field, annotations_of, fields_of, hint_of, hooks_of
+from orbit_lite._values.messages import MessageCodec
+from orbit_lite._values.plain import Misfit
+from orbit_lite._values.unknown import UNKNOWN, keep, with_unknown
+from orbit_lite.errors import OrbitError, quote
+
+__all__ = ["generated_fields", "of_class", "of_message", "of_named_tuple", "of_typed_dict", "refusal", "set_fields"]
+
+
+def of_class(annotation: Any, cls: type, parts: Sequence[tuple[Field, Converter]], builder: Builder) -> Converter:
+    """Return the converter of a dataclass or of an attrs class. parts: its fields with their converters."""
+    fields = [field for field, _ in parts]
+    known = {field.name for field in fields}
+    dumps = [(field.name, converter.as_is, converter.dump) for field, converter in parts]
+    loads = [(field.name, converter.as_is, converter.load, field.is_required) for field, converter in parts]
+    is_simple = _is_simple(cls, fields)
+    builder.has_hooks |= not is_simple
+    generated, is_changing = generated_fields(fields), not has_constant_hooks(cls)
+    has_room = any("__dict__" in vars(base) for base in cls.__mro__)
+
+    def dump(value: Any, run: Run) -> Any:
+        if type(value) is not cls and (run.use is STATE or value.__class__ is not cls):  # frozen copies may travel
+            raise misfit(annotation, value)
+        written = {}
+        try:
+            for name, as_is, dump_field in dumps:
+                item = getattr(value, name)
+                written[name] = item if type(item) in as_is else dump_field(item, run)
+        except Exception as error:  # noqa: BLE001  # it is raised again, with its place
+            raise placed(error, f".{name}")  # noqa: B904  # `placed` keeps the cause
+        own = value.__dict__.get(UNKNOWN) if has_room else None
+        return with_unknown(value, written, run, own) if own or run.unknown else written
+
+    def load(value: Any, run: Run) -> Any:
+        if not isinstance(value, dict):
+            raise misfit(annotation, value)
+        given = {}
+        try:
+            for name, as_is, load_field, is_required in loads:
+                if name in value:
+                    item = value[name]
+                    given[name] = item if type(item) in as_is else load_field(item, run)
+                elif is_required:
+                    raise Misfit("is missing")
+        except Exception as error:  # noqa: BLE001  # it is raised again, with its place
+            raise placed(error, f".{name}")  # noqa: B904  # `placed` keeps the cause
+        run.has_generated |= is_changing or not generated <= given.keys()
+        made = cls(**given) if is_simple else construct(given, run)
+        if len(value) > len(given):
+            unknown = {name: item for name, item in value.items() if name not in known}
+            keep(made, unknown, run)
+            if has_room:
+                made.__dict__[UNKNOWN] = unknown
+            elif run.use is not STATE and is_dataclass(cls):
+                names = quote(", ".join(unknown), 80)
+                raise Misfit(f"has fields that {cls.__name__} does not know, and cannot keep: {names}")
+        return made
+
+    def construct(given: dict[str, Any], run: Run) -> Any:
+        taken = [field for field in fields if field.keyword and field.name in given]
+        if hasattr(cls, "__pydantic_fields__"):  # pydantic does not validate defaults, and might refuse them
+            taken = [field for field in taken if not field.is_default(given[field.name])]
+        try:
+            made = cls(**{str(field.keyword): given[field.name] for field in taken})
+        except Exception as error:  # noqa: BLE001  # it is raised again, with its place
+            if not run.is_forced:
+                raise refusal(error, fields)  # noqa: B904  # `refusal` keeps the cause
+            made = object.__new__(cls)
+        set_fields(made, fields, given, run)
+        return made
+
+    return Converter(dump, load, cls)
+
+
+def _is_simple(cls: type, fields: Sequence[Field]) -> bool:
+    """Return whether the class's constructor takes exactly its fields, and only stores them."""
+    if not is_dataclass(cls) or hasattr(cls, "__pydantic_fields__") or any(hooks_of(cls)):
+        return False
+    members = [inspect.getattr_static(cls, field.name, None) for field in fields]
+    if any(hasattr(member, "__set__") and not isinstance(member, MemberDescriptorType) for member in members):
+        return False
+    return inspect.signature(cls).parameters.keys() == {field.keyword for field in fields}
+
+
+def generated_fields(fields: Sequence[Field]) -> set[str]:
+    """Return the names of the fields whose default may differ from run to run."""
+    return {field.name for field in fields if not is_constant((field.default, field.factory))}
+
+
+def refusal(error: Exception, fields: Sequence[Field]) -> Misfit:
+    """Return the error for fields that a constructor has refused. pydantic says which one."""
+    if not type(error).__module__.startswith("pydantic") or not hasattr(error, "errors"):
+        return placed(error, "")
+    first = error.errors()[0]
+    names = {field.keyword: field.name for field in fields}
+    place = "".join(f"[{step}]" if isinstance(step, int) else f".{names.get(step, step)}" for step in first["loc"])
+    return placed(Misfit("is missing" if first["type"] == "missing" else f"is refused: {first['msg']}"), place)
+
+
+def set_fields(made: object, fields: Sequence[Field], given: Mapping[str, Any], run: Run) -> None:
+    """Set the fields that the constructor does not take, and in a verbatim run those that it has changed."""
+    for field in fields:
+        if field.name in given and (field.keyword is None or run.is_verbatim or run.is_forced):
+            value, there = given[field.name], getattr(made, field.name, MISSING)
+            if field.keyword is None or (there is not value and (run.use is STATE or there != value)):
+                object.__setattr__(made, field.name, value)
+
+
+def of_named_tuple(annotation: Any, cls: Any, builder: Builder) -> Converter:
+    """Return the converter of a named tuple, which is a JSON array."""
+    fields = fields_of(cls)
+    parts = [(field, builder.build(hint_of(annotation, field.name))) for field in fields]
+    generated = generated_fields(fields)
+
+    def dump(value: Any, run: Run) -> Any:
+        if not isinstance(value, cls):
+            raise misfit(annotation, value)
+        written = []
+        try:
+            for (field, converter), item in zip(parts, value, strict=True):  # noqa: B007  # the error names it
+                written.append(converter.dump(item, run))
+        except Exception as error:  # noqa: BLE001  # it is raised again, with its place
+            raise placed(error, f".{field.name}")  # noqa: B904  # `placed` keeps the cause
+        return with_unknown(value, written, run) if run.unknown else written
+
+    def load(value: Any, run: Run) -> Any:
+        if not isinstance(value, list) or (len(value) > len(parts) and run.use is not STATE):
+            raise misfit(annotation, value)
+        items = []
+        try:
+            for index, (field, converter) in enumerate(parts):
+                if index < len(value):
+                    items.append(converter.load(value[index], run))
+                elif field.is_required:
+                    raise Misfit("is missing")
+                else:
+                    items.append(field.default)
+                    run.has_generated |= field.name in generated
+        except Exception as error:  # noqa: BLE001  # it is raised again, with its place
+            raise placed(error, f".{field.name}")  # noqa: B904  # `placed` keeps the cause
+        made = cls._make(items)
+        if len(value) > len(parts):
+            keep(made, value[len(parts) :], run)
+        return made
+
+    return Converter(dump, load, cls)
+
+
+def of_typed_dict(annotation: Any, cls: Any, builder: Builder) -> Converter:
+    """Return the converter of a TypedDict. Keys that it does not name stay in the dict, and hold JSON values."""
+    parts = {name: builder.build(hint_of(annotation, name)) for name in annotations_of(cls)}
+    required = [name for name in parts if _is_required(cls, name)]
+
+    def convert(value: Any, run: Run, *, is_dump: bool) -> Any:
+        if not isinstance(value, dict) or not all(isinstance(name, str) for name in value):
+            raise misfit(annotation, value)
+        done = {}
+        try:
+            for name in required:
+                if name not in value:
+                    raise Misfit("is missing")
+            for name, item in value.items():
+                converter = parts.get(name, ANY)
+                done[name] = converter.dump(item, run) if is_dump else converter.load(item, run)
+        except Exception as error:  # noqa: BLE001  # it is raised again, with its place
+            raise placed(error, f".{quote(name, 40)}")  # noqa: B904  # `placed` keeps the cause
+        return done
+
+    return Converter(partial(convert, is_dump=True), partial(convert, is_dump=False), dict)
+
+
+def _is_required(cls: Any, name: str) -> bool:
+    """`__required_keys__` overlooks `Required` and `NotRequired` in annotations that are text."""
+    hint = hint_of(cls, name, include_extras=True)
+    while (origin := get_origin(hint)) is Annotated or getattr(origin, "_name", "") == "ReadOnly":
+        hint = get_args(hint)[0]
+    return origin is Required or (origin is not NotRequired and name in cls.__required_keys__)
+
+
+def of_message(cls: type, codec: MessageCodec) -> Converter:
+    """Return the converter of a message, whose JSON its schema defines."""
+
+    def dump(value: Any, run: Run) -> Any:
+        if not isinstance(value, cls):
+            raise misfit(cls, value)
+        written = codec.to_json(value)
+        return with_unknown(value, written, run) if run.unknown and isinstance(written, dict) else written
+
+    def is_known(name: str) -> bool:
+        try:
+            codec.from_json(cls, {name: None})
+        except OrbitError:
+            return False
+        return True
+
+    def load(value: Any, run: Run) -> Any:
+        try:
+            return codec.from_json(cls, value)
+        except OrbitError:
+            if run.use is not STATE or not isinstance(value, dict):
+                raise
+        unknown = {name: item for name, item in value.items() if not is_known(name)}
+        made = codec.from_json(cls, {name: item for name, item in value.items() if name not in unknown})
+        keep(made, unknown, run)
+        return made
+
+    return Converter(dump, load, cls)

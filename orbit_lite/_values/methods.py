@@ -1,0 +1,182 @@
+"""The methods of an actor class, with their annotated argument and result types."""
+
+from __future__ import annotations
+
+import dis
+import inspect
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from types import FunctionType, SimpleNamespace
+from typing import Any, TypeVar, get_args, get_type_hints
+
+from orbit_lite import _compat
+from orbit_lite._values.forms import Form, form_of
+from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, SerializationError, Status, quote
+from orbit_lite.model import Json
+
+__all__ = ["Method", "read_only", "refusal"]
+
+_Result = TypeVar("_Result")
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+
+_READ_ONLY = "__orbit_read_only__"
+#: How many valid combinations of argument types each method caches.
+_REMEMBERED = 64
+#: The instructions at which a coroutine may suspend.
+_WAITS = frozenset(code for name, code in dis.opmap.items() if "YIELD" in name or "AWAIT" in name)
+
+
+def read_only(function: _Function) -> _Function:
+    """Let a method run concurrently with the actor's other read-only methods. It must not change the actor."""
+    setattr(function, _READ_ONLY, True)
+    return function
+
+
+def refusal(method: str, addressable_type: str, reason: str, code: Status) -> InvocationFailed:
+    """Return the error for a call that was refused before the actor's method began."""
+    return InvocationFailed(
+        f"{quote(method)} on {quote(addressable_type)} - {reason}", reason=reason, code=code, executed=Executed.NO
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Method:
+    """A method that can be called.
+
+    owner: the name of its actor type. function: takes the instance first. least, most: the number of arguments.
+    may_wait: False if it is a coroutine function without any `await`. label: its name in metrics.
+
+    gives_many: it is an async generator, for `ActorRef.stream`. takes: names and forms of the arguments; the last one
+    repeats where a method takes `*args`, and None stands for any JSON value. result: the form of the result, or of each
+    value; None: it is JSON as it is. `typed` sets both. fitting: argument types that need no check.
+    """
+
+    owner: str
+    name: str
+    function: Callable[..., Any]
+    parameters: str
+    least: int
+    most: float
+    gives_many: bool = False
+    is_read_only: bool = False
+    may_wait: bool = True
+    takes: tuple[tuple[str, Form | None], ...] = ()
+    result: Form | None = None
+    fitting: set[tuple[type, ...]] = field(default_factory=set, compare=False)
+    label: str = field(init=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "label", f"{self.owner}.{self.name}")
+
+    @classmethod
+    def of(cls, owner: str, name: str, function: Callable[..., Any]) -> Method:
+        """Inspect a function. Raises ConfigurationError for a keyword-only parameter without a default."""
+        signature = inspect.signature(function)
+        own = list(signature.parameters.values())[1:]
+        least, most = 0, 0.0
+        for parameter in own:
+            match parameter.kind:
+                case inspect.Parameter.POSITIONAL_ONLY | inspect.Parameter.POSITIONAL_OR_KEYWORD:
+                    most += 1
+                    least += parameter.default is inspect.Parameter.empty
+                case inspect.Parameter.VAR_POSITIONAL:
+                    most = float("inf")
+                case inspect.Parameter.KEYWORD_ONLY if parameter.default is inspect.Parameter.empty:
+                    raise ConfigurationError(
+                        f"actor {owner}: {name} needs the keyword {parameter.name!r}, but arguments "
+                        "travel by position; give it a default or move it before the *"
+                    )
+        shown = ", ".join(str(parameter.replace(annotation=inspect.Parameter.empty)) for parameter in own)
+        gives_many, is_read_only = inspect.isasyncgenfunction(function), hasattr(function, _READ_ONLY)
+        return cls(owner, name, function, shown, least, most, gives_many, is_read_only, _may_wait(function))
+
+    def typed(self, *, is_lenient: bool = False) -> Method:
+        """Return the method with the forms that its annotations ask for.
+
+        Raises ConfigurationError for an annotation with an undefined name, or whose values JSON cannot carry.
+        is_lenient: such an annotation warns instead, and lets all JSON values pass.
+        """
+        parameters = list(inspect.signature(self.function).parameters.values())[1:]
+        takes = [
+            (parameter.name, self._form_of(parameter.name, is_lenient))
+            for parameter in parameters
+            if parameter.kind not in (inspect.Parameter.KEYWORD_ONLY, inspect.Parameter.VAR_KEYWORD)
+        ]
+        result = self._form_of("return", is_lenient)
+        is_plain = result is None or result.plain is not None
+        return replace(self, takes=tuple(takes), result=None if is_plain else result, fitting=set())
+
+    def _form_of(self, name: str, is_lenient: bool) -> Form | None:
+        """Return the form for the annotation of a parameter, or of "return"."""
+        function = inspect.unwrap(self.function)
+        try:
+            annotation = {name: inspect.get_annotations(self.function).get(name, Any)}
+            one = SimpleNamespace(__annotations__=annotation, __type_params__=getattr(function, "__type_params__", ()))
+            # Json is a recursive alias: its name must resolve in every module.
+            hint = get_type_hints(one, {"Json": Any}, function.__globals__)[name]
+            return form_of((*get_args(hint), Any)[0] if name == "return" and self.gives_many else hint)
+        except (NameError, AttributeError, TypeError, SyntaxError) as error:
+            problem = f"{error}; its annotations must exist at run time, at the top level of the module"
+        except ConfigurationError as error:
+            problem = error.message
+        problem = f"actor {self.owner}: {self.name}: {problem}"
+        if not is_lenient:
+            raise ConfigurationError(problem)
+        _compat.load("actors").ignore_annotation(function, name, problem)
+        return None
+
+    def refuse_form(self) -> InvocationFailed:
+        """Return the error for a call that used `invoke` instead of `stream`, or the other way round."""
+        reason = "returns a stream: use `stream`" if self.gives_many else "returns one value: use `invoke`"
+        return refusal(self.name, self.owner, reason, Status.INVALID_ARGUMENT)
+
+    def take(self, args: Sequence[Json]) -> tuple[Any, ...]:
+        """Return the arguments as the method takes them.
+
+        Raises InvocationFailed (INVALID_ARGUMENT, not executed) if the count is wrong or an argument does not fit.
+        """
+        if not self.least <= len(args) <= self.most:
+            takes = str(self.least) if self.least == self.most else f"{self.least} to {self.most:g}"
+            if self.most == float("inf"):
+                takes = f"at least {self.least}"
+            reason = f"takes {takes} argument{'' if takes == '1' else 's'} ({self.parameters}), got {len(args)}"
+            raise refusal(self.name, self.owner, reason, Status.INVALID_ARGUMENT)
+        forms = self.forms(len(args))
+        pairs = zip(args, forms, strict=True)
+        try:
+            taken = tuple(
+                [arg if form is None else form.load(arg, name, is_argument=True) for arg, (name, form) in pairs]
+            )
+        except SerializationError as error:
+            raise refusal(self.name, self.owner, error.message, Status.INVALID_ARGUMENT) from error
+        if len(self.fitting) < _REMEMBERED and all(form is None or form.is_known_by_type for _, form in forms):
+            self.fitting.add(tuple(map(type, args)))
+        return taken
+
+    def forms(self, count: int) -> Sequence[tuple[str, Form | None]]:
+        """Return names and forms of this many arguments."""
+        if not self.takes:
+            return [("", None)] * count
+        return self.takes[:count] + self.takes[-1:] * (count - len(self.takes))
+
+    def write_result(self, result: object, give: Callable[[object, str], _Result]) -> _Result:
+        """Convert the method's result to JSON, and return what `give` makes of that. Raises InvocationFailed."""
+        try:
+            return give(result if self.result is None else self.result.dump(result, "the result"), "the result")
+        except SerializationError as error:
+            raise InvocationFailed.of(self.name, self.owner, f"returned no JSON: {error.message}") from None
+
+    def read_result(self, value: Json) -> Any:
+        """Convert JSON to the method's result. Raises SerializationError."""
+        try:
+            return value if self.result is None else self.result.load(value, "the result")
+        except SerializationError as error:
+            error.executed = Executed.YES
+            raise
+
+
+def _may_wait(function: Callable[..., Any]) -> bool:
+    """Return False if the function returns a coroutine that ends in its first step."""
+    if type(function) is not FunctionType or not function.__code__.co_flags & inspect.CO_COROUTINE:
+        return True
+    return not _WAITS.isdisjoint(function.__code__.co_code[::2])  # each instruction has two bytes

@@ -1,0 +1,83 @@
+"""The bytes of a state: a JSON object of its fields.
+
+`"$upgrades"` counts the upgrades that it has had. A state with notes, or one that must be read verbatim, has that name
+twice: `{"$upgrades":{"notes":[…],"verbatim":true},"$upgrades":0,…`. A release that knows no notes sees only the second
+one. So it reads the state whatever its class is, and drops the notes when it changes the values that they describe.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection, Mapping
+from typing import Any
+
+from orbit_lite._values.base import Run, placed
+from orbit_lite._values.notes import attach, detach, parts_of, place_of
+from orbit_lite._values.plain import Misfit, shown
+from orbit_lite.model.json import parse_strictly, write_json
+
+__all__ = ["UPGRADES", "Upgrade", "pack", "unpack", "upgraded"]
+
+#: Turns the fields of a state, which are JSON values, into those of the next version: it changes or returns them.
+Upgrade = Callable[[dict[str, Any]], Mapping[str, Any] | None]
+
+UPGRADES = "$upgrades"
+_START = f'{{"{UPGRADES}":'
+_ANNOTATED = f"{_START}{{".encode()
+
+
+def pack(fields: dict[str, Any], upgrades: int, run: Run) -> bytes:
+    """Return the bytes for the fields that this run has written. Raises Misfit."""
+    if UPGRADES in fields:
+        raise Misfit(f"has a field {UPGRADES}, and that name is taken")
+    try:
+        notes = detach(fields) if run.has_notes else None
+        if not (notes or run.is_verbatim):
+            return write_json({**fields, UPGRADES: upgrades} if upgrades else fields).encode()
+        header = write_json({"notes": notes or [], "verbatim": run.is_verbatim})
+        return f"{_START}{header},{write_json({UPGRADES: upgrades, **fields})[1:]}".encode()
+    except (TypeError, ValueError) as error:
+        raise placed(error, _unwritable(fields))  # noqa: B904  # `placed` keeps the cause
+
+
+def _unwritable(fields: dict[str, Any]) -> str:
+    """Return the place of a value such as NaN, or of a text with a lone surrogate."""
+    for path, part in parts_of(fields):
+        try:
+            write_json(list(part) if isinstance(part, dict) else None if isinstance(part, list) else part).encode()
+        except (TypeError, ValueError):
+            return place_of(path)
+    return ""
+
+
+def unpack(data: bytes, run: Run) -> tuple[dict[str, Any], int]:
+    """Return the fields with their notes, and the number of upgrades. Tell the run how to read them. Raises Misfit."""
+    try:
+        fields = parse_strictly(data)
+        if not isinstance(fields, dict) or type(upgrades := fields.pop(UPGRADES, 0)) is not int:
+            raise Misfit("it is not the JSON object of a state")
+        if data.startswith(_ANNOTATED):
+            header, _ = json.JSONDecoder().raw_decode(data.decode(), len(_START))
+            fields, run.is_verbatim = attach(fields, header["notes"], run), header["verbatim"]
+    except (AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
+        raise Misfit(f"is damaged: {error}") from error
+    return fields, upgrades
+
+
+def upgraded(fields: dict[str, Any], upgrade: Upgrade, names: Collection[str]) -> dict[str, Any]:
+    """Return the fields after an upgrade. names: those of today's class. Raises Misfit."""
+    name = getattr(upgrade, "__name__", "")
+    parts = [part for _, part in parts_of(fields)]
+    try:
+        result: object = upgrade(fields)
+    except Exception as error:
+        raise Misfit(f"cannot be read: its upgrade {name} raised {type(error).__name__}: {error}") from error
+    if result is None or result is fields:
+        return fields
+    # `lambda fields: fields.pop("address")` returns a part of the fields by chance, `fields["inner"]` on purpose.
+    is_part = any(result is part for part in parts) or any(result is part for _, part in parts_of(fields))
+    if isinstance(result, Mapping):
+        return fields if is_part and len(result.keys() & names) <= len(fields.keys() & names) else dict(result)
+    if is_part or isinstance(result, str | int | float | list):
+        return fields
+    raise Misfit(f"cannot be read: its upgrade {name} must change the fields or return a dict, not {shown(result)}")

@@ -1,0 +1,343 @@
+"""Tells the other nodes who we are, and learns who they are.
+
+A node trusts only the answers to its own calls. It repeatedly tells each peer who it is, and puts the answer into the
+table of members. An incoming announcement only says where to ask: the address in it must answer as the same node of the
+same cluster, in the same incarnation. Nobody can take a name from a running node: as long as the address that has the
+name answers, we refuse the other one.
+
+Every peer has a task of its own, so a slow or dead peer delays no other. We learn further nodes from each peer
+(`ListNodes`), so one seed is enough to join. We never drop a seed. We drop a learned address when it never answers, or
+when its member has been forgotten.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import contextlib
+import logging
+import random
+import time
+from collections.abc import AsyncIterator, Callable, Iterable
+
+from orbit_lite._admin.status.reports import Announcement
+from orbit_lite._admin.status.service import AdminClient
+from orbit_lite.background import Tasks
+from orbit_lite.directory import MemberTable, Observation
+from orbit_lite.errors import ClusterError, OrbitError, OverloadedError, quote
+from orbit_lite.model import NodeId, NodeInfo, NodeStatus
+from orbit_lite.rpc import ConnectionPool, Endpoint, Unimplemented
+
+__all__ = ["Announcer"]
+
+_log = logging.getLogger("orbit_lite.node.announce")
+
+#: Announcements after which we ask a peer again for the nodes that it knows.
+_ASK_EVERY = 10
+
+#: Maximum number of learned addresses that have not answered yet; we learn more when these have answered.
+_MOST_UNPROVEN = 64
+#: Attempts after which we drop such an address.
+_ATTEMPTS = 3
+
+#: Limits on announcements from one host: concurrent checks, and running plus queued checks. The limits are per host, so
+#: that one host cannot keep others from joining.
+_CHECKS_AT_ONCE = 8
+_MOST_CHECKS = 64
+
+#: Timeouts in seconds for an announcement, and for the identity check that the receiver makes meanwhile.
+_ANNOUNCEMENT = 5.0
+_QUESTION = 1.5
+
+
+class Announcer:
+    """One announcing task per peer endpoint.
+
+    describe: returns the node's current Announcement. interval: seconds between two announcements to one peer, jittered
+    by a tenth. changed: called with each node that joins, or whose actor types change. gone: called with each node that
+    we drop. Call `start`, then `announce_now` whenever the status changes, then `close`.
+    """
+
+    def __init__(
+        self,
+        describe: Callable[[], Announcement],
+        table: MemberTable,
+        pool: ConnectionPool,
+        *,
+        interval: float,
+        changed: Callable[[NodeInfo], object] = lambda _: None,
+        gone: Callable[[NodeId], None] = lambda _: None,
+    ) -> None:
+        self._describe = describe
+        self._table = table
+        self._pool = pool
+        self._interval = interval
+        self._changed = changed
+        self._gone = gone
+        self._peers: dict[str, _Peer] = {}
+        self._checks: dict[str, _Checks] = {}  # by the caller's host
+        self._tasks = Tasks()
+        self._is_closed = False
+
+    # ------------------------------------------------------------ peers
+
+    async def start(self, seeds: Iterable[str], *, timeout: float) -> None:
+        """Start announcing, and return when we have notified all nodes that the seeds know.
+
+        timeout: return after this many seconds in any case; seeds that did not answer are retried later.
+        """
+        for endpoint in seeds:
+            self.add(endpoint, is_seed=True)
+        with contextlib.suppress(builtins.TimeoutError):
+            async with asyncio.timeout(timeout):
+                # Each peer adds the nodes that it knows before it is told.
+                while waiting := [peer.is_told for peer in self._peers.values() if not peer.is_told.is_set()]:
+                    await asyncio.gather(*(told.wait() for told in waiting))
+
+    def add(self, endpoint: str, *, is_seed: bool = False) -> None:
+        """Announce to this endpoint from now on, unless it is our own or known already."""
+        if self._is_closed or endpoint == self._describe().node.url:
+            return
+        if (known := self._peers.get(endpoint)) is not None:
+            known.is_seed = known.is_seed or is_seed
+            return
+        peer = self._peers[endpoint] = _Peer(endpoint, is_seed=is_seed)
+        self._tasks.spawn(self._run(peer), f"announce {endpoint}")
+
+    def _learn(self, infos: Iterable[NodeInfo]) -> None:
+        """Add the addresses of nodes that a peer knows. Trust nothing else: each node describes itself."""
+        unproven = sum(peer.node_id is None and not peer.is_seed for peer in self._peers.values())
+        for info in infos:
+            if unproven >= _MOST_UNPROVEN:
+                return
+            if info.url not in self._peers and _is_canonical(info.url):
+                self.add(info.url)
+                unproven += 1
+
+    def announce_soon(self) -> None:
+        """Announce to every peer without waiting for its turn."""
+        for peer in self._peers.values():
+            peer.has_news.set()
+
+    async def announce_now(self, timeout: float) -> None:
+        """Announce to all peers at the same time, and wait at most `timeout` seconds. Failures are not raised."""
+        attempts = [asyncio.create_task(self._announce(peer)) for peer in self._peers.values()]
+        if not attempts:
+            return
+        try:
+            await asyncio.wait(attempts, timeout=timeout)
+        finally:
+            for attempt in attempts:
+                attempt.cancel()
+            await asyncio.gather(*attempts, return_exceptions=True)
+
+    async def close(self) -> None:
+        """Stop announcing and wait until every task has ended."""
+        self._is_closed = True
+        self._peers.clear()
+        await self._tasks.cancel()
+
+    @property
+    def refusal(self) -> str:
+        """Why no member admits this node; empty if one does, or if none has answered yet."""
+        if any(peer.node_id is not None for peer in self._peers.values()):
+            return ""
+        return next((peer.refusal for peer in self._peers.values() if peer.refusal), "")
+
+    # ------------------------------------------------------------ one peer
+
+    async def _run(self, peer: _Peer) -> None:
+        rounds = 0
+        try:
+            while True:
+                reached = await self._announce(peer)
+                if reached and rounds % _ASK_EVERY == 0:
+                    await self._ask_for_others(peer)
+                rounds += reached
+                peer.is_told.set()
+                if self._is_hopeless(peer):
+                    break
+                with contextlib.suppress(builtins.TimeoutError):
+                    async with asyncio.timeout(self._interval * random.uniform(0.9, 1.1)):
+                        await peer.has_news.wait()
+                peer.has_news.clear()
+        finally:
+            peer.is_told.set()
+        await self._give_up(peer)
+
+    def _is_hopeless(self, peer: _Peer) -> bool:
+        if peer.is_seed or not peer.failures:
+            return False
+        if peer.node_id is None:
+            return peer.failures >= _ATTEMPTS
+        self._table.advance(time.monotonic())
+        return not self._table.is_address(peer.endpoint)
+
+    async def _give_up(self, peer: _Peer) -> None:
+        _log.info("%s is given up: it does not answer", quote(peer.endpoint))
+        if peer.node_id is not None:
+            self._gone(peer.node_id)
+        await self._pool.forget(peer.endpoint)
+        self._peers.pop(peer.endpoint, None)
+
+    async def _announce(self, peer: _Peer) -> bool:
+        """Announce once. Return whether the peer answered."""
+        client = AdminClient(self._pool.channel(peer.endpoint, retry=False))
+        try:
+            answer = await client.announce(self._describe(), timeout=_ANNOUNCEMENT)
+            if answer.node.url != peer.endpoint and not peer.is_seed:
+                raise ClusterError(f"{quote(answer.node.url)!r} answers there")
+            await self._believe(peer.endpoint, answer)
+        except OrbitError as error:
+            self._note_failure(peer, error)
+            return False
+        if peer.failures:
+            _log.info("announcements to %s arrive again", quote(peer.endpoint), extra={"node": str(answer.node.id)})
+        peer.node_id, peer.failures, peer.refusal = answer.node.id, 0, ""
+        return True
+
+    def _note_failure(self, peer: _Peer, error: OrbitError) -> None:
+        # Only the first failure in a row is news.
+        level = logging.DEBUG if peer.failures else logging.WARNING
+        _log.log(level, "announcement to %s failed: %s", quote(peer.endpoint), error, extra={"code": error.orb_code})
+        peer.failures += 1
+        if isinstance(error, ClusterError) and not error.retryable:
+            peer.refusal = str(error)
+        if peer.node_id is not None:
+            self._table.failed(peer.node_id, str(error), now=time.monotonic())
+
+    async def _ask_for_others(self, peer: _Peer) -> None:
+        try:
+            views = await AdminClient(self._pool.channel(peer.endpoint, retry=False)).nodes(timeout=_ANNOUNCEMENT)
+        except OrbitError as error:
+            _log.debug("cannot ask %s for its nodes: %s", quote(peer.endpoint), error)
+            return
+        self._learn(view.node for view in views if view.reachable)
+
+    # ------------------------------------------------------------ who somebody is
+
+    async def hear(self, announcement: Announcement, *, host: str = "") -> None:
+        """Admit a node that has announced itself, once its address has answered. host: the caller's host.
+
+        Raises ClusterError when the node is not who it claims to be, OverloadedError when too many nodes come at once.
+        """
+        node, incarnation = announcement.node, announcement.incarnation
+        own = self._describe()
+        if node.id == own.node.id:
+            if incarnation != own.incarnation:
+                raise _twin(node.id)
+            return
+        if self._table.is_current(node, incarnation, now=time.monotonic()):
+            return
+        if not _is_canonical(node.url):
+            raise ClusterError(f"node {node.id} announces {quote(node.url)!r}, which is not the address of a node")
+        async with self._check(host):
+            answer = await self._identify(node.url)
+            if answer is None:
+                if node.status is NodeStatus.STOPPED:
+                    return  # it is leaving, and has closed its port already
+                raise ClusterError(
+                    f"node {node.id} cannot be reached at {node.url}, the address that it announces: "
+                    "advertise one that other nodes can call"
+                )
+            if (answer.node.id, answer.incarnation) != (node.id, incarnation):
+                raise ClusterError(f"the node at {node.url} is {answer.node.id}, and not the {node.id} announced")
+            await self._believe(node.url, answer)
+        self.add(node.url)
+
+    @contextlib.asynccontextmanager
+    async def _check(self, host: str) -> AsyncIterator[None]:
+        """Wait for a turn to check an address that was announced from this host. Raises OverloadedError."""
+        checks = self._checks.setdefault(host, _Checks())
+        if checks.count >= _MOST_CHECKS:
+            raise OverloadedError(f"too many nodes are announced from {host or 'one host'} at once")
+        checks.count += 1
+        try:
+            async with checks.turns:
+                yield
+        finally:
+            checks.count -= 1
+            if not checks.count:
+                del self._checks[host]
+
+    async def _identify(self, url: str) -> Announcement | None:
+        """Return who answers there; None if it is not a node of this cluster."""
+        client = AdminClient(self._pool.channel(url, retry=False))
+        answer: Announcement | None
+        try:
+            try:
+                answer = await client.identify(timeout=_QUESTION)
+            except Unimplemented:  # a node of an earlier version only answers announcements
+                answer = await client.announce(self._describe(), timeout=_QUESTION)
+        except OrbitError as error:
+            _log.debug("%s does not say who it is: %s", quote(url), error)
+            answer = None
+        if answer is None and url not in self._peers and not self._table.is_address(url):
+            await self._pool.forget(url)
+        return answer
+
+    async def _believe(self, endpoint: str, answer: Announcement) -> None:
+        """Admit the node that answered at the endpoint. Raises ClusterError if another node has its name."""
+        node, own = answer.node, self._describe()
+        if answer.cluster_id != own.cluster_id:
+            raise ClusterError(f"{quote(endpoint)} belongs to cluster {quote(answer.cluster_id)!r}")
+        if node.id == own.node.id:
+            if answer.incarnation != own.incarnation:
+                raise _twin(node.id)
+            _log.debug("= %s is this node under another address", quote(endpoint))
+            return
+        if node.url != endpoint:  # another name, or a forwarded port: the node's own address must answer, too
+            self._learn([node])
+            return
+        other = self._table.other_address(node)
+        rival = None if other is None else await self._identify(other)
+        # One node with two addresses names the same URL at both.
+        if rival is not None and rival.node.id == node.id and rival.node.url != node.url:
+            raise _twin(node.id)
+        before = self._table.version
+        meant = self._table.observe(node, incarnation=answer.incarnation, now=time.monotonic())
+        if meant is Observation.JOINED:
+            _log.info("node %s joined at %s", node.id, quote(node.url), extra={"node": str(node.id)})
+        if self._table.version != before:
+            self._changed(node)
+
+
+class _Peer:
+    """An endpoint to which this node announces itself.
+
+    node_id: the node that answered there last; failures: failed attempts since then. refusal: why it refuses us.
+    """
+
+    __slots__ = ("endpoint", "failures", "has_news", "is_seed", "is_told", "node_id", "refusal")
+
+    def __init__(self, endpoint: str, *, is_seed: bool) -> None:
+        self.endpoint = endpoint
+        self.is_seed = is_seed
+        self.is_told = asyncio.Event()
+        self.has_news = asyncio.Event()
+        self.node_id: NodeId | None = None
+        self.failures = 0
+        self.refusal = ""
+
+
+class _Checks:
+    """The announcements from one host that we check, or that wait for a check."""
+
+    __slots__ = ("count", "turns")
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.turns = asyncio.Semaphore(_CHECKS_AT_ONCE)
+
+
+def _twin(node_id: NodeId) -> ClusterError:
+    return ClusterError(f"another node has the id {node_id}: give each node an id of its own")
+
+
+def _is_canonical(url: str) -> bool:
+    """Return whether this is the address of a server on the network, as `Endpoint.url` writes it."""
+    try:
+        endpoint = Endpoint.parse(url)
+    except OrbitError:
+        return False
+    return endpoint.path is None and endpoint.url == url
