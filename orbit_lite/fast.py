@@ -16,12 +16,12 @@ A tiny unary call takes about 70 Python calls at both ends together, and 740 wit
 | `rpc.link.wakeup` resumes a task as soon as its message is read | resumes it in the loop's next iteration |
 | `rpc.server.serving` and `rpc.server.routes` start handlers eagerly, without betterproto's wrapper | a task for each call |
 | `rpc.server.shortcut` answers a run of actor calls in one loop | a stream, a `ServerCall` and a handler for each |
-| `actors.at_once` runs a method without `await` in one step; `actors._dispatch` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer |
-| `durable._state` learns from `values._snapshot` that a large state has not changed, and from `values._purity` that a read-only method cannot change it | converts the state, and compares the bytes |
+| `_actors.calls.at_once` runs a method without `await` in one step; `_actors.calls.dispatch` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer |
+| `_actors.turns.state` learns from `_values.snapshot` that a large state has not changed, and from `_values.purity` that a read-only method cannot change it | converts the state, and compares the bytes |
 | `services.actors.peers` forwards calls to a node's last address for 10 ms | asks the directory for each call |
 | `converters.actors` and `converters.commands` parse our own encoding by position | the parsers of protobuf and JSON |
-| `actors._workflows.activation` saves a step, a wait or the end of a run at once if its actor is idle | a turn through the mailbox |
-| `durable._feed` gives updates directly to a subscriber that waits for them | wakes the subscription's task, which passes them on |
+| `_actors.workflows.activation` saves a step, a wait or the end of a run at once if its actor is idle | a turn through the mailbox |
+| `_actors.subscriptions.feed` gives updates directly to a subscriber that waits for them | wakes the subscription's task, which passes them on |
 | `etcd.methods` reads only the revision of a put's response | the codec |
 | `cli.quick` checks a node's health on a plain socket, without importing the client | the whole client |
 

@@ -115,7 +115,7 @@ def all_classes() -> str:
     rows = ""
     for path in dict.fromkeys(setting.attribute.rpartition(".")[0] for setting in SETTINGS):
         cls, (holder, _, field) = class_at(path), path.rpartition(".")
-        package = ".".join(cls.__module__.split(".")[:2])
+        package = ".".join(cls.__module__.split(".")[:2]).replace("._", ".")  # `actors` offers the names of `_actors`
         home = package if cls.__name__ in import_module(package).__all__ else cls.__module__
         argument = f"{class_at(holder).__name__}({field}=…)" if path else "OrbitNode(config)"
         rows += f"| `{cls.__name__}` | `{home}` | `{argument}` |\n"

@@ -1,6 +1,6 @@
 """Actors that take part in transactions of coordinators outside the cluster.
 
-`HoldingJournal` lets no actor be activated while it is prepared for such a transaction; see `durable._prepared`.
+`HoldingJournal` lets no actor be activated while it is prepared for such a transaction; see `_store.prepared`.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ The instance comes and goes with activation; the cell stays as long as calls wai
 An actor with a `state` has a `DurableTurn` for each activation. The cell decides when calls run and when replies leave;
 the durable turn decides what is saved. A call goes there once, by `perform`; at its end the cell only looks at the
 commit that its reply must wait for, and whether the actor can go on. Transactions use `tentative`, `propose` and
-`decide`. `durable._host` lists all that the durable turn asks of the cell.
+`decide`. `_actors.turns.host` lists all that the durable turn asks of the cell.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ class Call(Protocol):
     def jobs(self) -> tuple[object, ...]: ...
 
 
-#: The call whose method or hook runs now, also in the tasks that it started. `actors.calls` gives it its type.
+#: The call whose method or hook runs now, also in the tasks that it started. `_actors.calls.call` gives it its type.
 current_call: ContextVar[Any] = ContextVar("orbit_lite.actor_call", default=None)
 
 
