@@ -1,7 +1,7 @@
 """All checks, one session each: `nox -l` lists them, `nox -s NAME` runs one, `nox` runs the starred ones.
 
-Sessions for interpreters that this machine lacks are skipped. Environments stay in .nox/ for the next run; `nox -R`
-also skips the installation.
+Sessions for interpreters that this machine lacks are skipped, except in CI. Environments stay in .nox/ for the next
+run; `nox -R` also skips the installation.
 """
 
 from __future__ import annotations
@@ -78,6 +78,8 @@ NOT_UVLOOP = (
     "rpc/client/test_pool.py::test_many_calls_at_once_on_a_cold_pool",
     "rpc/link/test_connection.py::test_an_idle_connection_of_a_server_takes_little_memory",
 )
+#: The dependencies whose insides we subclass, and the tests that notice when those change.
+SUBCLASSED = {"pg8000": "tests/store/postgres", "uvicorn": "tests/admin/page"}
 LOCK = ROOT / "requirements-dev.txt"
 RUNNING = f"{sys.version_info.major}.{sys.version_info.minor}"
 
@@ -128,6 +130,18 @@ def slow(session: nox.Session) -> None:
     run_in_workers(session, ["-m", SLOW, *NOT_RELEASED, *session.posargs])
 
 
+@nox.session(python=PYTHONS[-1])
+def newest(session: nox.Session) -> None:
+    """Run the quick tests on the newest CPython, and those of pg8000 and uvicorn with their newest allowed versions."""
+    session.install(".[testing,generate]", *groups("test", "peers"))
+    required = [*PROJECT["project"]["dependencies"], *PROJECT["project"]["optional-dependencies"]["postgres"]]
+    subclassed = [text for text in required if Requirement(text).name in SUBCLASSED]
+    session.install("--upgrade", *subclassed, env={"UV_CONSTRAINT": ""}, silent=False)
+    run_in_workers(session, session.posargs or ["-m", QUICK, *NOT_RELEASED])
+    if not session.posargs:
+        session.run("pytest", "-n", "auto", "-m", SLOW, *SUBCLASSED.values())
+
+
 def run_in_workers(session: nox.Session, arguments: list[str], workers: str = "auto") -> None:
     if not session.posargs:
         # Import the test files once and collect nothing. Else all workers rewrite the same assertions at the same time.
@@ -154,7 +168,8 @@ def pypy_full(session: nox.Session) -> None:
 def run_on_pypy(session: nox.Session, jit: str, arguments: list[str]) -> None:
     found = subprocess.run([sys.executable, "scripts/pypy.py"], cwd=ROOT, capture_output=True, text=True, check=False)
     if found.returncode == PYPY_UNAVAILABLE:
-        session.skip(found.stderr.strip().splitlines()[-1])
+        give_up = session.error if os.environ.get("CI") else session.skip
+        give_up(found.stderr.strip().splitlines()[-1])
     if found.returncode:
         session.error(found.stderr)
     # Not one of nox's environments: nox looks for the interpreter before this session can provide it.

@@ -9,7 +9,7 @@ fail() {
 # Print the first Python that is new enough and can make virtual environments, or say why there is none.
 find_python() {
     old='' bare=''
-    for name in ${PYTHON:-python3.11 python3 python3.12 python3.13 python3.14 python}; do
+    for name in ${PYTHON:-python3.11 python3 python3.12 python3.13 python3.14 python3.15 python}; do
         version=$("$name" -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null) || continue
         if ! "$name" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
             old="$old $name: $version"

@@ -206,6 +206,8 @@ def why_python_takes_it(kind: str, value: object) -> str | None:
     return None
 
 
+# From Python 3.15 on, google.protobuf warns as it reads standard base64. As an error, that would change its verdict.
+@pytest.mark.filterwarnings("ignore:invalid character:FutureWarning:google.protobuf.json_format")
 @pytest.mark.parametrize("value", ODD, ids=ascii)
 def test_verdict_and_meaning_are_those_of_google(
     google: Any, oracle: Oracle, pool: DescriptorPool, value: object
