@@ -111,6 +111,7 @@ nav:
   - Contributing:
       - Contributing: contributing/README.md
       - Architecture: contributing/architecture.md
+      - Simulators: contributing/simulation.md
       - Performance: contributing/performance.md
       - Release a version: contributing/releasing.md
       - Changes: CHANGELOG.md
