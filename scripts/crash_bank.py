@@ -4,7 +4,7 @@ The nodes are processes of `orbit-lite serve`, the accounts are durable actors, 
 that have changed it. Each round has new accounts. At its end, and again at the end of all, the books must show that
 
 - what was answered is there once, and what was refused is not there,
-- a transaction changed all its accounts or none, and a recorded call was made once,
+- a transaction changed all its accounts or none, and a scheduled call was made once,
 - all answers fit one order of the operations, which fits real time: so nobody ever saw one half of a transaction.
 """
 
@@ -307,7 +307,7 @@ async def crash_bank(
 
 
 async def settle(client: OrbitClient, round: Round) -> None:
-    """Read the books, once all recorded calls have been made."""
+    """Read the books, once all scheduled calls have been made."""
     accounts = sorted({name for operation in round.operations.values() for name in operation.accounts})
     end = time.monotonic() + PATIENCE
     while True:

@@ -57,7 +57,7 @@ ROWS: dict[str, list[Panel]] = {
                 "to be saved, {{instance}}": "orbit_actor_calls_unsaved{@}",
             },
         ),
-        Panel("Recorded calls", "short", {"planned": "max(orbit_actor_recorded_calls{@})"}),
+        Panel("Scheduled calls", "short", {"scheduled": "max(orbit_actor_recorded_calls{@})"}),
     ],
     "Workflows": [
         Panel(

@@ -195,7 +195,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} recorded calls have failed too often."
+          summary: "{{ $labels.job }}: {{ $value }} scheduled calls have failed too often."
           runbook: docs/guides/alerts.md#orbitcallsparked
       - alert: OrbitRunsPaused
         expr: max by (job) (orbit_workflow_runs_paused) > 0
@@ -211,7 +211,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: a recorded call is due for {{ $value | humanizeDuration }}."
+          summary: "{{ $labels.job }}: a scheduled call is due for {{ $value | humanizeDuration }}."
           runbook: docs/guides/alerts.md#orbitcallslate
       - alert: OrbitBackupBehind
         # Nodes forget a backup when they restart, so the rule looks back.

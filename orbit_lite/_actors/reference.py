@@ -346,7 +346,7 @@ class ActorContext(ActorAccess):
         every: Duration = "",
         name: str = "",
     ) -> str:
-        """Record a call to this actor, or to `to`, which `actor` has returned. Return the call's name.
+        """Schedule a call to this actor, or to `to`, which `actor` has returned. Return the call's name.
 
         The record is saved together with the state that the running method leaves, or not at all if the method fails.
         Then the cluster makes the call, even if all nodes were down in between. If the call fails, it is retried; a
@@ -357,7 +357,7 @@ class ActorContext(ActorAccess):
             after: the time from now. at: a time with a timezone, instead.
             every: repeat it, such as "90s", or by a cron rule in UTC, such as "0 9 * * MON-FRI". Missed times are
                 skipped.
-            name: replaces the actor's recorded call of the same name; see `cancel`. By default a new name.
+            name: replaces the actor's scheduled call of the same name; see `cancel`. By default a new name.
         """
         recorder = self._recorder()
         if not isinstance(method, str):
@@ -385,11 +385,11 @@ class ActorContext(ActorAccess):
         return call.name
 
     def cancel(self, name: str) -> None:
-        """Cancel the actor's recorded call of this name, if there is one and the running method succeeds."""
+        """Cancel the actor's scheduled call of this name, if there is one and the running method succeeds."""
         self._recorder().schedule(check_name(name))
 
     async def recorded(self) -> Sequence[RecordedCall]:
-        """Return the actor's recorded calls, without those of the running method."""
+        """Return the actor's scheduled calls, without those of the running method."""
         return [one for one in await self._recorder().scheduled() if one.call.method != WORKFLOW]
 
     # ------------------------------------------------------------ workflows
@@ -488,7 +488,7 @@ class ActorContext(ActorAccess):
 
     def _recorder(self) -> Turns:
         if self.recorder is None:
-            raise ConfigurationError(f"{self.reference.addressable_type} cannot record calls: it has no `state`")
+            raise ConfigurationError(f"{self.reference.addressable_type} cannot schedule calls: it has no `state`")
         return self.recorder
 
     def __repr__(self) -> str:

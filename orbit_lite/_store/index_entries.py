@@ -20,7 +20,7 @@ from orbit_proto.orbit import lite
 
 
 def signatures_of(actor: str) -> str:
-    """Return the stored name of the index of signatures for an actor's type. Other indexes add their own name to it."""
+    """Return the name of the signature index of the actor's type, `Type:`. It prefixes the type's other indexes."""
     return actor[: actor.index(":") + 1]
 
 

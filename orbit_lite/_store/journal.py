@@ -186,7 +186,8 @@ class Journal:
 
     async def begin(self, transaction: str, first: int | None = None) -> Outcome | int:
         if first is None and self._read is not None:
-            # Else a final abort from before this transaction, which this node has yet to apply, would end its retries.
+            # Catch up with the log first. Otherwise an older final abort of the same id could be applied later, look
+            # newer than this transaction, and stop the transaction's retries.
             with suppress(OrbitError):
                 await self._read(_READ_PATIENCE)
 
@@ -218,7 +219,7 @@ class Journal:
         if (delivery := delivery_of(call)) is None:
             result = await self._store.read(lambda state: state.result(call, actor_to_text(actor)))
             return None if result is None else result[2]
-        # The recorded call was answered, however long ago. Nobody waits for its result.
+        # The scheduled call was answered, however long ago. Nobody waits for its result.
         return "null" if await self._store.read(lambda state: state.is_delivered(*delivery)) else None
 
     async def read(self, questions: Sequence[Question], *, is_fresh: bool = False) -> Sequence[Page]:
@@ -268,7 +269,7 @@ class Journal:
         return outcome
 
     async def update(self, update: lite.RecordedCallUpdate) -> None:
-        """Note how an attempt to make a recorded call ended. Raises OrbitError."""
+        """Note how an attempt to make a scheduled call ended. Raises OrbitError."""
         await self._ask(lite.RecordsEntry(updates=[update]))
 
     async def _ask(self, question: lite.RecordsEntry) -> Any:

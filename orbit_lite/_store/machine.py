@@ -79,7 +79,7 @@ class RecordsMachine:
         self._is_whole = True  # no entry was applied in part
         self._is_restored = True  # no other member's records are about to replace these
         self._listeners: list[tuple[Callable[[TransactionEnd], None], Container[str]]] = []
-        #: Called after an entry that has recorded or changed calls.
+        #: Called after an entry that has scheduled or changed calls.
         self.on_recorded: Callable[[], None] | None = None
         #: Called after an entry with transactions, with their actors. These are locked until their nodes apply it.
         self._on_transacted: Callable[[Sequence[str]], None] | None = None

@@ -19,7 +19,7 @@ _Answer = TypeVar("_Answer")
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """How many records, recorded calls and parked calls there are. next_ms: when the next call is due, if any."""
+    """How many records, scheduled calls and parked calls there are. next_ms: when the next call is due, if any."""
 
     records: int = 0
     calls: int = 0
@@ -30,7 +30,7 @@ class Counts:
 class Store(Protocol):
     """Holds the records that a journal's entries change. Coroutines may raise OrbitError."""
 
-    #: Called after an entry that has recorded or changed calls.
+    #: Called after an entry that has scheduled or changed calls.
     on_recorded: Callable[[], None] | None
     #: See `Records.reports_commits`.
     reports_commits: bool
@@ -63,7 +63,7 @@ class Store(Protocol):
         """Return what opens the store as of now or later. Call this in the event loop, and use the result elsewhere."""
 
     async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> Sequence[StoredCall]:
-        """Return the recorded calls that this node should make next, the earliest first. Some may not be due yet.
+        """Return the scheduled calls that this node should make next, the earliest first. Some may not be due yet.
 
         under_way: the numbers of calls already in flight.
         """

@@ -7,7 +7,7 @@
 - **Results** of calls and transactions are kept for two to three spans of `SPAN_MS` by the cluster's clock, which the
   entries carry. So every replica forgets them at the same entry. An attempt to commit a transaction that began before
   the oldest results is refused, because nobody knows any more whether it was aborted.
-- **A recorded call** disappears in the entry in which its receiver commits the answer.
+- **A scheduled call** disappears in the entry in which its receiver commits the answer.
 - **The parts** of a large commit are rows in a space of their author's. They go when a commit names them, when their
   author begins anew, or when it is forgotten.
 """
@@ -60,9 +60,9 @@ class Head:
     """The metadata stored with the rows.
 
     index: the last applied entry's index. now_ms: the cluster's clock. horizon: results of entries up to this one may
-    be forgotten. spans: number → index of the span's last entry. last_number: the last number given to a recorded call.
+    be forgotten. spans: number → index of the span's last entry. last_number: the number of the newest scheduled call.
     authors: recent author → number and span of its last entry, and the reply. records, calls, parked: how many records
-    and recorded calls there are, and how many of the calls are no longer retried. moved_to: the id of the database that
+    and scheduled calls there are, and how many calls are no longer retried. moved_to: the id of the database that
     has the records now; they do not change here any more.
     """
 
@@ -124,7 +124,7 @@ class RecordsState(Layers):
         return result if result is not None and self._is_kept(result[0]) and result[1] > after else None
 
     def call(self, number: int) -> StoredCall | None:
-        """Return a recorded call by its number."""
+        """Return a scheduled call by its number."""
         for layer in (self.recent, self.before):
             if number in layer.calls:
                 return layer.calls[number]
@@ -137,15 +137,15 @@ class RecordsState(Layers):
         return self.tables.number(actor, name)
 
     def is_delivered(self, number: int, due_ms: int) -> bool:
-        """Return whether a recorded call need not be made any more: it was answered, cancelled or replaced.
+        """Return whether a scheduled call need not be made any more: it was answered, cancelled or replaced.
 
-        A replica may hear of a call before it has the entry that recorded it, or the one that moved it to this time.
+        A replica may hear of a call before it has the entry that scheduled it, or the one that moved it to this time.
         """
         stored = self.call(number)
         return number <= self.head.last_number if stored is None else stored[1].due_ms > due_ms
 
     def due(self, limit: int, skip: Container[int] = (), until_ms: float = math.inf) -> list[StoredCall]:
-        """Return the recorded calls that are to be tried next, the earliest first.
+        """Return the scheduled calls that are to be tried next, the earliest first.
 
         skip: numbers to leave out. until_ms: the first call after this time is the last one.
         """
@@ -163,7 +163,7 @@ class RecordsState(Layers):
         return list(found.values())
 
     def calls_of(self, actor: str) -> list[lite.RecordedCall]:
-        """Return the calls that an actor has recorded, by number."""
+        """Return the calls that an actor has scheduled, by number."""
         numbers: dict[str, int | None] = {**self.tables.numbers(actor)}
         for layer in (self.before, self.recent):
             numbers |= layer.numbers.get(actor, {})
@@ -171,7 +171,7 @@ class RecordsState(Layers):
         return [stored[1] for number in there if (stored := self.call(number)) is not None]
 
     def parked(self, limit: int) -> list[StoredCall]:
-        """Return at most `limit` recorded calls that are no longer retried, by number."""
+        """Return at most `limit` scheduled calls that are no longer retried, by number."""
         if not self.head.parked:
             return []
         changed = self.before.calls | self.recent.calls
@@ -339,7 +339,7 @@ class RecordsState(Layers):
             self._change_calls(actor, change)
 
     def _change_calls(self, actor: str, change: lite.RecordChange) -> None:
-        """Note the answers to calls that came more than once, and what the actor has cancelled and recorded."""
+        """Note the answers to calls that came more than once, and what the actor has cancelled and scheduled."""
         recent = self.recent
         if change.repeated:
             pairs = zip(change.repeated[::2], change.repeated[1::2], strict=True)
@@ -384,7 +384,7 @@ class RecordsState(Layers):
         self._remember(transaction, "", None)
         return lite.TransactionOutcome()
 
-    # ------------------------------------------------------------ recorded calls
+    # ------------------------------------------------------------ scheduled calls
 
     def _record(self, actor: str, call: lite.RecordedCall) -> None:
         if (number := self._number(actor, call.name)) is not None:
@@ -404,7 +404,7 @@ class RecordsState(Layers):
             self.recent.weight += OVERHEAD
 
     def _is_delivery(self, call_id: str, result: str) -> bool:
-        """Note the answer to a recorded call, which need not be kept: the call is then removed or retried."""
+        """Note the answer to a scheduled call, which need not be kept: the call is then removed or retried."""
         if (delivery := delivery_of(call_id)) is None:
             return False
         if failure_in(result) is None:
@@ -412,7 +412,7 @@ class RecordsState(Layers):
         return True
 
     def _answered(self, number: int, due_ms: int) -> None:
-        """Drop a recorded call that was answered, or move it to its next time."""
+        """Drop a scheduled call that was answered, or move it to its next time."""
         if self.is_delivered(number, due_ms) or (stored := self.call(number)) is None:
             return
         actor, call = stored
@@ -429,7 +429,7 @@ class RecordsState(Layers):
         self.recent.keep(actor, moved)
 
     def _update(self, update: lite.RecordedCallUpdate) -> None:
-        """Note the result of an attempt to make a recorded call."""
+        """Note the result of an attempt to make a scheduled call."""
         if update.is_cancelled:
             self._drop(update.number)
         elif update.is_done:

@@ -1,4 +1,4 @@
-"""The verbs `actors …`: find actors, see what one does and keeps, and change the calls that it has recorded."""
+"""The verbs `actors …`: find actors, see what one does and keeps, and change the calls that it has scheduled."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class _Actors(click.Group):
 
 @click.group(cls=_Actors, short_help="Inspect and repair actors.")
 def actors() -> None:
-    """Inspect and repair actors, and the calls recorded with `context.later`. The default command is `list`."""
+    """Inspect and repair actors, and the calls scheduled with `context.later`. The default command is `list`."""
 
 
 # ---------------------------------------------------------------- list
@@ -61,7 +61,7 @@ def actors() -> None:
 @click.option("--type", "actor_type", metavar="TYPE", help="Show only actors of this type.")
 @click.option("--saved", is_flag=True, help="List all actors of TYPE that have a state, active or not.")
 @click.option("--prefix", default="", metavar="TEXT", help="With --saved: only keys that begin with TEXT.")
-@click.option("--parked", is_flag=True, help="List actors whose recorded calls have failed too often.")
+@click.option("--parked", is_flag=True, help="List actors whose scheduled calls have failed too often.")
 @click.option("--limit", type=WholeNumber(1, (1 << 32) - 1), help="Show at most this many. Default: 100; --saved: all.")
 @endpoint_option
 @timeout_option
@@ -310,7 +310,7 @@ def _index_document(index: IndexStatus, *, with_duplicates: bool) -> dict[str, o
 @timeout_option
 @json_option
 def show(*, actor_type: str, key: str, key_kind: str, endpoint: str, timeout: float, as_json: bool) -> int:
-    """Show an actor's state, its node, and its running, waiting and recorded calls."""
+    """Show an actor's state, its node, and its running, waiting and scheduled calls."""
     actor = actor_of(actor_type, key, key_kind)
     report = run(_report(actor, endpoint, timeout))
     if report.view is None and not (report.version or report.calls or report.in_doubt or report.silent):
@@ -322,7 +322,7 @@ def show(*, actor_type: str, key: str, key_kind: str, endpoint: str, timeout: fl
         return 0
     print_pairs(_pairs(actor, report))
     if report.calls:
-        print("\nRecorded calls")
+        print("\nScheduled calls")
         rows = [
             (
                 recorded.call.name,
@@ -399,10 +399,10 @@ def _call_document(recorded: RecordedCall) -> Json:
     }
 
 
-# ---------------------------------------------------------------- recorded calls
+# ---------------------------------------------------------------- scheduled calls
 
 
-@actors.command(short_help="Retry a recorded call now.")
+@actors.command(short_help="Retry a scheduled call now.")
 @click.argument("actor_type", metavar="TYPE")
 @click.argument("key")
 @click.argument("name")
@@ -411,7 +411,7 @@ def _call_document(recorded: RecordedCall) -> Json:
 @timeout_option
 @json_option
 def retry(*, actor_type: str, key: str, name: str, key_kind: str, endpoint: str, timeout: float, as_json: bool) -> None:
-    """Retry the recorded call NAME of the actor TYPE:KEY now. If it fails, automatic retries start over."""
+    """Retry the scheduled call NAME of the actor TYPE:KEY now. If it fails, automatic retries start over."""
     run(_change(actor_of(actor_type, key, key_kind), name, endpoint, timeout, cancel=False))
     if as_json:
         print_json({"retried": name})
@@ -419,7 +419,7 @@ def retry(*, actor_type: str, key: str, name: str, key_kind: str, endpoint: str,
         print(f"{quote(name)} is tried now")
 
 
-@actors.command(short_help="Cancel a recorded call.")
+@actors.command(short_help="Cancel a scheduled call.")
 @click.argument("actor_type", metavar="TYPE")
 @click.argument("key")
 @click.argument("name")
@@ -430,7 +430,7 @@ def retry(*, actor_type: str, key: str, name: str, key_kind: str, endpoint: str,
 def cancel(
     *, actor_type: str, key: str, name: str, key_kind: str, endpoint: str, timeout: float, as_json: bool
 ) -> None:
-    """Cancel the recorded call NAME of the actor TYPE:KEY, including all repetitions."""
+    """Cancel the scheduled call NAME of the actor TYPE:KEY, including all repetitions."""
     run(_change(actor_of(actor_type, key, key_kind), name, endpoint, timeout, cancel=True))
     if as_json:
         print_json({"cancelled": name})

@@ -300,7 +300,8 @@ async def _snapshot(endpoint: str, timeout: float, *, as_json: bool) -> int:
                 print(f"{member.node_id} erases deleted data", file=sys.stderr)
             try:
                 async with connected(member.address, timeout) as channel:
-                    await RaftAdminClient(channel).status(timeout=timeout)  # a member that hangs gets no patience
+                    # Erasing has a long timeout, so first check with the short one that the member answers.
+                    await RaftAdminClient(channel).status(timeout=timeout)
                     _, _, problem = await RaftAdminClient(channel)._erase(timeout=patience)
             except OrbitError as error:
                 problem = f"{error.message}. Run this command on its machine"

@@ -59,7 +59,7 @@ def sim(
     linearizability. The first broken rule ends the simulation with exit status 1, its seed, and the shortest trace
     that was found.
 
-    With --actors, customers of a bank move money between actors, in transactions, by recorded calls and to a database,
+    With --actors, customers of a bank move money between actors, in transactions, by scheduled calls and to a database,
     while nodes crash, pause or are partitioned. No money may appear or disappear, and no call may count twice.
     Odd seeds run random programs instead, whose changes must be saved or rolled back as the guarantees say.
     Every fifth seed runs random workflows against a model.

@@ -98,7 +98,7 @@ def _picture(state: dict[str, Any]) -> Group:
         parts += [Text(), _methods(state["methods"][:_METHODS])]
     if len(state["methods"]) > _METHODS:
         parts.append(Text("… more methods, which fail less or are faster: /metrics has all", "dim"))
-    waits = [f"{state['transactions_in_doubt']} transactions in doubt", f"{state['recorded_count']} calls planned"]
+    waits = [f"{state['transactions_in_doubt']} transactions in doubt", f"{state['recorded_count']} scheduled calls"]
     parts += [Text(), Text(", ".join(waits), "dim")]
     for event in state["events"][:_EVENTS]:
         moment = datetime.fromtimestamp(event["at"]).astimezone().strftime("%H:%M:%S")

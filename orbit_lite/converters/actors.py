@@ -48,7 +48,7 @@ __all__ = [
 _ARGUMENTS, _FORWARDS, _CALL_ID, _ATTEMPT, _VALUE = b"\x32", b"\x38", b"\x42", b"\x48", b"\x0a"  # field and wire type
 _TYPE, _KEY, _METHOD = b"\x0a", b"\x12", b"\x2a"
 _KEY_TAG, _ARGUMENTS_TAG, _FORWARDS_TAG, _CALL_ID_TAG = _KEY[0], _ARGUMENTS[0], _FORWARDS[0], _CALL_ID[0]
-#: The first byte of a recorded call's id.
+#: The first byte of a scheduled call's id.
 _RECORDED = ord("@")
 #: For speed: tag and length of a short field, by length. Both are ASCII, so a field of ASCII text is text as a whole.
 _SHORT_ARGUMENTS, _SHORT_CALL_ID, _SHORT_VALUE = (

@@ -1,4 +1,4 @@
-"""Convert changes, lives and recorded calls to the messages in the log, and back.
+"""Convert changes, lives and scheduled calls to the messages in the log, and back.
 
 An actor is text in these messages, with the kind of its key: `Account:s:alice`. Each change of each durable actor takes
 this way on every node, so there is one message for a change, and answers are a flat list.

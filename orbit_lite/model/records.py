@@ -47,16 +47,16 @@ def is_scheduled(call_id: str) -> bool:
 
 
 def delivery_of(call_id: str) -> tuple[int, int] | None:
-    """Return the number and due time of a recorded call from the id of its delivery, or None for any other id."""
+    """Return the number and due time of a scheduled call from the id of its delivery, or None for any other id."""
     match = _DELIVERY.fullmatch(call_id)  # no match: for example, a call made by the delivered one
     return None if match is None else (int(match[1]), int(match[2]))
 
 
 @dataclass(frozen=True, slots=True)
 class LaterCall:
-    """A call that an actor has recorded, to be made when it is due.
+    """A call that an actor has scheduled, to be made when it is due.
 
-    name: unique among the recorded calls of one actor. arguments: a JSON array. due: Unix time in milliseconds.
+    name: unique among the scheduled calls of one actor. arguments: a JSON array. due: Unix time in milliseconds.
     every: how it repeats, as `schedule` reads it; empty: once.
     """
 
@@ -70,7 +70,7 @@ class LaterCall:
 
 @dataclass(frozen=True, slots=True)
 class RecordedCall:
-    """A recorded call as the cluster stores it.
+    """A scheduled call as the cluster stores it.
 
     at: when it is tried next, Unix time in milliseconds; None: never, because too many attempts have failed. problem:
     how the last attempt failed; empty: none has.
@@ -105,8 +105,8 @@ class Change:
 
     epoch: the actor's epoch. read: the record's version on which the change builds. version: the one afterwards; the
     same as `read` for an actor that was only read, whose record must not have changed. state: the new state; None: the
-    record is deleted, which ends the life; the answers stay. later: calls to record; one of the same name is replaced.
-    cancelled: names of recorded calls to drop.
+    record is deleted, which ends the life; the answers stay. later: calls to schedule; each replaces its namesake.
+    cancelled: names of scheduled calls to drop.
 
     answers: results by call id, which `Records.answer` finds; that of a failed call is a `Failure`. There may be
     millions of them, so a claim does not return them. repeated: the same for the few calls that arrived twice. Each
@@ -194,7 +194,7 @@ class Records(Protocol):
         ...
 
     def now(self) -> int:
-        """Return the Unix time in milliseconds, from which actors compute when their recorded calls are due."""
+        """Return the Unix time in milliseconds, from which actors compute when their scheduled calls are due."""
         ...
 
     def on_transaction(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
@@ -250,7 +250,7 @@ class Records(Protocol):
         ...
 
     async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
-        """Return the calls that an actor has recorded, as far as this node knows."""
+        """Return the calls that an actor has scheduled, as far as this node knows."""
         ...
 
     async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:

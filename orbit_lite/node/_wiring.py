@@ -99,7 +99,7 @@ class Wiring(Generic[_Hosting]):
             check_clock=node._check_clock,
         )
         return Part(
-            "recorded calls",
+            "scheduled calls",
             start=lambda: deliveries.start(node.actors),
             drain=lambda _: deliveries.close(),
             close=deliveries.close,

@@ -191,9 +191,9 @@ class Peers:
         return None
 
     async def remember(self, node_id: NodeId, store: str) -> None:
-        """Note durably which store a member has. If two come at once, the first stays.
+        """Save the id of a member's log store. If two different ids arrive at once, the first is kept.
 
-        This call does not wait if only the life of a known store is new, unless the store is an older copy.
+        Waits for the disk if the member's store was unknown or is an older copy, but not if the member only restarted.
         """
 
         def remember() -> None:

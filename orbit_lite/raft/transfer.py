@@ -174,7 +174,7 @@ async def _received(pieces: AsyncGenerator[StatePiece, None], last: int) -> tupl
                 if not piece.index:
                     continue  # the member is still working
                 if piece.index < last or index not in (0, piece.index):
-                    raise ParseError(f"a piece of the state at {piece.index}: one at {index or last} was expected")
+                    raise ParseError(f"received the state at log index {piece.index}, but expected {index or last}")
                 index = piece.index
                 if piece.checksum:
                     break

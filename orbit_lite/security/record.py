@@ -221,7 +221,7 @@ class SecurityRecord:
 
     def _note(self, uri: str, serial: str, expires: int) -> None:
         if len(self._issued) >= _MOST_CERTIFICATES:
-            raise ParseError(f"{_MOST_CERTIFICATES} certificates are valid: wait until some expire")
+            raise ParseError(f"the limit of {_MOST_CERTIFICATES} valid certificates is reached: wait until some expire")
         if sum(one.uri == uri and not one.is_revoked for one in self._issued.values()) >= _MOST_OF_ONE:
             name = Identity.parse(uri).name
             raise ParseError(f"{quote(name)} has {_MOST_OF_ONE} valid certificates: `orbit-lite cert revoke` ends them")

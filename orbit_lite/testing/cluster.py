@@ -91,7 +91,7 @@ class MemoryCluster(ActorAccess):
         The nodes start at the first call.
         """
         if self._has_played:
-            raise ConfigurationError("a MemoryCluster plays once: make a new one")
+            raise ConfigurationError("`play` can be called only once on a MemoryCluster: create a new cluster")
         self._has_played = self._is_playing = True
         self._waited, self._threads = 0.0, NewThreads()  # real seconds since the last jump
         with repeatable(self._world):

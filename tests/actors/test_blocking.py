@@ -87,7 +87,7 @@ class Gate:
 
 
 @virtual_time
-async def test_it_runs_on_a_thread_and_saves_its_state_and_recorded_calls(stage):
+async def test_it_runs_on_a_thread_and_saves_its_state_and_scheduled_calls(stage):
     def plan(self):
         self.state.notes.append("planned")
         self.context.later("credit", 5, after="1m")

@@ -55,7 +55,7 @@ def test_anything_amiss_is_no_success(report: Report, verdict: str, capsys: pyte
     assert verdict in capsys.readouterr().out
 
 
-def test_people_read_the_verdict_last(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_report_ends_with_whether_money_is_conserved(capsys: pytest.CaptureFixture[str]) -> None:
     print_report(GOOD)
     text = capsys.readouterr().out
     assert re.search("\n *4-6 +a quote is opened +x", text)

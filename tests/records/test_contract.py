@@ -332,7 +332,7 @@ async def test_of_two_commits_that_race_for_a_version_one_wins(place: Place) -> 
         assert (await asyncio.gather(*commits, return_exceptions=True)).count(None) == 1
 
 
-async def test_a_recorded_call_is_replaced_by_name_and_goes_with_its_answer(place: Place) -> None:
+async def test_a_scheduled_call_is_replaced_by_name_and_goes_with_its_answer(place: Place) -> None:
     await place.save(ALICE, later=[replace(REMIND, arguments="[0]"), replace(REMIND, name="other")])
     await place.save(ALICE, later=[REMIND], cancelled=["other"])
     assert [recorded.call for recorded in await place.other.recorded(ALICE)] == [REMIND]

@@ -1,4 +1,4 @@
-"""Recorded calls: made when they are due, again when they fail, and counted once. The time is an argument."""
+"""Scheduled calls: made when they are due, again when they fail, and counted once. The time is an argument."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class World:
         return made
 
     def left(self) -> list[tuple[str, int, int]]:
-        """Return name, time and attempts of Alice's recorded calls."""
+        """Return name, time and attempts of Alice's scheduled calls."""
         return [(call.name, call.at_ms, call.attempts) for call in self.machine.state.calls_of("Account:s:alice")]
 
 
@@ -215,7 +215,7 @@ async def test_a_node_that_lags_does_not_take_a_call_for_answered(world: World) 
     await world.deliveries.close()
     assert (
         await world.journal.answer(BOB, f"@1/{world.now}/0") is None
-    )  # it does not know yet that the call was recorded
+    )  # it does not know yet that the call was scheduled
     await world.commit(later("tick", world.now, every="60s"))
     assert await world.journal.answer(BOB, f"@1/{world.now + 60_000}/0") is None  # nor that it was moved
     assert await world.journal.answer(BOB, f"@1/{world.now - 60_000}/0") == "null"

@@ -22,7 +22,7 @@ from orbit_lite.records import RecordsMachine
 from orbit_proto.orbit import lite
 
 ACTORS = ("Account:s:alice", "Account:s:bob", "Account:l:7")
-#: What a test compares: the records, the results and the recorded calls of all actors.
+#: What a test compares: the records, the results and the scheduled calls of all actors.
 Everything = list[object]
 
 

@@ -135,7 +135,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: orbit }
             exp_annotations:
-              summary: "orbit: 1 recorded calls have failed too often."
+              summary: "orbit: 1 scheduled calls have failed too often."
               runbook: docs/guides/alerts.md#orbitcallsparked
 
   - name: A backup that has stopped stays noticed when the nodes restart, and beside one that goes on

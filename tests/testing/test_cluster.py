@@ -66,7 +66,7 @@ async def test_restarted_nodes_remember_that_a_waiting_call_did_not_end_them(clu
 
 
 @virtual_time
-async def test_a_recorded_call_is_made_although_all_nodes_were_down_in_between(cluster: MemoryCluster) -> None:
+async def test_a_scheduled_call_is_made_although_all_nodes_were_down_in_between(cluster: MemoryCluster) -> None:
     alice = cluster.actor(Account, "alice")
     await alice.credit_later(7)
     for name in ("n1", "n2", "n3"):
@@ -122,6 +122,6 @@ def test_an_unknown_node_is_named_and_so_are_the_known_ones(cluster: MemoryClust
             cluster.kill("n9")
 
     cluster.play(scene())
-    with pytest.raises(ConfigurationError, match="plays once"):
+    with pytest.raises(ConfigurationError, match="only once"):
         cluster.play(again := scene())
     again.close()

@@ -219,7 +219,7 @@ class Dispatcher:
         except BaseException as error:
             self._count_failure(reference, method, error, began, call)
             if call is not None and call.has_counted and isinstance(error, OrbitError) and delivery_of(call.id):
-                _log.warning("the recorded call %s has committed a transaction, so it is not retried: %s", call, error)
+                _log.warning("the scheduled call %s has committed a transaction, so it is not retried: %s", call, error)
                 return "null"
             raise
         finally:

@@ -1,4 +1,4 @@
-"""Makes the calls that actors have recorded, when they are due. With Raft, the leader does this.
+"""Makes the calls that actors have scheduled, when they are due. With Raft, the leader does this.
 
 Only the next calls are in memory. A call is made at least once. A durable receiver applies it once, because it
 disappears in the entry that commits the receiver's answer. A failed call is retried as `scheduled_pause` says, and
@@ -87,7 +87,7 @@ class Deliveries:
     def start(self, calls: InvocationHandler) -> None:
         """Begin. calls: makes a call wherever the actor lives."""
         self._store.on_recorded = self._news.set
-        self._worker = spawn(self._work(calls), "recorded calls")
+        self._worker = spawn(self._work(calls), "scheduled calls")
 
     async def close(self) -> None:
         """Make no more calls, and cancel those in flight: another node retries them."""
@@ -109,7 +109,7 @@ class Deliveries:
                 else:
                     pause, self._missed = _TURN, None
             except OrbitError as error:  # the store cannot be read, perhaps for a while
-                _log.error("recorded calls wait: %s", error)
+                _log.error("scheduled calls wait: %s", error)
                 pause = self._longest_pause
             # In virtual time, an endless chain of calls must not stop the clock.
             vain = 0 if self._begun > begun and loop.time() > scanned else vain + 1
@@ -145,7 +145,7 @@ class Deliveries:
             had_no_answer = bool(call.problem) and not call.problem.startswith(InvocationFailed.prefix)
             was_lost = had_no_answer or (call.at_ms < missed and self._doubts >= 0)
             task = self._under_way[call.number] = spawn(
-                self._deliver(calls, actor, call, was_lost=was_lost), f"recorded call {call.number}"
+                self._deliver(calls, actor, call, was_lost=was_lost), f"scheduled call {call.number}"
             )
             task.add_done_callback(partial(self._ended, call.number))
         return min(self._longest_pause, _SLOW) if self._quick else self._longest_pause
@@ -183,7 +183,7 @@ class Deliveries:
             if not await self._store.read(lambda state: state.is_delivered(call.number, call.due_ms)):
                 await self._journal.update(update)
         except OrbitError as error:
-            _log.warning("the call %r that %s recorded is made again: %s", call.name, actor, error)
+            _log.warning("the call %r that %s scheduled is made again: %s", call.name, actor, error)
             await asyncio.sleep(_TURN)
 
     def _put_off(self, actor: str, call: lite.RecordedCall, update: lite.RecordedCallUpdate, error: OrbitError) -> None:
@@ -193,4 +193,6 @@ class Deliveries:
         if (pause := scheduled_pause(error, update.attempts, random.random())) is not None:
             update.at_ms = self._now() + int(pause * 1000)
         else:
-            _log.error("the call %r that %s recorded has failed %d times: %s", call.name, actor, update.attempts, error)
+            _log.error(
+                "the call %r that %s scheduled has failed %d times: %s", call.name, actor, update.attempts, error
+            )

@@ -1,4 +1,4 @@
-"""What a recorded call holds: its arguments, when it is due, and when it repeats. Times are Unix milliseconds."""
+"""What a scheduled call holds: its arguments, when it is due, and when it repeats. Times are Unix milliseconds."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _PLAIN = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?(ms|s|m|h|d)?")
 
 
 def arguments_for(method: Method, args: Sequence[object]) -> str:
-    """Return the text of a recorded call's arguments, given as their types or in their JSON form.
+    """Return the text of a scheduled call's arguments, given as their types or in their JSON form.
 
     Raises OrbitError if the method would refuse them.
     """
@@ -47,10 +47,10 @@ def arguments_for(method: Method, args: Sequence[object]) -> str:
 
 
 def check_name(name: object) -> str:
-    """Return the name of a recorded call. Raises OrbitError if it cannot be saved."""
+    """Return the name of a scheduled call. Raises OrbitError if it cannot be saved."""
     if not isinstance(name, str):
-        raise ParseError(f"the name of a recorded call is text, not {type(name).__name__}")
-    render_json(name, "the name of a recorded call")
+        raise ParseError(f"the name of a scheduled call is text, not {type(name).__name__}")
+    render_json(name, "the name of a scheduled call")
     return name
 
 
@@ -85,9 +85,9 @@ def first_time(now: int, after: float, at: object, rule: str) -> int:
 
 
 def check_time(due: int) -> int:
-    """Return the time if a call can be recorded for it. Raises ParseError for one after the year 9999."""
+    """Return the time if a call can be scheduled for it. Raises ParseError for one after the year 9999."""
     if due > _LATEST:
-        raise ParseError("a recorded call is due in the year 9999 at the latest")
+        raise ParseError("a scheduled call is due in the year 9999 at the latest")
     return max(0, due)
 
 

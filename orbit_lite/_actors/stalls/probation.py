@@ -99,7 +99,7 @@ class Probation:
                 self.inherit(*json.loads(self._path.read_bytes().partition(b"\n")[0]))
 
     def inherit(self, lives: list[str], guilty: list[str]) -> None:
-        """Take the `evidence` of the life before."""
+        """Load what `evidence` returned in this node's previous process: the ids of its processes and guilty calls."""
         self._lives, self._guilty = [*lives[-_KEPT:], self._life], [*guilty]
 
     def evidence(self) -> tuple[list[str], list[str]]:
@@ -161,7 +161,7 @@ class Probation:
     async def _admit(self, call: ActorCall, key: str) -> _Mark:
         number = open_marks = 0
         last_id, last = "", dict[str, str]()
-        attempt = call.id if is_scheduled(call.id) else ""  # an operator's retry of a recorded call has a new id
+        attempt = call.id if is_scheduled(call.id) else ""  # an operator's retry of a scheduled call has a new id
         while True:
             mark = _Mark(key, number, self._records.index)
             if (known := await self._records.recall(mark.id)) is not None:

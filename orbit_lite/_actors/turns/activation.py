@@ -55,7 +55,7 @@ class Activation:
         self.saved: bytes | None = state
         #: The changes to its rows, which take the same steps.
         self.buffer = WriteBuffer(claimed.spaces)
-        #: What the calls since the last accepted change have recorded, and the names of calls that they have cancelled.
+        #: What the calls since the last accepted change have scheduled, and the names of the cancelled calls.
         self._later: list[LaterCall | str] = []
         self._totals = [(0, 0)]  # for each length of that list: its calls, and the bytes of their arguments
         #: Its keys in the indexes of its type; None if that has none.
@@ -69,7 +69,7 @@ class Activation:
         return self.state != self.saved or bool(self._later) or self.buffer.has_pending
 
     def record(self, call: LaterCall | str) -> None:
-        """Record a call, or cancel the recorded call of this name, if the running method succeeds.
+        """Record a call, or cancel the scheduled call of this name, if the running method succeeds.
 
         Raises InvocationFailed past the limits for one change.
         """
@@ -83,19 +83,19 @@ class Activation:
         self._later.append(call)
 
     def new_name(self) -> str:
-        """Return a name for a call to record: the version is new in each change."""
+        """Return a name for a call to schedule: the version is new in each change."""
         return f"{self.epoch}-{self.version}-{len(self._later)}"
 
     def has_written(self) -> bool:
-        """Return whether the running method has changed a row, or recorded or cancelled a call."""
+        """Return whether the running method has changed a row, or scheduled or cancelled a call."""
         return len(self._later) > self._kept or self.buffer.has_written
 
     def count_recorded(self) -> int:
-        """Return how many calls were recorded or cancelled since the last accepted change."""
+        """Return how many calls were scheduled or cancelled since the last accepted change."""
         return len(self._later)
 
     def forget_recorded(self, keep: int = 0) -> None:
-        """Drop what the running method has recorded, because it failed. keep: an earlier `count_recorded`."""
+        """Drop what the running method has scheduled, because it failed. keep: an earlier `count_recorded`."""
         del self._later[max(keep, self._kept) :]
 
     def keep(self, state: bytes | None) -> None:
@@ -105,7 +105,7 @@ class Activation:
         self.buffer.keep()
 
     def take_back(self) -> None:
-        """Undo `keep` for a method that still runs. What it has recorded stays."""
+        """Undo `keep` for a method that still runs. What it has scheduled stays."""
         self.state, self._kept, self.buffer.kept = self.saved, 0, NO_CHANGES
 
     def roll_back(self) -> None:

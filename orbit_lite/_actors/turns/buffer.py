@@ -48,6 +48,7 @@ class _Layer:
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes | None] = {}
         self.is_cleared = False
+        #: All rows with a smaller key are deleted, also those in older layers and in the store.
         self.floor = b""
         self.header: bytes | None = None
         self.size = 0

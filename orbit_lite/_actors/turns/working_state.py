@@ -35,7 +35,7 @@ class Attribute(Protocol):
 
 
 class Savepoint(NamedTuple):
-    """What a running method has done so far: its state, how many calls it has recorded, and its changes to rows.
+    """What a running method has done so far: its state, how many calls it has scheduled, and its changes to rows.
 
     rows: None for those of the calls that have succeeded.
     """

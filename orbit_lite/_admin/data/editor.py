@@ -142,7 +142,7 @@ class Editor:
         """Save the audit record of something that an operator is about to ask of an actor. Raises OrbitError."""
         audit = new_audit_record(operator, action, self.journal.now())
         await self._try([_audit_edit(replace(audit, count=1, actors=[str(actor)], is_complete=True))], [])
-        # No template: the log drops repetitions of one.
+        # An f-string, because the log suppresses repeats of one format string, and every action must be logged.
         _log.warning(f"operator {quote(operator)} asks {quote(str(actor))}: {quote(action, 200)}")
 
     def index_keys(self, actor_type: str, state: bytes) -> list[IndexKey]:

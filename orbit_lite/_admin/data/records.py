@@ -1,4 +1,4 @@
-"""Operators' queries about the records of durable actors, and their commands for recorded calls.
+"""Operators' queries about the records of durable actors, and their commands for scheduled calls.
 
 With Raft, queries read this node's replica, so they work even while the cluster has no majority.
 """
@@ -75,7 +75,7 @@ class RecordsAdministration:
         return await self._store.read(lambda state: state.record(actor_to_text(actor)))
 
     async def parked(self, limit: int) -> list[AddressableReference]:
-        """Return up to `limit` actors with recorded calls that are no longer retried."""
+        """Return up to `limit` actors with scheduled calls that are no longer retried."""
         most = limit
         while True:
             calls = await self._store.read(partial(RecordsState.parked, limit=most))
@@ -85,7 +85,7 @@ class RecordsAdministration:
             most *= 4  # an actor may have many such calls
 
     async def recorded(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
-        """Return recorded calls with the actors that recorded them: first the calls that are no longer retried, then
+        """Return scheduled calls with the actors that recorded them: first the calls that are no longer retried, then
         the calls due next."""
         calls = await self._store.read(lambda state: [*state.parked(limit), *state.due(limit)])
         return [
@@ -101,17 +101,17 @@ class RecordsAdministration:
         return sum(is_paused_run(call) for _, call in await self._store.read(lambda state: state.parked(limit)))
 
     def count_recorded(self) -> tuple[int, int]:
-        """Return how many recorded calls there are, and how many of them are no longer retried."""
+        """Return how many scheduled calls there are, and how many of them are no longer retried."""
         counts = self._store.counts()
         return counts.calls, counts.parked
 
     async def cancel(self, actor: AddressableReference, name: str) -> None:
-        """Drop a recorded call, with all its repetitions. A running attempt continues. Raises OrbitError."""
+        """Drop a scheduled call, with all its repetitions. A running attempt continues. Raises OrbitError."""
         for call in await self._chosen(actor, name):
             await self._journal.update(lite.RecordedCallUpdate(number=call.number, is_cancelled=True))
 
     async def retry(self, actor: AddressableReference, name: str, *, only_parked: bool = False) -> None:
-        """Try a recorded call now, and retry it on failure as if it were new. Raises OrbitError."""
+        """Try a scheduled call now, and retry it on failure as if it were new. Raises OrbitError."""
         for call in await self._chosen(actor, name):
             if only_parked and call.at_ms:
                 continue
@@ -130,7 +130,7 @@ class RecordsAdministration:
         chosen = [call for call in calls if call.name == name]
         if not chosen:
             names = ", ".join(quote(call.name) for call in calls[:10]) or "none"
-            raise ClusterError(f"{quote(str(actor))} has no recorded call {quote(name)!r}; it has {names}")
+            raise ClusterError(f"{quote(str(actor))} has no scheduled call {quote(name)!r}; it has {names}")
         return chosen
 
     async def write_down(self, resolution: Resolution) -> None:

@@ -93,12 +93,12 @@ class NodeAdministration(Protocol):
     ) -> Sequence[AddressableReference]:
         """Return actors whose state the cluster keeps. prefix: filters their keys. after: ended the page before.
 
-        parked: instead return those with recorded calls that are no longer retried.
+        parked: instead return those with scheduled calls that are no longer retried.
         """
         ...
 
     async def change_call(self, reference: AddressableReference, name: str, *, cancel: bool) -> None:
-        """Cancel a recorded call, or retry it now."""
+        """Cancel a scheduled call, or retry it now."""
         ...
 
     async def transactions(
@@ -190,8 +190,8 @@ class NodeAdminService(lite.NodeAdminBase):
         return lite.FindActorsResponse([AddressableReferenceConverter.to_proto(actor) for actor in found])
 
     async def change_call(self, change_call_request: lite.ChangeCallRequest) -> lite.ChangeCallResponse:
-        """Cancel a recorded call, or retry it now."""
-        self._check_caller("change recorded calls")
+        """Cancel a scheduled call, or retry it now."""
+        self._check_caller("change scheduled calls")
         request = change_call_request
         await self._administration.change_call(_reference(request), request.name, cancel=request.cancel)
         return lite.ChangeCallResponse()
@@ -319,7 +319,7 @@ class AdminClient:
     async def change_call(
         self, reference: AddressableReference, name: str, *, cancel: bool, timeout: float | None = None
     ) -> None:
-        """Cancel a recorded call, or retry it now. Raises PermissionDenied for remote callers."""
+        """Cancel a scheduled call, or retry it now. Raises PermissionDenied for remote callers."""
         request = lite.ChangeCallRequest(AddressableReferenceConverter.to_proto(reference), name, cancel)
         await self._stub.change_call(request, timeout=timeout)
 

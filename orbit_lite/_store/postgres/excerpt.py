@@ -67,7 +67,7 @@ _PARKED: Final = f"{_CALLS} WHERE at_ms = 0 ORDER BY at_ms, id LIMIT :a"
 #: `at_ms > 0` lets the plan use the partial index `calls_due`.
 _DUE: Final = f"{_CALLS} WHERE at_ms > 0 AND (at_ms, id) > (:a::BIGINT, :b::BIGINT) ORDER BY at_ms, id LIMIT 16"
 _NAMES: Final = "SELECT name FROM {} WHERE id >= :a AND id < :b AND version > 0 ORDER BY id LIMIT :c"
-#: Larger than any index, and than the number of any recorded call.
+#: Larger than any index, and than the number of any scheduled call.
 _LAST: Final = 1 << 62
 #: The positions of two columns in a row of the records.
 _KEYS, _SPACES = 5, 6
@@ -84,7 +84,7 @@ def _place_of_result(call: str, actor: str) -> tuple[Table, bytes]:
 
 
 def _stored_call(row: Row) -> StoredCall:
-    """Return the recorded call of a row that ends with actor and body."""
+    """Return the scheduled call of a row that ends with actor and body."""
     return row[-2].decode(), lite.RecordedCall.FromString(row[-1])
 
 
@@ -199,7 +199,7 @@ class Excerpt:
     def apply(self, entry: lite.RecordsEntry, last_number: int) -> tuple[bytes, Writes | None]:
         """Return the reply to an entry, and the writes that apply it; None: it was applied before.
 
-        Both are valid only if nothing is `missing`. last_number: recorded calls get the numbers after it.
+        Both are valid only if nothing is `missing`. last_number: scheduled calls get the numbers after it.
         """
         state = self.state()
         state.head.last_number, state.indexes = last_number, _Indexes(state, self)

@@ -80,7 +80,7 @@ async def _copy(database: Database, machine: RecordsMachine) -> None:
             if not await database.writer.run(statement, **values):
                 return  # another member has finished
     head = machine.state.head
-    _log.info("moved %d records and %d recorded calls to %s", head.records, head.calls, database)
+    _log.info("moved %d records and %d scheduled calls to %s", head.records, head.calls, database)
 
 
 def _rows(recent: Recent, database: Database) -> Iterator[tuple[Table, Row]]:

@@ -12,7 +12,7 @@ of its id. So every later abort refuses it: the margin exceeds all errors of the
 **Lost changes.** After a failover or a restore, an activation may have a version that its record lacks. A transaction
 that is refused for that ends the activation's epoch, which the actor's node notices wherever the transaction ran.
 
-**Recorded calls.** Each node leases calls that are due, and renews the leases while it makes them.
+**Scheduled calls.** Each node leases calls that are due, and renews the leases while it makes them.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from orbit_lite.services import RaftReport
 
 __all__ = ["Finding", "Patient", "Verdict", "examine"]
 
-#: Seconds by which clocks may differ: tokens, certificates and the times of recorded calls allow for this much.
+#: Seconds by which clocks may differ: tokens, certificates and the times of scheduled calls allow for this much.
 _CLOCKS = 0.5
 #: Seconds that a write to disk may take. etcd's documentation asks for 10 ms; each change waits for two of them.
 _SLOW_DISK = 0.025

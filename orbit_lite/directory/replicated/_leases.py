@@ -280,9 +280,16 @@ class Witness:
 def is_over(
     length: float, answers: Mapping[NodeId, Answer], *, took: float, voters: frozenset[NodeId], settled: float
 ) -> bool:
-    """Return whether a suspected life's lease had ended when the leader sent `Testify`.
+    """Return whether a suspected node's lease had certainly expired when the leader sent `Testify`.
 
-    answers: of the leader's `voters`. took: seconds since then. settled: seconds for which those had been committed.
+    That is so if a majority of the voters had not renewed the lease for its whole length.
+
+    Args:
+        length: the lease's length, in seconds.
+        answers: the voters' answers to `Testify`.
+        took: seconds since the leader sent `Testify`.
+        voters: the voters in the leader's configuration.
+        settled: seconds for which that configuration had been committed.
     """
     certain = [each for each in answers.values() if each.voters == voters and (each.silence or 0.0) - took >= length]
     return settled >= length and 2 * len(certain) > len(voters)

@@ -27,13 +27,13 @@ __all__ = ["PostgresStorage"]
 
 _log = logging.getLogger("orbit_lite.node")
 
-#: Seconds between two attempts to open the store, and between two polls for calls that other nodes have recorded.
+#: Seconds between two attempts to open the store, and between two polls for calls that other nodes have scheduled.
 _RETRY = 0.5
 _POLL = 1.0
 
 
 class PostgresStorage(Storage):
-    """See `Storage`. Every node writes its own entries, and delivers a share of the recorded calls."""
+    """See `Storage`. Every node writes its own entries, and delivers a share of the scheduled calls."""
 
     def __init__(self, node: LocalNode, raft: ReplicatedState | None, membership: Membership, url: str) -> None:
         try:

@@ -70,7 +70,7 @@ class PeerStreams:
             call = with_forwards(call, attempts)
         _, peer = await self._find(node_id)
         timeout = self._config.invocation_timeout if timeout is None else timeout
-        # Shedding would park a recorded call, which is committed work, or abort a two-phase commit.
+        # Shedding would park a scheduled call, which is committed work, or abort a two-phase commit.
         metadata = _context(is_critical=is_internal(request))
         value, _ = read_result(await peer.invoke(call, timeout=timeout, metadata=metadata))
         return value

@@ -50,7 +50,7 @@ def test_support_counts_from_the_oldest_question_that_a_majority_of_the_same_vot
     assert support.since == 4.0
 
 
-def test_a_witness_testifies_only_when_it_supports_no_more() -> None:
+def test_a_voter_reports_a_nodes_silence_only_once_it_refuses_to_renew_its_lease() -> None:
     witness, suspected = Witness(100.0), _leases.suspicion(LIFE)
     question = _leases.Testify(A, 7, suspected.revision)
     assert witness.testify(question, suspected, 101.0) == 1.0  # it may have supported the life before its start

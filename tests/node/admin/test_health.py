@@ -13,7 +13,7 @@ from orbit_lite.services import HealthState, ServingStatus
 SERVING, NOT_SERVING = ServingStatus.SERVING, ServingStatus.NOT_SERVING
 
 
-async def test_every_answer_is_the_present_state() -> None:
+async def test_health_checks_follow_the_nodes_state_at_once() -> None:
     facts = Facts(is_starting=True)
     state = HealthState()
     health = NodeHealth(state, lambda: facts)

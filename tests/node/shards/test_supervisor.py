@@ -336,7 +336,7 @@ async def test_an_actor_ends_in_its_shard_when_it_moves_to_a_new_node() -> None:
 
 
 @pytest.mark.parametrize(("ports", "store"), [("blocked", "raft"), ("open", "postgresql")])
-async def test_transactions_and_recorded_calls_span_shards_and_nodes(
+async def test_transactions_and_scheduled_calls_span_shards_and_nodes(
     tmp_path: Path, ports: str, store: str, request: pytest.FixtureRequest
 ) -> None:
     if ports == "blocked":

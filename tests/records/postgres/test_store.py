@@ -330,7 +330,7 @@ async def test_plans_for_almost_empty_tables_read_few_pages_of_full_ones(
         pytest.skip("needs PostgreSQL 15")
 
     async def work() -> int:
-        """Commit, record a call and deliver it. Return how many pages of both tables the server has read so far."""
+        """Commit, schedule a call and deliver it. Return how many pages of both tables the server has read so far."""
         await journal.commit(await change(journal, later=[LaterCall("x", ALICE, "ring", "[]", 5)]))
         (_, call), *_ = await store.take_due(5, 10, ())
         vars(store)["_renewed_ms"] = 0

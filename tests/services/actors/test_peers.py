@@ -257,7 +257,7 @@ async def test_the_trace_of_a_call_goes_on_with_the_calls_that_it_makes(cluster:
 @pytest.mark.parametrize(
     ("method", "call_id", "expected"), [("get", "1", False), ("get", "@1", True), ("$prepare", "", True)]
 )
-async def test_recorded_calls_and_two_phase_commit_are_critical(
+async def test_scheduled_calls_and_two_phase_commit_are_critical(
     cluster: Cluster, peers: PeerStreams, serve: Any, *, method: str, call_id: str, expected: bool
 ) -> None:
     class Telling(ActorsService):

@@ -271,7 +271,7 @@ class RecordsPart(orbit_lite.codec.Message):
 class RecordsMove(orbit_lite.codec.Message):
     """
     Seals the records, because they move to the database with this id: later entries have no effect. It is alone in its
-     entry. only_if_empty: not if there are records or recorded calls.
+     entry. only_if_empty: not if there are records or scheduled calls.
     """
 
     store: str = betterproto.string_field(1)
@@ -338,7 +338,7 @@ class SpaceChange(orbit_lite.codec.Message):
 @dataclass(eq=False, repr=False)
 class RecordedCall(orbit_lite.codec.Message):
     """
-    A call that an actor has recorded. number: which one it is, from the log. due_ms: when it was to be made.
+    A call that an actor has scheduled. number: which one it is, from the log. due_ms: when it was to be made.
      every: how it repeats; next_ms: the time after due_ms; 0 until somebody has worked it out.
      at_ms: when it is tried next; 0: never, because `attempts` have failed. problem: how the last one failed.
     """
@@ -359,7 +359,7 @@ class RecordedCall(orbit_lite.codec.Message):
 @dataclass(eq=False, repr=False)
 class RecordedCallUpdate(orbit_lite.codec.Message):
     """
-    What an attempt to make a recorded call has changed, unless the call has another number or time by now.
+    What an attempt to make a scheduled call has changed, unless the call has another number or time by now.
      is_done: the receiver has answered. is_cancelled: an operator wants no more attempts, nor repetitions. Otherwise the
      other fields replace those of the call.
     """
@@ -581,7 +581,7 @@ class FindActorsRequest(orbit_lite.codec.Message):
 
     parked: bool = betterproto.bool_field(4)
     """
-    Return the actors with recorded calls that nobody makes any more, because too many attempts have failed.
+    Return the actors with scheduled calls that nobody makes any more, because too many attempts have failed.
     """
 
     after: "_shared__.AddressableReferenceProto" = betterproto.message_field(5)
@@ -596,7 +596,7 @@ class FindActorsResponse(orbit_lite.codec.Message):
 @dataclass(eq=False, repr=False)
 class ChangeCallRequest(orbit_lite.codec.Message):
     reference: "_shared__.AddressableReferenceProto" = betterproto.message_field(1)
-    """The actor that has recorded the call."""
+    """The actor that has scheduled the call."""
 
     name: str = betterproto.string_field(2)
     cancel: bool = betterproto.bool_field(3)

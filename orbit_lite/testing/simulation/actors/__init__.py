@@ -4,7 +4,7 @@
     assert report.ok, report.problem
 
 Between the simulated network and the simulated log runs the code that ships: actors, records, transactions, two-phase
-commit and recorded calls. `BANK_RULES` are checked after every entry of the log, and at the end.
+commit and scheduled calls. `BANK_RULES` are checked after every entry of the log, and at the end.
 """
 
 from orbit_lite.testing.simulation.actors.rules import BANK_RULES

@@ -66,7 +66,7 @@ class Account:
         return await self.context.transact(both)
 
     async def promise(self, number: int, other: str, cents: int) -> int:
-        """Pay later, by a recorded call."""
+        """Pay later, by a scheduled call."""
         length = await self.move(number, -cents)
         target = self.context.actor(BOOK, other)
         self.context.later("move", number, cents, to=target, after=number % 5, name=str(number))

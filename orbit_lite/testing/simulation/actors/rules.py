@@ -20,13 +20,13 @@ __all__ = ["BANK_RULES", "Witness"]
 
 #: The name of each rule, and what it says.
 BANK_RULES = {
-    "atomicity": "a transaction changes all its actors in one entry, and a recorded call is saved with its cause",
+    "atomicity": "a transaction changes all its actors in one entry, and a scheduled call is saved with its cause",
     "durability": "what was saved or answered is never lost",
     "once": "no call counts twice",
     "money": "no money appears or disappears",
     "serializability": "all answers fit one order of the operations, which is that of the log and fits real time",
     "subscriptions": "a subscriber gets all that is committed and nothing else, in order, and once",
-    "liveness": "without faults, everything is answered, no lock stays, and all recorded calls are made",
+    "liveness": "without faults, everything is answered, no lock stays, and all scheduled calls are made",
     "convergence": "all replicas end in the same state",
     "no crash": "no part of a node fails by a defect",
 }
@@ -105,7 +105,7 @@ class Witness:
             calls = self.machine.state.calls_of(f"{BOOK}:s:{first}")
             is_recorded = any(call.name == str(operation.number) for call in calls)
             if is_recorded is not (names == [first]):
-                self._fail("atomicity", f"{names} changed, and the recorded call of {operation} does not fit")
+                self._fail("atomicity", f"{names} changed, and the scheduled call of {operation} does not fit")
 
     def _fail(self, rule: str, problem: str) -> None:
         raise Violation(rule, problem, time=self._world.now)
