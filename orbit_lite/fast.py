@@ -13,7 +13,7 @@ A tiny unary call takes about 70 Python calls at both ends together, and 740 wit
 | `http2.connection` joins small messages in one DATA frame | a frame for each |
 | `rpc.client.unary` runs a call in one coroutine, with an `rpc.link.exchange` instead of a stream | `ClientCall` |
 | `rpc.link.connection`, `rpc.link.stream`, `rpc.client.call` and `rpc.server.call` send and receive without a coroutine unless they must wait | `open_stream`, `send_data`, `read` |
-| `rpc.link.wakeup` resumes a task as soon as its message is read | resumes it in the loop's next iteration |
+| `_runtime.wakeup` resumes a task as soon as its message is read | resumes it in the loop's next iteration |
 | `rpc.server.serving` and `rpc.server.routes` start handlers eagerly, without betterproto's wrapper | a task for each call |
 | `rpc.server.shortcut` answers a run of actor calls in one loop | a stream, a `ServerCall` and a handler for each |
 | `_actors.calls.at_once` runs a method without `await` in one step; `_actors.calls.dispatch` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer |

@@ -18,9 +18,9 @@ from orbit_lite._actors.subscriptions.relays import Relays
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._client.nodes import Nodes
 from orbit_lite._client.transactions import Coordinators
+from orbit_lite._runtime.loop_hooks import before_close
 from orbit_lite.background import Tasks, in_forked_child, spawn
 from orbit_lite.errors import ConnectError
-from orbit_lite.rpc.client._loops import before_close
 from orbit_lite.services.actors.shards import Probes
 
 __all__ = ["Session", "Sessions"]

@@ -89,6 +89,8 @@ RELOCATED = {
     "records.postgres.upkeep": "_store.postgres.upkeep",
     "records.state": "_store.rules",
     "records.tables": "_store.sqlite.tables",
+    "rpc.link.wakeup": "_runtime.wakeup",
+    "rpc.server.eager": "_runtime.eager",
     "security.renewal": "_client.renewal",
     "services.actors.sharded_peer": "_client.sharded_peer",
     "services.admin.activity": "_admin.status.activity",

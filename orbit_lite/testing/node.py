@@ -23,6 +23,7 @@ from typing import Any, Self, TypeVar, cast
 
 from orbit_lite._actors.subscriptions.subscription import Attempt
 from orbit_lite._client.blocking import BlockingClient, blocking_client
+from orbit_lite._runtime.loop_hooks import before_close
 from orbit_lite._store.machine import RecordsMachine
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
 from orbit_lite.errors import ConfigurationError, DrainingError
@@ -37,7 +38,6 @@ from orbit_lite.node._wiring import Wiring
 from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.cluster.storage import Memory
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
-from orbit_lite.rpc.client._loops import before_close
 from orbit_lite.testing._threads import OnLoop
 from orbit_lite.testing.clock import run
 

@@ -22,8 +22,8 @@ from zlib import crc32
 from orbit_lite._actors.calls.mailbox import Call
 from orbit_lite._actors.stalls.threads import Job, current_job
 from orbit_lite._actors.turns import host as _host
+from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.methods import refusal
-from orbit_lite._wakeup import Wakeup
 from orbit_lite.errors import (
     CommitRefused,
     DrainingError,

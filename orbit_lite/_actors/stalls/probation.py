@@ -30,7 +30,7 @@ from typing import Any, NamedTuple, TypeVar
 from orbit_lite._actors.calls.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.mailbox import MailboxState
-from orbit_lite._wakeup import Wakeup
+from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.errors import CommitRefused, Executed, InvocationFailed, OrbitError, quote
 from orbit_lite.model import Attempt, ChangeSet, NodeId, Records
 from orbit_lite.model._idempotency import is_from_key

@@ -22,8 +22,8 @@ from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.runs import RunRow, RunRows
+from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.arguments import json_copy, render_arguments
-from orbit_lite._wakeup import Wakeup
 from orbit_lite.errors import InvocationFailed, OverloadedError
 from orbit_lite.fast import FAST
 from orbit_lite.model import AddressableReference, Json, LaterCall

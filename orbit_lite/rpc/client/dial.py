@@ -17,10 +17,10 @@ from functools import lru_cache, partial
 from typing import TypeAlias, TypeVar, cast
 from weakref import WeakSet
 
+from orbit_lite._runtime.loop_hooks import before_close
 from orbit_lite.background import in_forked_child
 from orbit_lite.errors import AuthenticationError, ConnectError
 from orbit_lite.http2.http2_config import Http2Config
-from orbit_lite.rpc.client._loops import before_close
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.endpoint import Endpoint

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import ResponsesReceived
 from orbit_lite.http2.fields import HeaderBlock
@@ -15,7 +16,6 @@ from orbit_lite.http2.streams import closed
 from orbit_lite.rpc.link.carrier import Carrier
 from orbit_lite.rpc.link.endings import Ending
 from orbit_lite.rpc.link.stream import Stream
-from orbit_lite.rpc.link.wakeup import Wakeup
 from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES
 from orbit_lite.rpc.wire.headers import OK, Outcome
 from orbit_lite.rpc.wire.metadata import Metadata

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Iterable
 from typing import Protocol
 
+from orbit_lite._runtime.wakeup import Wakeup, fire_all
 from orbit_lite.http2.connection import Connection as Http2
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import Event
@@ -17,7 +18,6 @@ from orbit_lite.http2.reading import FrameReader
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.endings import ConnectionEnded
 from orbit_lite.rpc.link.outbox import FIRST_BATCH, Outbox
-from orbit_lite.rpc.link.wakeup import Wakeup, fire_all
 
 __all__ = ["Inbox"]
 

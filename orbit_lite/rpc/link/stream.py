@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.fields import HeaderBlock
@@ -21,7 +22,6 @@ from orbit_lite.rpc.link.carrier import Carrier
 from orbit_lite.rpc.link.endings import ConnectionEnded, Ending, StreamReset
 from orbit_lite.rpc.link.outbox import MESSAGE
 from orbit_lite.rpc.link.waiting import Backlog
-from orbit_lite.rpc.link.wakeup import Wakeup
 from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES
 from orbit_lite.rpc.wire.metadata import Headers
 

@@ -20,6 +20,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any
 
+from orbit_lite._runtime.eager import ParkedTask
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConfigurationError, DrainingError, Status
 from orbit_lite.fast import FAST
@@ -37,7 +38,6 @@ from orbit_lite.rpc.link.timers import Expiry
 from orbit_lite.rpc.link.waiting import Load
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
-from orbit_lite.rpc.server.eager import ParkedTask
 from orbit_lite.rpc.server.failures import status_of
 from orbit_lite.rpc.server.listening import Listeners, most_files
 from orbit_lite.rpc.server.queueing import QueueWatch

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.rpc.link.wakeup import Wakeup
-from orbit_lite.rpc.server.eager import ParkedTask
+from orbit_lite._runtime.eager import ParkedTask
+from orbit_lite._runtime.wakeup import Wakeup
 
 marker: contextvars.ContextVar[str] = contextvars.ContextVar("marker", default="")
 

@@ -18,7 +18,7 @@ from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context, copy_context
 from typing import Any
 
-from orbit_lite.rpc.link.wakeup import Wakeup
+from orbit_lite._runtime.wakeup import Wakeup
 
 __all__ = ["ParkedTask"]
 

@@ -8,12 +8,14 @@ as at the end of `data_received`, the task can continue at once.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from contextvars import Context
 from types import SimpleNamespace
 from typing import Any, cast
 
-__all__ = ["Wakeup"]
+from orbit_lite.fast import FAST
+
+__all__ = ["Wakeup", "fire_all"]
 
 #: For speed: a task that wakes up asks a future for its result, and one of asyncio's own answers without Python code.
 #: It needs no real loop, since nobody waits for it.
@@ -86,3 +88,15 @@ class Wakeup:
         # which would keep each cancelled call and its message until the garbage collector runs.
         self._callback = self._context = None
         return True
+
+
+def fire_all(wakeups: Iterable[Wakeup], loop: asyncio.AbstractEventLoop) -> None:
+    """Continue several tasks, one after the other; in the loop's next turn if a task is running now."""
+    left = iter(wakeups)
+    try:
+        if FAST and asyncio.current_task(loop) is None:
+            for wakeup in left:
+                wakeup.fire()
+    finally:  # also if a task raised SystemExit: the others have to clean up
+        for wakeup in left:
+            wakeup.fire_soon()
