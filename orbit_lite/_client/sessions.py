@@ -18,6 +18,7 @@ from orbit_lite._actors.subscriptions.relays import Relays
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._client.nodes import Nodes
 from orbit_lite._client.transactions import Coordinators
+from orbit_lite._runtime.internals import THREAD_ID
 from orbit_lite._runtime.loop_hooks import before_close
 from orbit_lite.background import Tasks, in_forked_child, spawn
 from orbit_lite.errors import ConnectError
@@ -92,8 +93,7 @@ class Sessions:
     def current(self) -> Session:
         """Return the session of the running loop. Raises ConnectError after `close`."""
         session = self._last
-        # For speed: `get_running_loop` makes a system call on Python 3.11. asyncio's loops know their thread.
-        if session is not None and getattr(session.loop, "_thread_id", None) == get_ident():
+        if session is not None and getattr(session.loop, THREAD_ID, None) == get_ident():
             return session
         loop = asyncio.get_running_loop()
         if session is None or session.loop is not loop:

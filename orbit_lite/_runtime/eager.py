@@ -13,11 +13,11 @@ from __future__ import annotations
 
 import asyncio
 import types
-from asyncio import _enter_task, _leave_task
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context, copy_context
 from typing import Any
 
+from orbit_lite._runtime.internals import enter_task, leave_task
 from orbit_lite._runtime.wakeup import Wakeup
 
 __all__ = ["ParkedTask"]
@@ -50,14 +50,14 @@ class ParkedTask:
         if not self._is_parked or self._gate.is_done:
             return False
         try:
-            _enter_task(self._loop, self.task)
+            enter_task(self._loop, self.task)
         except RuntimeError:  # another task is running
             return False
         return True
 
     def leave(self) -> None:
         """Stop being the current task after `enter`, instead of `run`."""
-        _leave_task(self._loop, self.task)
+        leave_task(self._loop, self.task)
 
     def run(self, coroutine: Coroutine[Any, Any, None]) -> bool:
         """Run the coroutine's first step. Return True if the coroutine has ended, so that this task stays parked.
@@ -68,7 +68,7 @@ class ParkedTask:
         try:
             waits_for = context.run(next, steps, _ENDED)  # `send` would raise StopIteration, which costs more
         finally:
-            _leave_task(self._loop, self.task)
+            leave_task(self._loop, self.task)
         if waits_for is _ENDED:
             return True
         self._is_parked = False
@@ -89,11 +89,11 @@ class ParkedTask:
         if not self._lent[2].is_done:  # this call is late: it was meant for an earlier wait
             return
         (steps, context, _), self._lent, waits_for = self._lent, None, _ENDED
-        _enter_task(self._loop, self.task)
+        enter_task(self._loop, self.task)
         try:
             waits_for = next(steps, _ENDED)
         finally:
-            _leave_task(self._loop, self.task)
+            leave_task(self._loop, self.task)
             if waits_for is not _ENDED:
                 self._wait(steps, context, waits_for)
             elif not self._gate.is_done and self._may_park(self):

@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from weakref import WeakSet
 
+from orbit_lite._runtime.internals import running_loop
 from orbit_lite.background import in_forked_child
 
 __all__ = ["before_close"]
@@ -43,7 +44,7 @@ class _Hook:
     def __call__(self) -> None:
         loop = self._loop
         try:
-            if self.closers and self in _hooks and not loop.is_running() and asyncio._get_running_loop() is None:
+            if self.closers and self in _hooks and not loop.is_running() and running_loop() is None:
                 closing = loop.create_task(self._close_all(), name="close connections")
                 closing.add_done_callback(lambda _: loop.stop())
                 while not closing.done():  # a `stop` of the program may be pending

@@ -13,6 +13,7 @@ from contextvars import Context
 from types import SimpleNamespace
 from typing import Any, cast
 
+from orbit_lite._runtime.internals import FutureLike
 from orbit_lite.fast import FAST
 
 __all__ = ["Wakeup", "fire_all"]
@@ -23,15 +24,15 @@ _FINISHED: asyncio.Future[None] = asyncio.Future(loop=cast(Any, SimpleNamespace(
 _FINISHED.set_result(None)
 
 
-class Wakeup:
+class Wakeup(FutureLike):
     """One wait of one task; await it once. Tasks treat it like a future (PEP 3156); cancelling the task ends it."""
 
-    __slots__ = ("_asyncio_future_blocking", "_callback", "_cancelled", "_context", "_loop", "is_done")
+    __slots__ = ("_callback", "_cancelled", "_context", "is_done")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop  # tasks read this if a future has no `get_loop`, which saves a call
+        self.loop = loop
         self.is_done = False
-        self._asyncio_future_blocking = False  # tasks recognise a future by this name
+        self.blocks_task = False
         self._callback: Callable[[Any], object] | None = None
         self._context: Context | None = None
         self._cancelled: asyncio.CancelledError | None = None
@@ -48,7 +49,7 @@ class Wakeup:
         if not self.is_done:
             self.is_done = True
             if self._callback is not None:
-                self._loop.call_soon(self._callback, self, context=self._context)
+                self.loop.call_soon(self._callback, self, context=self._context)
 
     # ---------------------------------------------------------------- what a task needs of a future
 
@@ -56,14 +57,14 @@ class Wakeup:
         if self.is_done:
             self.result()
             return iter(())  # type: ignore[return-value]  # `await` takes any iterator, and a generator costs more
-        self._asyncio_future_blocking = True
+        self.blocks_task = True
         return iter((self,))  # type: ignore[return-value]  # the same
 
     def add_done_callback(self, callback: Callable[[Any], object], *, context: Context | None = None) -> None:
         """Set the callback that continues the task. The task itself calls this."""
         self._callback, self._context = callback, context
         if self.is_done:
-            self._loop.call_soon(callback, self, context=context)
+            self.loop.call_soon(callback, self, context=context)
 
     def done(self) -> bool:
         """Return whether the wait has ended."""

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Protocol
 
+from orbit_lite._runtime.internals import running_loop
 from orbit_lite.telemetry.exposition import describe, series
 from orbit_lite.telemetry.metrics import Histogram, Sample
 
@@ -60,7 +61,7 @@ class _Reader:
         """
         if self._loop.is_closed():
             return []
-        if asyncio._get_running_loop() is self._loop:
+        if running_loop() is self._loop:
             return self._converted()
         return asyncio.run_coroutine_threadsafe(self._read(), self._loop).result(timeout)
 

@@ -13,6 +13,7 @@ from weakref import WeakSet
 from orbit_lite._actors.calls.call import current_call
 from orbit_lite._actors.stalls.threads import current_job
 from orbit_lite._actors.workflows.loop import refuse_in_workflow
+from orbit_lite._runtime.internals import THREAD_ID
 from orbit_lite.background import in_forked_child
 from orbit_lite.errors import ConfigurationError, ConnectionLost, Executed, TimeoutError
 
@@ -35,8 +36,7 @@ class HomeLoop:
 
     def is_elsewhere(self) -> bool:
         """Return whether the caller runs in another loop."""
-        # For speed: `get_running_loop` makes a system call on Python 3.11. asyncio's loops know their thread.
-        return getattr(self._own, "_thread_id", None) != get_ident() and asyncio.get_running_loop() is not self._loop
+        return getattr(self._own, THREAD_ID, None) != get_ident() and asyncio.get_running_loop() is not self._loop
 
     def refusal(self, reason: str) -> ConfigurationError:
         """Return the error for a call from another loop that does not run."""

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import CodeType, FrameType
 from typing import NamedTuple
 
 from orbit_lite._actors.calls.at_once import AtOnce
 from orbit_lite._actors.calls.call import ActorCall, current_call
 from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._runtime.internals import context_of_callback, run_handle
 
 __all__ = ["Culprit", "culprit_of"]
 
 _HOOKS = (Cell._activate.__code__, Cell._deactivate.__code__)
-_CALLBACK = asyncio.Handle._run.__code__
 
 
 class Culprit(NamedTuple):
@@ -40,8 +39,8 @@ def _call_of(frame: FrameType) -> ActorCall | None:
     try:
         if code is Cell.run_turn.__code__ or code in _HOOKS:
             call: ActorCall | None = frame.f_locals["hook" if code in _HOOKS else "call"]
-        elif code is _CALLBACK:  # a task that a method has started; uvloop has no such frame
-            call = frame.f_locals["self"]._context.get(current_call)
+        elif code is run_handle.__code__:  # a task that a method has started; uvloop has no such frame
+            call = context_of_callback(frame).get(current_call)
         elif code is AtOnce.run.__code__:
             cell = frame.f_locals["cell"]
             call = ActorCall(cell.around.caller, cell.reference, frame.f_locals["name"])

@@ -21,6 +21,15 @@ from orbit_lite._actors.collections.declared import Misuse
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import Turns, current_workflow
 from orbit_lite._actors.workflows.declaring import is_workflow_code
+from orbit_lite._runtime.internals import (
+    CustomLoop,
+    enter_task,
+    is_in_as_completed,
+    leave_task,
+    run_handle,
+    running_loop,
+    set_running_loop,
+)
 
 __all__ = ["Suspended", "WorkflowLoop", "refuse_in_workflow", "running_workflow", "workflow_context"]
 
@@ -60,7 +69,7 @@ class _Task(asyncio.Task[Any]):
         return self._number
 
 
-class WorkflowLoop(asyncio.AbstractEventLoop):
+class WorkflowLoop(CustomLoop):
     """Runs only inside `run_ready`."""
 
     def __init__(self, clock: Clock) -> None:
@@ -74,14 +83,14 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         """Do work as this thread's running loop, instead of the node's."""
         outer = asyncio.get_running_loop()
         if (task := asyncio.current_task(outer)) is not None:
-            asyncio._leave_task(outer, task)
-        asyncio._set_running_loop(self)
+            leave_task(outer, task)
+        set_running_loop(self)
         try:
             return work()
         finally:
-            asyncio._set_running_loop(outer)
+            set_running_loop(outer)
             if task is not None:
-                asyncio._enter_task(outer, task)
+                enter_task(outer, task)
 
     def run_ready(self) -> bool:
         """Run until all tasks wait. Return False if they never do."""
@@ -93,7 +102,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
                 return True
             try:
                 if not (handle := self._ready.popleft()).cancelled():
-                    handle._run()
+                    run_handle(handle)
             except SystemExit:  # its task has it as its exception
                 pass
         return False
@@ -137,7 +146,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         timer.add_done_callback(fire)
         return handle
 
-    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
+    def on_timer_cancelled(self, handle: asyncio.TimerHandle) -> None:
         if (timer := self._timers.pop(id(handle), None)) is not None:
             timer.cancel()
 
@@ -152,7 +161,7 @@ class WorkflowLoop(asyncio.AbstractEventLoop):
         self._created += 1
         if self._created == 1:  # the workflow's own
             task = asyncio.Task(coro, loop=self, **options)
-        elif inspect.iscoroutine(coro) and _is_in_as_completed():
+        elif inspect.iscoroutine(coro) and is_in_as_completed(sys._getframe(1)):
             coro.close()
             raise Misuse("`asyncio.as_completed` starts coroutines in an order that no replay repeats: give it tasks")
         else:  # with the time, since asyncio has one set of the tasks of all runs
@@ -192,16 +201,6 @@ def _unwind(coroutine: Any) -> None:
     _endless.append(coroutine)
 
 
-def _is_in_as_completed() -> bool:
-    """Return whether that function calls `create_task`, by way of `ensure_future`."""
-    frame = sys._getframe(2)
-    while frame.f_back is not None and frame.f_globals is vars(asyncio.tasks):
-        if frame.f_code.co_qualname.startswith(("as_completed", "_AsCompleted")):
-            return True
-        frame = frame.f_back
-    return False
-
-
 def _refuse_io(*_: object, **__: object) -> NoReturn:
     raise _outside_step("use the network, threads or processes")
 
@@ -229,7 +228,7 @@ def workflow_context(turns: Turns) -> Context:
 
 def running_workflow() -> WorkflowLoop | None:
     """Return the loop of the workflow whose own code runs now, if any."""
-    loop = asyncio._get_running_loop()
+    loop = running_loop()
     return loop if isinstance(loop, WorkflowLoop) else None
 
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from typing import Any, TypeVar
 
+from orbit_lite._runtime.internals import running_loop
 from orbit_lite.background import start_thread
 from orbit_lite.errors import ConfigurationError, ConnectError
 from orbit_lite.rpc.client.handover import PATIENCE
@@ -115,7 +116,7 @@ class LoopThread:
 
 def refuse_coroutines(instead: str) -> None:
     """Raise ConfigurationError if this thread runs an event loop. instead: what to do."""
-    if asyncio._get_running_loop() is not None:
+    if running_loop() is not None:
         raise ConfigurationError(f"a blocking call in a coroutine would stop its event loop: {instead}")
 
 

@@ -39,8 +39,8 @@ class Exchange(Wakeup):
     head, is_head_only, receive_ended = None, False, True
 
     def __init__(self, connection: Carrier, stream_id: int, expires: float, max_size: int) -> None:
-        self._loop = connection.loop  # set here, since calling the parent's __init__ would double the time
-        self.is_done = self._asyncio_future_blocking = False
+        self.loop = connection.loop  # set here, since calling the parent's __init__ would double the time
+        self.is_done = self.blocks_task = False
         self._callback = self._context = self._cancelled = None
         self._connection = connection
         self._stream: Stream | None = None

@@ -1,0 +1,76 @@
+"""All that the library uses of asyncio's private names. Check this file when a new Python comes out.
+
+Hot paths get aliases and constants, which cost no call. All of it works with uvloop, unless it says otherwise.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import Context
+from types import FrameType
+
+# ---------------------------------------------------------------- the running loop and the current task
+
+#: Returns the thread's running loop, or None where `asyncio.get_running_loop` raises.
+running_loop = asyncio._get_running_loop
+#: Makes a loop the running one, so that a workflow's loop can run inside a callback of the node's.
+set_running_loop = asyncio._set_running_loop
+#: Makes a task the current one of a loop, for code that runs in its name. Raises RuntimeError if another task runs.
+enter_task = asyncio._enter_task
+#: Undoes `enter_task`, so that the loop has no current task.
+leave_task = asyncio._leave_task
+
+#: The attribute in which a running loop has the id of its thread. To read it is faster than `get_running_loop`, which
+#: makes a system call on Python 3.11. uvloop lacks it, so give `getattr` a default.
+THREAD_ID = "_thread_id"
+
+# ---------------------------------------------------------------- futures and loops of our own
+
+#: Runs a scheduled callback in its context, as a loop does. A stack shows by its `__code__` where a callback begins,
+#: except with uvloop, which has handles of its own.
+run_handle = asyncio.Handle._run
+
+
+class FutureLike:
+    """The base of an object that a task can await like a future. A subclass sets both attributes."""
+
+    __slots__ = ("_asyncio_future_blocking", "_loop")
+
+    #: Tasks recognise a future by this flag. `__await__` sets it before it yields, and the task clears it.
+    blocks_task: bool
+    #: Tasks read it if a future has no `get_loop`, which saves a call.
+    loop: asyncio.AbstractEventLoop
+
+
+# Second names for the same slots, which are as fast as the first.
+FutureLike.blocks_task = vars(FutureLike)["_asyncio_future_blocking"]
+FutureLike.loop = vars(FutureLike)["_loop"]
+
+
+class CustomLoop(asyncio.AbstractEventLoop):
+    """The base of a loop that keeps its timers itself."""
+
+    def on_timer_cancelled(self, handle: asyncio.TimerHandle) -> None:
+        """Forget a timer. Its `cancel` calls this."""
+        raise NotImplementedError
+
+    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
+        self.on_timer_cancelled(handle)
+
+
+# ---------------------------------------------------------------- asyncio's frames on a stack
+
+
+def context_of_callback(frame: FrameType) -> Context:
+    """Return the context in which a frame of `run_handle` runs its callback. Raises KeyError if the frame has ended."""
+    context: Context = frame.f_locals["self"]._context
+    return context
+
+
+def is_in_as_completed(frame: FrameType) -> bool:
+    """Return whether a frame belongs to `asyncio.as_completed`, or to an `ensure_future` that it has called."""
+    while frame.f_back is not None and frame.f_globals is vars(asyncio.tasks):
+        if frame.f_code.co_qualname.startswith(("as_completed", "_AsCompleted")):  # a class since Python 3.13
+            return True
+        frame = frame.f_back
+    return False
