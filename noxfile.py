@@ -316,7 +316,7 @@ def simulate(session: nox.Session) -> None:
 def mutation(session: nox.Session) -> None:
     """Remove each rule of Raft and actors once: the simulator must notice. `nox -s mutation -- NAME` for one."""
     session.install(".[testing]", *groups("test"))
-    session.run("python", "tests/simulation/mutants/find.py", *session.posargs)
+    session.run("python", "tests/testing/simulation/mutants/find.py", *session.posargs)
 
 
 @nox.session

@@ -1,4 +1,4 @@
-"""The directory on etcd in virtual time. tests/simulation/test_directory.py mixes these faults at random."""
+"""The directory on etcd in virtual time. tests/testing/simulation/test_directory.py mixes these faults at random."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 TABLE = Path(__file__).with_name("mutants.toml")
 MOST_SEEDS = 10_000  # the rarest mutant needs about 1,700, and the bank gets every second seed
 TESTS_FAILED = 1  # pytest's exit status

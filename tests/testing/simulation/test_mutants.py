@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 MUTANTS = tomllib.loads((Path(__file__).parent / "mutants" / "mutants.toml").read_text(encoding="utf-8"))
 
 
