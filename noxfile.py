@@ -29,35 +29,42 @@ QUICK, SLOW = (f"({kind}) and not ({OWN})" for kind in ("smoke or not slow", "sl
 RELEASED = ("tests/release/test_surface.py", "tests/compat")
 NOT_RELEASED = [f"--ignore={name}" for name in RELEASED]
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
+#: The path of a call to an actor.
+CALLS = [f"actors/{path.name}" for path in sorted(ROOT.glob("tests/actors/test_*.py"))]
+CALLS += ["actors/calls", "actors/scheduled", "actors/stalls", "actors/transactions", "actors/turns"]
+CALLS += ["runtime", "values"]
 #: What can differ on PyPy: generated code, buffers, asyncio, weak references, SQLite; and a node, to see the whole run.
 PYPY = (
-    "actors",
-    "durable/test_collection_values.py",
-    "durable/test_large_states.py",
-    "records",
+    *CALLS,
+    "actors/collections/test_values.py",
+    "store",
+    "two_phase/test_holds.py",
     "codec",
     "http2",
     "rpc",
     "storage",
     "services/actors/test_service.py",
-    "workflows/test_waiting.py",
+    "actors/workflows/test_waiting.py",
     "node/test_node.py",
 )
 #: Files and tests that take PyPy long, and check logic that is the same everywhere. `pypy_full` runs them, too.
 NOT_PYPY = (
-    "actors/test_driver.py::test_a_flood_of_new_actors",
-    "actors/test_durable_schedules.py",
+    "actors/test_system.py::test_a_flood_of_new_actors",
+    "actors/turns/test_random_schedules.py",
     "actors/transactions/test_driver.py::test_the_sum_is_constant",
+    "actors/turns/test_idempotency_keys.py",
     "codec/test_declarations.py",
     "codec/test_descriptors.py::test_both_kinds_of_class",
     "codec/test_message.py::test_betterprotos_dict_and_json",
     "codec/test_message.py::test_both_bases",
     "codec/test_message.py::test_it_does_what_betterprotos_does",
     "http2/test_abuse.py",
-    "records/postgres/test_store.py",
-    "records/test_contract.py::test_a_commit_and_an_abort_that_race",
-    "records/test_contract.py::test_of_two_commits_that_race",
-    "records/test_machine.py::test_replicas_agree",
+    "store/postgres/test_store.py",
+    "store/sqlite/test_rows.py",
+    "store/test_keys.py",
+    "store/test_contract.py::test_a_commit_and_an_abort_that_race",
+    "store/test_contract.py::test_of_two_commits_that_race",
+    "store/test_machine.py::test_replicas_agree",
     "rpc/client/balance",
     "rpc/client/test_assignment.py",
     "rpc/server/test_upkeep.py",
@@ -69,10 +76,12 @@ NOT_PYPY = (
 #: Ten times PyPy's defaults: most code of a test ends before compiling it pays.
 PYPY_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
 #: The packages that have fast paths, or choose between them and the plain ones.
-PLAIN = [f"tests/{name}" for name in ("http2", "rpc", "converters", "actors", "services", "etcd", "node/client")]
-PLAIN += ["tests/workflows/test_steps.py"]
+PLAIN = [f"tests/{name}" for name in ("http2", "rpc", "converters", *CALLS, "services", "etcd", "client")]
+PLAIN += ["tests/actors/workflows/test_steps.py"]
+PLAIN += ["tests/admin/status/test_activity.py", "tests/admin/status/test_service.py"]
 #: Clients and nodes, for uvloop; and the tests that replace Python's resolver, or measure asyncio's own loop.
-UVLOOP = [f"tests/{name}" for name in ("rpc/client", "rpc/link", "rpc/server", "web", "services", "node")]
+UVLOOP = [f"tests/{name}" for name in ("rpc/client", "rpc/link", "rpc/server", "runtime", "services", "node")]
+UVLOOP += ["tests/admin", "tests/client", "tests/backup/test_follower.py", "tests/two_phase/test_cluster.py"]
 NOT_UVLOOP = (
     "rpc/client/balance/test_channel.py::test_tls_verifies_the_dns_name",
     "rpc/client/test_pool.py::test_many_calls_at_once_on_a_cold_pool",

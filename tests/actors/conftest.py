@@ -158,6 +158,8 @@ async def host() -> AsyncIterator[Callable[..., ActorSystem]]:
         await system.close()
 
 
-def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
+def pytest_asyncio_loop_factories(item: pytest.Item) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
     """Time limits pass at once, and in the right order however busy the machine is."""
+    if item.get_closest_marker("real_loop"):
+        return {"real loop": asyncio.new_event_loop}
     return {"virtual time": VirtualTimeLoop}

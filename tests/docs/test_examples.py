@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.web.test_page import EVIL, browser
+from tests.admin.page.test_page import EVIL, browser
 
 httpx = pytest.importorskip("httpx2")
 pytest.importorskip("gunicorn")

@@ -3,7 +3,7 @@
 Nothing else happens on this node during such a step. So all such calls share one `ActorCall`, and none needs an
 in-flight slot or a timer. `ActorSystem.handle` takes all other calls.
 
-tests/actors/test_at_once.py compares both paths.
+tests/actors/calls/test_at_once.py compares both paths.
 """
 
 from __future__ import annotations

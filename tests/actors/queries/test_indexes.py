@@ -1,0 +1,335 @@
+"""Unique fields hold, and indexes that are added to saved actors fill without an incomplete answer."""
+
+import asyncio
+import logging
+from dataclasses import dataclass, make_dataclass
+from typing import Annotated
+from uuid import UUID
+
+import pytest
+
+from orbit_lite import (
+    AddressableReference,
+    Executed,
+    Indexed,
+    IndexNotReady,
+    OrbitClient,
+    OrbitNode,
+    SerializationError,
+    Unique,
+    UniqueViolation,
+    actor,
+)
+from orbit_lite._actors.queries import filler as _filler
+from orbit_lite._actors.queries import search as _search
+from orbit_lite._store.prepared import PREPARED
+from orbit_lite.actors import ActorRegistry
+from orbit_lite.model import TransactionOperation
+from orbit_lite.model._rows import ScanIndex
+from orbit_lite.testing import MemoryCluster, virtual_time
+
+pytestmark = pytest.mark.real_loop
+
+RUNS = []
+
+
+def chat(slug=Annotated[str | None, Unique], posts=int, default=None, **options):
+    """Return a version of the class Chat."""
+
+    class Chat:
+        __annotations__ = {"state": make_dataclass("Room", [("slug", slug, default), ("posts", posts, 0)])}
+
+        async def open(self, slug):
+            RUNS.append(slug)
+            self.state.slug = slug
+            self.state.posts += 1
+
+        async def say(self):
+            self.state.posts += 1
+            return self.state.posts
+
+        async def set(self, posts):
+            self.state.posts = posts
+
+        async def close(self):
+            del self.state
+
+        async def open_other(self, key, slug):
+            self.state.posts += 1
+            await self.context.actor("Chat", key).invoke("open", slug)
+
+        async def open_both(self, key, slug):
+            await self.context.transact(self.open_other, key, slug)
+
+    return actor("Chat", **options)(Chat)
+
+
+Chat, Plain = chat(), chat(str | None)
+
+
+async def deploy(node, cls):
+    """Restart the node with another class."""
+    node._registry = ActorRegistry()
+    node.register(cls)
+    await node.restart()
+
+
+async def slugs(node):
+    return {key: state["slug"] async for key, state in node.find("Chat")}
+
+
+async def until_ready(node):
+    while not all(index.is_ready for index in await node.indexes("Chat")):  # noqa: ASYNC110
+        await asyncio.sleep(0.1)
+
+
+# ---------------------------------------------------------------- unique fields
+
+
+@pytest.fixture(params=["node", "client"])
+async def access(request):
+    async with OrbitNode(port=0, actors=[Chat]) as node, OrbitClient(node.url) as client:
+        await node.actor(Chat, "first").open("taken")
+        yield node if request.param == "node" else client
+
+
+async def test_a_call_that_takes_a_used_value_fails_alone_and_changes_nothing(access):
+    room = access.actor(Chat, "second")
+    before, error, behind = await asyncio.gather(room.say(), room.open("taken"), room.say(), return_exceptions=True)
+    assert {before, behind} == {1, 2}
+    assert isinstance(error, UniqueViolation)
+    assert (error.field, error.holder, error.retryable) == ("slug", "Chat:s:first", False)
+    assert "Chat:second would have the same slug as Chat:first" in str(error)
+    assert error.executed is Executed.YES
+    assert await slugs(access) == {"first": "taken", "second": None}
+
+
+async def test_a_violation_keeps_its_class_through_transactions_and_other_actors(access):
+    room = access.actor(Chat, "second")
+
+    async def work():
+        await access.actor(Chat, "third").say()
+        await room.open("taken")
+
+    for attempt in (
+        lambda: access.transact(work),
+        lambda: access.transact(work, id="named"),
+        lambda: room.open_other("third", "taken"),
+        lambda: room.open_both("third", "taken"),
+    ):
+        with pytest.raises(UniqueViolation) as caught:
+            await attempt()
+        assert caught.value.holder == "Chat:s:first"
+    assert await slugs(access) == {"first": "taken"}
+    assert await room.say() == 1
+
+
+@virtual_time
+async def test_a_value_is_free_after_a_change_or_a_deletion_and_a_transaction_can_swap(orbit_node):
+    one, two, three = (orbit_node.actor(orbit_node.register(Chat), key) for key in "123")
+    long = "x" * 5000
+    await asyncio.gather(one.open(long + "a"), two.open(long + "b"), three.open(None))
+    with pytest.raises(UniqueViolation):
+        await three.open(long + "a")
+    await orbit_node.transact(lambda: asyncio.gather(one.open(long + "b"), two.open(long + "a")))
+    await asyncio.gather(one.close(), two.open(None))
+    await asyncio.gather(three.open(long + "a"), two.open(long + "b"))
+    assert await slugs(orbit_node) == {"2": long + "b", "3": long + "a"}
+
+
+class Gate:
+    """A participant of transactions that votes when the test lets it."""
+
+    def __init__(self):
+        self.is_open = asyncio.Event()
+
+    async def prepare(self, transaction, operations):
+        await self.is_open.wait()
+
+    async def commit(self, transaction):
+        pass
+
+    abort = commit
+
+
+async def test_a_prepared_actor_reserves_its_value_and_queries_wait_for_its_outcome(tmp_path):
+    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Chat]) as node:
+        node.two_phase.add("gate", gate := Gate())
+        await asyncio.gather(node.actor(Chat, "a").open("old"), node.actor(Chat, "b").open("other"))
+        steps = [
+            (AddressableReference.of("Chat", "a"), "open", ["new"]),
+            (AddressableReference.of("gate"), "wait", None),
+        ]
+        outside = asyncio.create_task(node.two_phase.commit([TransactionOperation(step[1], *step) for step in steps]))
+        while not (await node._wiring.records.read([ScanIndex("Chat", PREPARED)]))[0].actors:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        for slug in ("old", "new"):
+            with pytest.raises(UniqueViolation):
+                await node.actor(Chat, "c").open(slug)
+            with pytest.raises(TimeoutError):
+                await node.find(Chat, slug=slug).timeout(0.05)
+        assert await node.find(Chat, slug="other").count() == 1
+        gate.is_open.set()
+        await outside
+        assert [key for key, _ in await node.find(Chat, slug="new")] == ["a"]
+        await node.actor(Chat, "c").open("old")
+
+        async def with_outside():
+            await node.actor(Chat, "c").open("new")
+            node.enlist(AddressableReference.of("gate"), "wait")
+
+        with pytest.raises(UniqueViolation):
+            await node.transact(with_outside)
+
+
+def test_one_of_many_claims_wins_while_a_simulated_node_dies():
+    cluster = MemoryCluster(actors=[Chat])
+
+    async def scene():
+        await asyncio.gather(*(cluster.actor(Chat, key).say() for key in range(20)))
+        claims = asyncio.gather(*(cluster.actor(Chat, key).open("one") for key in range(20)), return_exceptions=True)
+        await asyncio.sleep(0.005)
+        cluster.kill("n2")
+        outcomes = await claims
+        [(winner, _)] = await cluster.find(Chat, slug="one")
+        assert outcomes.pop(winner) is None
+        assert all(isinstance(outcome, UniqueViolation) for outcome in outcomes)
+
+    cluster.play(scene())
+
+
+# ---------------------------------------------------------------- indexes on existing data
+
+
+@pytest.fixture
+def small_pieces(monkeypatch):
+    monkeypatch.setattr(_search, "_MOST_LACKING", 2)
+    monkeypatch.setattr(_filler, "_PIECE", 3)
+
+
+async def save_plain(node, values):
+    node.register(Plain)
+    for key, slug in enumerate(values):
+        await node.actor(Plain, key).open(slug)
+
+
+@virtual_time
+async def test_a_new_index_fills_by_itself_and_says_so(orbit_node, small_pieces, caplog):
+    await save_plain(orbit_node, "abcdefghij")
+    with caplog.at_level(logging.INFO, "orbit_lite.actors"):
+        await deploy(orbit_node, Chat)
+        assert [(index.field, index.is_ready) for index in await orbit_node.indexes(Chat)] == [("slug", False)]
+        await asyncio.sleep(5)
+    assert caplog.messages == ["the index of Chat on slug is being filled", "the index of Chat on slug is ready"]
+    assert [sample.value for sample in orbit_node.system.samples() if sample.name == "orbit_index_ready"] == [1]
+    assert await orbit_node.find(Chat, slug__gt="c").count() == 7
+    assert orbit_node.system.count() == 0
+
+
+@virtual_time
+async def test_queries_and_claims_wait_for_an_index_that_is_being_filled(orbit_node, small_pieces):
+    await save_plain(orbit_node, "abcdefghij")
+    await deploy(orbit_node, Chat)
+    RUNS.clear()
+    count, free, taken = await asyncio.gather(
+        orbit_node.find(Chat, slug__lt="k").count(),
+        orbit_node.actor(Chat, "new").open("z"),
+        orbit_node.actor(Chat, "late").open("j"),
+        return_exceptions=True,
+    )
+    assert (count, free, type(taken), sorted(RUNS)) == (10, None, UniqueViolation, ["j", "z"])
+
+
+@virtual_time
+async def test_old_duplicates_stay_usable_and_are_reported(orbit_node, caplog):
+    await save_plain(orbit_node, ["a", "b", "a", None, None])
+    await deploy(orbit_node, Chat)
+    assert [await orbit_node.actor(Chat, key).say() for key in (0, 2)] == [2, 2]
+    await asyncio.sleep(5)
+    assert "older actors share values, such as Chat:0 and Chat:2" in caplog.text
+    [index] = await orbit_node.indexes(Chat, duplicates=True)
+    assert [(str(one), str(other)) for one, other in index.duplicates] == [("Chat:0", "Chat:2")]
+    assert await orbit_node.find(Chat, slug="a").count() == 2
+    with pytest.raises(UniqueViolation):
+        await orbit_node.actor(Chat, 1).open("a")
+
+
+def shout(fields):
+    fields["slug"] = fields["slug"].upper()
+
+
+@virtual_time
+async def test_an_index_follows_a_new_type_an_upgrade_and_a_return_to_older_code(orbit_node, small_pieces):
+    ids = [UUID(int=0xA0 + number) for number in range(5)]
+    await save_plain(orbit_node, map(str, ids))
+    for cls, value in [
+        (Chat, str(ids[3])),
+        (chat(Annotated[UUID | None, Indexed]), ids[3]),
+        (chat(upgrades=[shout]), str(ids[3]).upper()),
+    ]:
+        await deploy(orbit_node, cls)
+        assert [key for key, _ in await orbit_node.find(cls, slug=value)] == [3]
+    await deploy(orbit_node, Plain)
+    await orbit_node.actor(Plain, 3).open("new")
+    await deploy(orbit_node, Chat)
+    assert [key for key, _ in await orbit_node.find(Chat, slug="new")] == [3]
+    assert await orbit_node.find(Chat, slug=str(ids[3])) == []
+
+
+@dataclass
+class Nothing:
+    pass
+
+
+@virtual_time
+async def test_records_older_than_a_field_are_found_by_its_present_default(orbit_node):
+    @orbit_node.register
+    @actor("Chat")
+    class Empty:
+        state: Nothing
+
+        async def save(self):
+            self.context.later("save", after=1e6)
+
+    await orbit_node.actor(Empty, "a").save()
+    for default in "xy":
+        await deploy(orbit_node, cls := chat(Annotated[str, Indexed], default=default))
+        await until_ready(orbit_node)
+        assert await orbit_node.find(cls, slug=default).count() == 1
+
+
+@virtual_time
+async def test_a_state_that_no_longer_loads_fails_only_the_queries_that_it_matches(orbit_node):
+    orbit_node.register(loose := chat(str | None, posts=int | str))
+    for key in "ab":
+        await orbit_node.actor(loose, key).open(key)
+    await orbit_node.actor(loose, "b").set("many")
+    await deploy(orbit_node, Chat)
+    await until_ready(orbit_node)
+    assert await orbit_node.find(Chat, slug="a").count() == 1
+    with pytest.raises(SerializationError, match=r"Chat:b matches, but the state\.posts must be int"):
+        await orbit_node.find(Chat, slug="b")
+    assert await orbit_node.find("Chat", slug="b") == [("b", {"slug": "b", "posts": "many"})]
+
+
+@pytest.mark.parametrize(("count", "kind"), [(1, SerializationError), (3, IndexNotReady)])
+@virtual_time
+async def test_an_index_that_cannot_be_filled_says_why(orbit_node, small_pieces, count, kind):
+    await save_plain(orbit_node, "abc"[:count])
+    await deploy(orbit_node, cls := chat(Annotated[int | None, Unique]))
+    with pytest.raises(kind, match=r"Chat:\d.*slug must be int"):
+        await orbit_node.find(cls, slug=1)
+    with pytest.raises(IndexNotReady):
+        await orbit_node.actor(cls, "new").open(1)
+    [index] = await orbit_node.indexes(cls)
+    assert (index.is_ready, "slug must be int" in index.problem) == (False, True)
+
+
+async def test_a_class_that_is_registered_late_gets_its_index_filled(tmp_path):
+    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Plain]) as node:
+        await node.actor(Plain, "a").open("a")
+    async with OrbitNode(port=0, data_dir=tmp_path) as node:
+        node.register(Chat)
+        await until_ready(node)
+        with pytest.raises(UniqueViolation):
+            await node.actor(Chat, "b").open("a")

@@ -1,0 +1,280 @@
+"""Scheduled calls: made when they are due, again when they fail, and counted once. The time is an argument."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from orbit_lite import OrbitNode
+from orbit_lite._actors.scheduled import deliveries as deliveries_module
+from orbit_lite._admin.page.actions import perform
+from orbit_lite.errors import ClusterError, InvocationFailed
+from orbit_lite.model import AddressableReference, Change, ChangeSet, InvocationRequest, LaterCall
+from orbit_lite.model._retries import SCHEDULED_ATTEMPTS as ATTEMPTS
+from orbit_lite.raft import StoreFailed
+from orbit_lite.records import Deliveries, Journal, LoneLog, RecordsAdministration, RecordsMachine
+
+pytestmark = pytest.mark.real_loop
+
+ALICE = AddressableReference.of("Account", "alice")
+BOB = AddressableReference.of("Account", "bob")
+DAY = 86_400_000
+
+
+class World:
+    """A lone node whose clock the test sets. made: the calls that have arrived, with their ids."""
+
+    def __init__(self) -> None:
+        self.now = 1_000_000
+        self.machine = RecordsMachine()
+        self.journal = Journal(
+            LoneLog(self.machine), self.machine, name="n1/1", clock=lambda: self.now, now=lambda: self.now
+        )
+        self.deliveries = Deliveries(self.journal, self.machine, leads=lambda: True)
+        self.made: list[tuple[str, str]] = []
+        self.answer: Callable[[], None] = lambda: None
+        self._changes = 0
+        self._epoch = 0
+
+    async def handle(self, request: InvocationRequest, **_: Any) -> str:
+        self.made.append((request.method, request.call_id))
+        self.answer()
+        return "null"
+
+    async def commit(
+        self, *later: LaterCall, cancelled: tuple[str, ...] = (), answers: Mapping[str, str] | None = None
+    ) -> None:
+        self._epoch = self._epoch or (await self.journal.claim(ALICE)).epoch
+        read, self._changes = self._changes, self._changes + 1
+        change = Change(ALICE, self._epoch, read, read + 1, b"", answers or {}, later=later, cancelled=cancelled)
+        await self.journal.commit(ChangeSet([change]))
+
+    async def at(self, now: int) -> list[str]:
+        """Set the clock, and return the methods that were called by then."""
+        self.now = now
+        self.deliveries._news.set()
+        return await self.soon()
+
+    async def soon(self) -> list[str]:
+        """Return the methods that are called without further news."""
+        for _ in range(20):
+            await asyncio.sleep(0)
+        made, self.made = [method for method, _ in self.made], []
+        return made
+
+    def left(self) -> list[tuple[str, int, int]]:
+        """Return name, time and attempts of Alice's scheduled calls."""
+        return [(call.name, call.at_ms, call.attempts) for call in self.machine.state.calls_of("Account:s:alice")]
+
+
+@pytest.fixture
+async def world(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
+    monkeypatch.setattr(deliveries_module, "_GATHER", 0.0)
+    world = World()
+    world.deliveries.start(world)
+    yield world
+    await world.deliveries.close()
+    await world.journal.close()
+    world.machine.close()
+
+
+def later(name: str, due: int, every: str = "") -> LaterCall:
+    return LaterCall(name, BOB, name, "[]", due, every)
+
+
+async def test_a_call_is_made_once_when_it_is_due(world: World) -> None:
+    await world.commit(later("remind", world.now + 30 * DAY))
+    assert await world.at(world.now + 30 * DAY - 1) == []
+    assert await world.at(world.now + 1) == ["remind"]
+    assert await world.at(world.now + 60 * DAY) == []
+    assert world.left() == []
+
+
+async def test_a_call_that_fails_is_made_again_and_parked_at_last(world: World) -> None:
+    def fail() -> None:
+        raise InvocationFailed.because("no")
+
+    world.answer = fail
+    await world.commit(later("remind", world.now))
+    attempts = 0
+    for _ in range(ATTEMPTS + 3):
+        attempts += len(await world.at(world.now + DAY))
+    assert attempts == ATTEMPTS
+    [parked] = await world.journal.recorded(ALICE)
+    assert (parked.call.name, parked.at, parked.attempts, parked.problem) == ("remind", None, ATTEMPTS, "no")
+
+
+async def test_an_operator_finds_parked_calls_and_begins_all_attempts_anew(world: World) -> None:
+    answers = [False] * (ATTEMPTS + 2) + [True]
+
+    def answer() -> None:
+        if not answers.pop(0):
+            raise InvocationFailed.because("no")
+
+    world.answer = answer
+    operator = RecordsAdministration(world.journal, world.machine)
+    await world.commit(later("remind", world.now))
+    for _ in range(ATTEMPTS):
+        await world.at(world.now + DAY)
+    assert await operator.parked(10) == [ALICE]
+    assert samples(operator)["orbit_actor_recorded_calls_parked"] == 1
+    with pytest.raises(ClusterError, match="'remnd'; it has remind"):
+        await operator.retry(ALICE, "remnd")
+    await operator.retry(ALICE, "remind")
+    assert await operator.parked(10) == []
+    made = [await world.soon(), await world.at(world.now + DAY), await world.at(world.now + DAY)]
+    assert made == [["remind"]] * 3
+    assert world.left() == []
+
+
+async def test_the_admin_page_retries_parked_calls_and_no_others(world: World) -> None:
+    def fail() -> None:
+        raise InvocationFailed.because("no")
+
+    world.answer = fail
+    await world.commit(later("remind", world.now), later("renew", world.now + 365 * DAY))
+    for _ in range(ATTEMPTS):
+        await world.at(world.now + DAY)
+    records = RecordsAdministration(world.journal, world.machine)
+    assert await perform(OrbitNode(), records, "ann", {"do": "retry"}) == "Parked calls retried: 1."
+    assert await world.soon() == ["remind"]
+
+
+async def test_an_operator_cancels_a_call_with_its_repetitions(world: World) -> None:
+    operator = RecordsAdministration(world.journal, world.machine)
+    await world.commit(later("tick", world.now + 10, every="60s"), later("once", world.now + DAY))
+    await world.at(world.now + 10)
+    await operator.cancel(ALICE, "tick")
+    assert [name for name, *_ in world.left()] == ["once"]
+    assert samples(operator)["orbit_actor_recorded_calls"] == 1
+
+
+async def test_calls_that_nobody_makes_are_late(world: World) -> None:
+    await world.deliveries.close()
+    await world.commit(later("remind", world.now))
+    world.now += 5_000
+    told = samples(RecordsAdministration(world.journal, world.machine))
+    assert told["orbit_actor_recorded_calls_late_seconds"] == 5.0
+    assert (told["orbit_actor_records"], told["orbit_actor_claims_total"], told["orbit_actor_commits_total"]) == (
+        1,
+        1,
+        1,
+    )
+
+
+async def test_actors_are_found_by_the_beginning_of_their_keys(world: World) -> None:
+    operator = RecordsAdministration(world.journal, world.machine)
+    actors = [AddressableReference.of("Account", key) for key in ("al", "alice", "alien", "bob", 7)]
+    for actor in (*actors, AddressableReference.of("Accounts", "alice")):
+        life = await world.journal.claim(actor)
+        await world.journal.commit(ChangeSet([Change(actor, life.epoch, 0, 1, b"{}")]))
+    await world.journal.claim(AddressableReference.of("Account", "alma"))  # has a life and no state
+    assert await operator.find("Account", "al", 10) == actors[:3]
+    world.machine.flush()
+    assert await operator.find("Account", "al", 2) == actors[:2]
+    assert await operator.find("Account", "", 10) == [actors[4], *actors[:4]]
+
+
+def samples(operator: RecordsAdministration) -> Mapping[str, object]:
+    return {sample.name: sample.value for sample in operator.samples()}
+
+
+async def test_a_call_that_repeats_leaves_out_what_was_missed(world: World) -> None:
+    world.now = 0
+    await world.commit(later("tick", 60_000, every="60s"))
+    assert await world.at(60_000) == ["tick"]
+    assert world.left() == [("tick", 120_000, 0)]
+    assert await world.at(250_000) == ["tick"]  # late: those at 180 and 240 s are left out
+    assert world.left() == [("tick", 300_000, 0)]
+
+
+async def test_a_cancelled_or_replaced_call_is_not_made(world: World) -> None:
+    await world.commit(later("one", world.now + 10), later("two", world.now + 10))
+    await world.commit(later("two", world.now + 20), cancelled=("one",))
+    assert await world.at(world.now + 15) == []
+    assert await world.at(world.now + 15) == ["two"]
+
+
+async def test_the_answer_of_a_durable_receiver_removes_the_call_in_the_same_entry(world: World) -> None:
+    await world.deliveries.close()
+    await world.commit(later("remind", world.now))
+    [(_, call)] = world.machine.due(10)
+    delivery = f"@{call.number}/{call.due_ms}/0"
+    assert await world.journal.answer(BOB, delivery) is None
+    await world.commit(answers={delivery: "!failed"})
+    assert await world.journal.answer(BOB, delivery) is None
+    await world.commit(answers={delivery: "7"})
+    assert world.left() == []
+    assert await world.journal.answer(BOB, delivery) == "null"  # a late attempt does not run
+    assert await world.journal.answer(BOB, f"{delivery}.1f-1") is None  # nor is a call that it made taken for it
+
+
+async def test_a_node_that_lags_does_not_take_a_call_for_answered(world: World) -> None:
+    await world.deliveries.close()
+    assert (
+        await world.journal.answer(BOB, f"@1/{world.now}/0") is None
+    )  # it does not know yet that the call was scheduled
+    await world.commit(later("tick", world.now, every="60s"))
+    assert await world.journal.answer(BOB, f"@1/{world.now + 60_000}/0") is None  # nor that it was moved
+    assert await world.journal.answer(BOB, f"@1/{world.now - 60_000}/0") == "null"
+
+
+async def test_calls_that_were_made_do_not_hide_those_behind_them(world: World) -> None:
+    await world.commit(*(later(f"c-{number}", world.now + DAY) for number in range(150)))
+    for _ in range(2):  # now only the tables have them
+        world.machine.flush()
+    assert len(await world.at(world.now + DAY)) == 150
+
+
+async def test_a_call_that_is_due_at_once_waits_for_no_timer(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deliveries_module, "_GATHER", 3600.0)
+    for number in range(10):
+        await world.commit(later(f"step{number}", world.now))
+        assert await world.soon() == [f"step{number}"]
+
+
+async def test_calls_for_much_later_do_not_cause_a_scan_each(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deliveries_module, "_GATHER", 3600.0)
+    monkeypatch.setattr(world.machine, "due", scan := Mock(wraps=world.machine.due))
+    for number in range(10):
+        await world.commit(later(f"c-{number}", world.now + DAY))
+        await world.soon()
+    assert 0 < scan.call_count <= 4
+
+
+async def test_a_scan_passes_neither_calls_that_ended_nor_those_of_tomorrow(world: World) -> None:
+    await world.commit(*(later(f"c-{number}", world.now) for number in range(20)))
+    await world.commit(*(later(f"d-{number}", world.now + DAY) for number in range(20)))
+    await world.soon()
+    assert len(await world.machine.take_due(world.now, 64, ())) == 1
+    assert len(world.machine.state.recent.times) == 20
+
+
+async def test_an_error_while_calls_are_looked_for_does_not_end_the_search(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as broken:
+        broken.setattr(world.machine, "due", Mock(side_effect=StoreFailed("the disk does not answer")))
+        await world.commit(later("remind", world.now))
+        assert await world.at(world.now) == []
+    assert await world.at(world.now) == ["remind"]
+
+
+async def test_receivers_that_hang_do_not_keep_the_others_waiting(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deliveries_module, "_SLOW", 0.0)
+    monkeypatch.setattr(deliveries_module, "_MOST", 100)
+
+    async def hang(request: InvocationRequest, **_: Any) -> str:
+        world.made.append((request.method, request.call_id))
+        return str(await asyncio.Event().wait())
+
+    monkeypatch.setattr(world, "handle", hang)
+    await world.commit(*(later(f"c-{number}", world.now + DAY) for number in range(150)))
+    made = await world.at(world.now + DAY)
+    assert (len(made + await world.at(world.now)), len(world.made)) == (100, 0)

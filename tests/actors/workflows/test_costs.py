@@ -1,0 +1,103 @@
+"""What a run costs, in counts that do not depend on the machine."""
+
+import asyncio
+import gc
+import sys
+import weakref
+from collections import Counter
+from datetime import date
+from functools import partial
+
+import pytest
+
+from orbit_lite import TimeoutError as OrbitTimeout
+from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.workflows.requests import running_replay
+from orbit_lite._store.journal import Journal
+from orbit_lite._store.sqlite.tables import SqliteTables
+from orbit_lite.fast import FAST
+from orbit_lite.testing import virtual_time
+
+pytestmark = pytest.mark.real_loop
+
+
+async def add_one(value: int) -> int:
+    return value + 1
+
+
+async def count(me, steps):
+    value = 0
+    for _ in range(steps):
+        value = await me.context.step("add", add_one, value)
+    return value
+
+
+@pytest.fixture
+def counts(monkeypatch):
+    found = Counter()
+
+    def watch(name, cls, method):
+        def counted(*args, **named):
+            found[name] += 1
+            return usual(*args, **named)
+
+        usual = getattr(cls, method)
+        monkeypatch.setattr(cls, method, counted)
+
+    watch("turns", Cell, "run_turn")
+    watch("entries", Journal, "_decide")
+    watch("reads", Journal, "read")
+    watch("counted rows", SqliteTables, "count_rows")
+    return found
+
+
+@pytest.mark.skipif(not FAST, reason="each step takes a turn")
+@pytest.mark.parametrize("steps", [1, 5, 50])
+@virtual_time
+async def test_a_run_takes_one_turn_and_an_entry_for_its_start_and_each_step(node, counts, steps):
+    await node.run(count, 1)
+    counts.clear()
+    assert await node.run(count, steps) == steps
+    assert counts.pop("counted rows") <= 4  # for the run's own two rows, at its start and its end
+    assert counts == {"turns": 1, "entries": 1 + steps}
+
+
+@virtual_time
+async def test_the_digest_of_arguments_stays_the_one_that_saved_steps_have(node):
+    async def flow(me):
+        step = me.context.step("step", partial(max, default=None), [1, "a", {"b": (2.5, None)}, date(2030, 1, 1)])
+        step.close()
+        return step._request.digest
+
+    assert await node.run(flow) == "7eb4248cfd52"
+
+
+@virtual_time
+async def test_a_call_of_a_workflow_keeps_its_time_limit_while_its_start_waits(node):
+    async def flow(me):
+        await me.context.sleep("1h")
+
+    clock = asyncio.get_running_loop().time
+    await node.run(count, 1)
+    began = clock()
+    with pytest.raises(OrbitTimeout, match="did not end in 3 s, and goes on"):
+        await node.actor(node.Job, "1", timeout=3).flow(node.script(flow))
+    assert clock() - began == pytest.approx(3, abs=0.1)
+
+
+@pytest.mark.skipif(sys.implementation.name != "cpython", reason="it counts no references")
+@virtual_time
+async def test_a_waiting_run_is_freed_without_the_garbage_collector(node):
+    held = []
+
+    async def flow(me):
+        held.extend(map(weakref.ref, (me, running_replay("wait"), me.context.recorder.runs)))
+        await me.context.wait("never", timeout="3d")
+
+    gc.disable()
+    try:
+        await node.start(flow)
+        await asyncio.sleep(60)
+        assert [reference() for reference in held] == [None] * 3
+    finally:
+        gc.enable()

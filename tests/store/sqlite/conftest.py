@@ -1,0 +1,3 @@
+from tests.actors.collections.conftest import chat
+
+__all__ = ["chat"]
