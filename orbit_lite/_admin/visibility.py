@@ -36,7 +36,8 @@ __all__ = ["Visibility"]
 #: As in Orbit-RS.
 _USUAL_PORT = 8080
 _MOST_METHODS = 50
-_MOST_RECORDED = 8
+#: Scheduled calls that each overview reads. It shows fewer, but passes over the deletions of ended runs.
+_MOST_RECORDED = 100
 _MOST_ERRORS = 5
 _PATIENCE = 0.5  # seconds
 #: Prefix of error log lines in the flight recorder.

@@ -322,11 +322,15 @@ def show(*, actor_type: str, key: str, key_kind: str, endpoint: str, timeout: fl
         return 0
     print_pairs(_pairs(actor, report))
     if report.calls:
+        from orbit_lite._admin.status.purposes import purpose_of
+
         print("\nScheduled calls")
         rows = [
             (
                 recorded.call.name,
-                f"{recorded.call.target}.{recorded.call.method}",
+                f"{recorded.call.target} {purpose}"
+                if (purpose := purpose_of(recorded.call))
+                else f"{recorded.call.target}.{recorded.call.method}",
                 moment(recorded.at) if recorded.at else "parked",
                 recorded.call.every,
                 recorded.attempts,

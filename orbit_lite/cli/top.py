@@ -98,8 +98,11 @@ def _picture(state: dict[str, Any]) -> Group:
         parts += [Text(), _methods(state["methods"][:_METHODS])]
     if len(state["methods"]) > _METHODS:
         parts.append(Text("… more methods, which fail less or are faster: /metrics has all", "dim"))
-    waits = [f"{state['transactions_in_doubt']} transactions in doubt", f"{state['recorded_count']} scheduled calls"]
-    parts += [Text(), Text(", ".join(waits), "dim")]
+    if (waiting := state.get("waiting_count")) is not None:  # a node of 0.2.0 lacks the field
+        calls = f"waiting scheduled calls: {waiting}"
+    else:
+        calls = f"scheduled calls: {state['recorded_count']}, including one to delete each ended run"
+    parts += [Text(), Text(f"transactions in doubt: {state['transactions_in_doubt']}, {calls}", "dim")]
     for event in state["events"][:_EVENTS]:
         moment = datetime.fromtimestamp(event["at"]).astimezone().strftime("%H:%M:%S")
         parts.append(Text.assemble((f"{moment}  ", "dim"), (event["text"], _MOODS[event["mood"]])))

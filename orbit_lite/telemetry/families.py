@@ -83,7 +83,7 @@ HELP: Mapping[str, str] = {
     "orbit_actor_threads_awaited": "Calls of `@blocking` methods that wait for a thread; see `blocking_threads`.",
     "orbit_actor_moves_total": "Actors that rebalancing has moved away from this node.",
     "orbit_actor_records": "Actors of the cluster that have a saved state.",
-    "orbit_actor_recorded_calls": "Calls that the cluster will make later: schedules, reminders, messages of commits.",
+    "orbit_actor_recorded_calls": "Scheduled calls, including those that wake runs and delete ended ones.",
     "orbit_actor_recorded_calls_parked": "Scheduled calls that failed too often, and wait for an operator.",
     "orbit_actor_recorded_calls_late_seconds": "How long the oldest due scheduled call has waited.",
     "orbit_actor_commits_total": "Changes of actors that this node has committed.",

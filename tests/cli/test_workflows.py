@@ -195,3 +195,14 @@ async def test_only_operators_see_and_change_runs(tmp_path: Path) -> None:
     assert [METHODS[f"/orbit.lite.Runs/{name}"] for name in ("ListRuns", "GetRun", "ChangeRun")] == [
         {Role.OPERATOR}
     ] * 3
+
+
+async def test_the_scheduled_calls_of_runs_say_what_they_do_and_ended_runs_do_not_wait(orbit, make_node):
+    async with make_node() as node:
+        ask, parcel = asker(orbit, node), node.actor(Parcel, "p")
+        await parcel.send(1)
+        await until(await node.launch(parcel.send, 500), "waiting")
+        shown = (await ask("actors", "show", "Parcel", "p")).out
+        assert "Parcel:p deletes an ended run" in shown
+        assert "Parcel:p wakes a waiting run" in shown
+        assert "waiting scheduled calls: 1" in (await ask("top")).out

@@ -85,8 +85,7 @@ class RecordsAdministration:
             most *= 4  # an actor may have many such calls
 
     async def recorded(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
-        """Return scheduled calls with the actors that recorded them: first the calls that are no longer retried, then
-        the calls due next."""
+        """Return scheduled calls with the actors that scheduled them: first the parked ones, then those due next."""
         calls = await self._store.read(lambda state: [*state.parked(limit), *state.due(limit)])
         return [
             (

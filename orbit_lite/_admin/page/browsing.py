@@ -17,13 +17,14 @@ from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.data.saved import latest_rows
 from orbit_lite._admin.node import Node
 from orbit_lite._admin.status.administration import Administration
+from orbit_lite._admin.status.purposes import purpose_of
 from orbit_lite._store.keys import value_of
 from orbit_lite.converters.json_text import load_json
 from orbit_lite.errors import ClusterError, ConversionError, Executed, OrbitError, ParseError, quote
 from orbit_lite.model import AddressableReference, Identity, InvocationRequest, RecordedCall
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.model._rows import ScanRows
-from orbit_lite.model.messages import WORKFLOW, is_internal
+from orbit_lite.model.messages import is_internal
 from orbit_lite.rpc.context import CallContext, Peer, call_scope
 from orbit_lite.rpc.wire.metadata import NOTHING
 
@@ -141,9 +142,10 @@ def _key_text(key: object) -> str:
 
 def _scheduled(recorded: RecordedCall) -> _Document:
     call = recorded.call
+    action = purpose_of(call) or f"{call.method}({call.arguments[1:-1]})"
     return {
         "name": call.name,
-        "call": f"{_name(call.target)} {call.method}({call.arguments[1:-1]})" if call.method != WORKFLOW else "",
+        "call": f"{_name(call.target)} {action}",
         "at": recorded.at,
         "every": call.every,
         "attempts": recorded.attempts,

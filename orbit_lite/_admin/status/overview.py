@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from orbit_lite._admin.status.activity import NodeActivity
 from orbit_lite._admin.status.chronicle import Event
 from orbit_lite._admin.status.diagnosis import Stall
+from orbit_lite._admin.status.purposes import is_waiting_work, purpose_of
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import Json, NodeId, NodeInfo, NodeStatus, NodeView, RecordedCall, TransactionView
 from orbit_lite.model.shards import read_ports
@@ -49,7 +50,10 @@ class WatchedMember:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterState:
-    """All that an overview shows. now: Unix time. voters, leader, term: Raft state; None or 0 if there is none."""
+    """All that an overview shows. now: Unix time. voters, leader, term: Raft state; None or 0 if there is none.
+
+    recorded: the first scheduled calls, with their actors. recorded_count: how many there are in all.
+    """
 
     cluster_id: str
     now: float
@@ -71,6 +75,7 @@ def overview(state: ClusterState) -> dict[str, Json]:
     span = range(last - KEPT_SECONDS + 1, last + 1)
     members = sorted(state.members, key=lambda member: short_name(member.view.node.id))  # the same on all pages
     answers = [member.activity for member in state.members if member.activity is not None and not member.is_silent]
+    waiting = [(actor, call) for actor, call in state.recorded if is_waiting_work(call)]
     return {
         "cluster": quote(state.cluster_id, _LONGEST_NAME),
         "at": round(state.now, 3),
@@ -83,8 +88,10 @@ def overview(state: ClusterState) -> dict[str, Json]:
         "methods": _methods(answers),
         "transactions": [_transaction(view) for view in state.transactions[:_MOST_ROWS]],
         "transactions_in_doubt": len(state.transactions),
-        "recorded": [_recorded(actor, call) for actor, call in state.recorded[:_MOST_ROWS]],
+        "recorded": [_recorded(actor, call) for actor, call in waiting[:_MOST_ROWS]],
         "recorded_count": state.recorded_count,
+        # The store counts the deletions of ended runs like other calls, so this is known only if all were read.
+        "waiting_count": len(waiting) if len(state.recorded) >= state.recorded_count else None,
         "parked_count": state.parked_count,
         "events": _events(state),
     }
@@ -226,6 +233,7 @@ def _recorded(actor: str, recorded: RecordedCall) -> Json:
         "actor": quote(actor, _LONGEST_NAME),
         "target": quote(str(call.target), _LONGEST_NAME),
         "method": quote(call.method, _LONGEST_NAME),
+        "purpose": purpose_of(call),
         "at": None if recorded.at is None else recorded.at / 1000,
         "every": quote(call.every, _LONGEST_NAME),
         "attempts": recorded.attempts,

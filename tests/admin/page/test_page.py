@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib.util
 import json
 import time
-from asyncio import to_thread
+from asyncio import sleep, to_thread
 from dataclasses import dataclass
 from importlib import resources
 from pathlib import Path
@@ -91,8 +91,8 @@ def _open_tabs(url: str, count: int) -> list[int]:
 
 
 def test_a_list_shows_equal_rows_once_each_however_often_it_is_drawn() -> None:
-    """Two calls to one actor may be planned for the same second."""
-    script = (resources.files("orbit_lite._admin.page") / "page" / "view.js").read_text(encoding="utf-8")
+    """Two calls to one actor may be scheduled for the same second."""
+    script = (resources.files("orbit_lite._admin.page") / "static" / "view.js").read_text(encoding="utf-8")
     draw = 'list(rows, ["same", "same"], text => text, () => element("li"), () => {});'
     with browser.Browser() as visitor:
         assert (
@@ -176,6 +176,34 @@ def _look_at_runs(url: str, secure: bool) -> None:
         assert visitor.run("document.images.length") == 0
         assert visitor.run("document.documentElement.scrollWidth") <= 390, "a phone has to scroll to the side"
         assert all("403" in problem for problem in visitor.problems)
+
+
+@actor("Nap")
+class Nap:
+    context: ActorContext
+
+    @workflow
+    async def take(self, days):
+        if days:
+            await self.context.sleep(f"{days}d")
+
+
+async def test_ended_runs_are_not_shown_as_waiting_and_hide_no_run_that_waits(tmp_path):
+    async with OrbitNode(port=0, http_port=0, data_dir=tmp_path, actors=[Nap]) as node:
+        for _ in range(10):
+            await node.actor(Nap, "short").take(0)
+        run = await node.launch(node.actor(Nap, "long").take, 30)  # it wakes after the ended ones are deleted
+        while await run.status() != "waiting":  # noqa: ASYNC110
+            await sleep(0.01)
+        rows = await to_thread(_read_waiting, node.http_url)
+        assert [row.partition(": ")[0] for row in rows] == ["Nap:long wakes a waiting run"]
+
+
+def _read_waiting(url):
+    with browser.Browser() as visitor:
+        visitor.open(url)
+        visitor.wait("document.querySelector('#waiting li')")
+        return visitor.run("[...document.querySelectorAll('#waiting li')].map(row => row.textContent)")
 
 
 @dataclass

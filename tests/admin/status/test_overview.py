@@ -82,3 +82,18 @@ def test_names_that_a_stranger_chose_stay_short_and_in_one_line() -> None:
     assert "\u202e" not in json.dumps(row, ensure_ascii=False)
     assert "\\u202eevil" in row["target"]
     assert state["events"] == [{"at": NOW, "text": "one leads", "mood": "plain"}]
+
+
+def deletion_of_a_run(attempts=0):
+    call = LaterCall("workflow 7", AddressableReference.of("Order", "a"), "$workflow", '["expire","7"]', 5)
+    return "Order:a", RecordedCall(call, 5, attempts)
+
+
+def test_the_deletion_of_an_ended_run_counts_as_waiting_only_if_it_fails():
+    state = shown(member(ONE), recorded=[deletion_of_a_run(), deletion_of_a_run(attempts=3)], recorded_count=2)
+    assert [(row["purpose"], row["attempts"]) for row in state["recorded"]] == [("deletes an ended run", 3)]
+    assert (state["waiting_count"], state["recorded_count"]) == (1, 2)
+
+
+def test_the_number_of_waiting_calls_is_not_guessed_from_the_first_ones():
+    assert shown(member(ONE), recorded=[deletion_of_a_run()], recorded_count=500)["waiting_count"] is None

@@ -50,7 +50,7 @@ function collection(actor, { name, count: rows }) {
 }
 
 function scheduledRow(call) {
-  const notes = [call.call || "looks after a run", call.every && `every ${call.every}`, call.attempts && count(call.attempts, "failed attempt", "failed attempts"), call.problem];
+  const notes = [call.call, call.every && `every ${call.every}`, call.attempts && count(call.attempts, "failed attempt", "failed attempts"), call.problem];
   const when = call.at === null ? element("span", "failed", "parked") : element("span", "soft", dated(call.at));
   return entry(element("span", "", call.name), when, element("small", "soft", notes.filter(Boolean).join(" · ")));
 }

@@ -233,11 +233,12 @@ function waiting(state) {
   for (const call of state.recorded) {
     const repeats = call.every ? `, every ${call.every}` : "";
     const when = call.at === null ? `waits for an operator after ${count(call.attempts, "attempt", "attempts")}: ${call.problem}` : `${call.at - state.at < 86400 ? clock(call.at) : dated(call.at * 1000)}${repeats}`;
-    if (call.method !== "$workflow") rows.push(`${call.target} ${call.method}: ${when}`);
-    else rows.push(call.at === null ? `${call.target} waits for an operator: ${call.problem}` : `${call.target} looks after a run: ${when}`);
+    if (call.purpose && call.at === null) rows.push(`${call.target} waits for an operator: ${call.problem}`);
+    else rows.push(`${call.target} ${call.purpose || call.method}: ${when}`);
   }
-  const more = state.transactions_in_doubt + state.recorded_count - rows.length;
+  const more = state.transactions_in_doubt + (state.waiting_count ?? state.recorded.length) - rows.length;
   if (more > 0) rows.push(`and ${whole.format(more)} more`);
+  if (state.waiting_count === null) rows.push(`${count(state.recorded_count, "scheduled call", "scheduled calls")} in all, including one to delete each ended run`);
   return rows;
 }
 
