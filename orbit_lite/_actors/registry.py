@@ -17,8 +17,8 @@ from typing import Any, TypedDict, TypeVar, Unpack, cast
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.collections.discovery import check_collections, construct, declare_collections, empty_state
 from orbit_lite._actors.queries.indexes import Indexes, check_marks
+from orbit_lite._actors.state import StateType, Upgrade, state_type
 from orbit_lite._actors.transactions.operations import prepare_method
-from orbit_lite._actors.turns.state import StateType, Upgrade, state_type
 from orbit_lite._actors.workflows.declaring import is_workflow, workflow_calls
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite._values.methods import Method, refusal

@@ -16,7 +16,7 @@ from types import TracebackType
 from typing import Self
 
 from orbit_lite._actors.actor_config import ActorConfig
-from orbit_lite._actors.calls.call import Stage
+from orbit_lite._actors.call import Stage
 from orbit_lite._actors.calls.cell import Cell, Surroundings
 from orbit_lite._actors.calls.claims import Claims
 from orbit_lite._actors.calls.dispatch import Dispatcher
@@ -29,9 +29,9 @@ from orbit_lite._actors.ports import OtherNodes
 from orbit_lite._actors.queries.answering import Queries
 from orbit_lite._actors.reference import ActorRef
 from orbit_lite._actors.registry import ActorRegistry
-from orbit_lite._actors.stalls.threads import Threads
 from orbit_lite._actors.subscriptions.subscribers import Subscribers
 from orbit_lite._actors.subscriptions.subscription import Attempt
+from orbit_lite._actors.threads import Threads
 from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite._actors.transactions.ports import OtherCoordinators

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
-from orbit_lite._actors.calls.call import current_call
+from orbit_lite._actors.call import current_call
 from orbit_lite._actors.system import ActorSystem
 from orbit_lite.model import AddressableReference, InvocationRequest, Json, JsonText
 from orbit_lite.telemetry.tracing import Tracing, moment, span

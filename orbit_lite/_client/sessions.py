@@ -13,7 +13,7 @@ from contextvars import Context
 from threading import get_ident
 from weakref import WeakSet, WeakValueDictionary
 
-from orbit_lite._actors.calls.call import call_ids
+from orbit_lite._actors.call import call_ids
 from orbit_lite._actors.subscriptions.relays import Relays
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._client.nodes import Nodes

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
-from orbit_lite._actors.stalls.probation import Probation
+from orbit_lite._actors.calls.probation import Probation
 from orbit_lite._actors.tracing import traced
 from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.workflows.telemetry import Telemetry

@@ -27,7 +27,7 @@ from concurrent.futures import Executor
 from functools import partial, wraps
 from typing import Any, ParamSpec, Protocol, TypeVar, TypeVarTuple, runtime_checkable
 
-from orbit_lite._actors.stalls.threads import has_working_threads
+from orbit_lite._actors.threads import has_working_threads
 from orbit_lite.testing._threads import POLL, NewThreads
 
 __all__ = ["Deadlock", "Stage", "VirtualTimeLoop", "run", "virtual_time"]

@@ -23,8 +23,8 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from orbit_lite._actors.queries.query import ListIndexes, Search
-from orbit_lite._actors.stalls.threads import has_working_threads
 from orbit_lite._actors.subscriptions.relays import Relays
+from orbit_lite._actors.threads import has_working_threads
 from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream
 from orbit_lite._client.blocking import BlockingClient, blocking_client
 from orbit_lite._values.arguments import parse_result

@@ -35,7 +35,7 @@ CORES = {
 }
 SHELLS = {
     "orbit_lite._actors.calls.at_once",
-    "orbit_lite._actors.calls.call",
+    "orbit_lite._actors.call",
     "orbit_lite._actors.calls.cell",
     "orbit_lite._actors.calls.claims",
     "orbit_lite._actors.calls.dispatch",
@@ -59,8 +59,8 @@ SHELLS = {
     "orbit_lite._actors.scheduled.deliveries",
     "orbit_lite._actors.stalls.blocking",
     "orbit_lite._actors.stalls.culprit",
-    "orbit_lite._actors.stalls.probation",
-    "orbit_lite._actors.stalls.threads",
+    "orbit_lite._actors.calls.probation",
+    "orbit_lite._actors.threads",
     "orbit_lite._actors.subscriptions.feed",
     "orbit_lite._actors.subscriptions.publishing",
     "orbit_lite._actors.subscriptions.relays",

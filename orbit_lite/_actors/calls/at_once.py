@@ -13,7 +13,7 @@ from collections.abc import Generator
 from time import monotonic
 from typing import Any
 
-from orbit_lite._actors.calls.call import ActorCall, current_call
+from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.failures import failure_kind, lease_over, method_failed
 from orbit_lite._actors.calls.mailbox import IDLE

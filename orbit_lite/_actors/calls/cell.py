@@ -25,7 +25,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from orbit_lite._actors.actor_config import ActorConfig
-from orbit_lite._actors.calls.call import RUNNING, ActorCall, Stage, current_call
+from orbit_lite._actors.call import RUNNING, ActorCall, Stage, current_call
 from orbit_lite._actors.calls.claims import Claims
 from orbit_lite._actors.calls.failures import lease_over, method_failed
 from orbit_lite._actors.calls.in_flight import InFlight

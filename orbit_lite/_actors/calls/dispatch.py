@@ -18,8 +18,8 @@ from functools import cached_property, partial
 from time import monotonic
 from typing import Any, TypeVar
 
+from orbit_lite._actors.call import ActorCall, Stage, call_ids, current_call
 from orbit_lite._actors.calls.at_once import AtOnce
-from orbit_lite._actors.calls.call import ActorCall, Stage, call_ids, current_call
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.failures import failure_kind
 from orbit_lite._actors.calls.fairness import Fairness
@@ -28,10 +28,10 @@ from orbit_lite._actors.calls.home_loop import HomeLoop
 from orbit_lite._actors.calls.in_flight import Forwarded
 from orbit_lite._actors.calls.locator import Locator
 from orbit_lite._actors.calls.population import Population
+from orbit_lite._actors.calls.probation import Probation
 from orbit_lite._actors.calls.routing import Forward, Moved, refuse_key, refuse_repeat
 from orbit_lite._actors.ports import OtherNodes
 from orbit_lite._actors.queries.query import ListIndexes, Search
-from orbit_lite._actors.stalls.probation import Probation
 from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite._actors.transactions.enlistment import transact_in
 from orbit_lite._actors.transactions.running import run_nested

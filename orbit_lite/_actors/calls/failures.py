@@ -9,7 +9,7 @@ import secrets
 from orbit_lite._actors.collections.discovery import Declarable
 from orbit_lite._actors.raised import registered_class, write_exception
 from orbit_lite._actors.registry import ActorType
-from orbit_lite._actors.turns.state import BadState
+from orbit_lite._actors.state import BadState
 from orbit_lite.errors import Executed, InvocationFailed, LeaseExpired, NetworkError, quote
 from orbit_lite.model import AddressableReference, NodeId
 

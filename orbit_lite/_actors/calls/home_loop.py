@@ -10,8 +10,8 @@ from threading import get_ident
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from orbit_lite._actors.calls.call import current_call
-from orbit_lite._actors.stalls.threads import current_job
+from orbit_lite._actors.call import current_call
+from orbit_lite._actors.threads import current_job
 from orbit_lite._actors.workflows.loop import refuse_in_workflow
 from orbit_lite._runtime.internals import THREAD_ID
 from orbit_lite.background import in_forked_child

@@ -11,7 +11,7 @@ import math
 from collections.abc import Iterator
 from contextvars import Context
 
-from orbit_lite._actors.calls.call import SEEKING, ActorCall
+from orbit_lite._actors.call import SEEKING, ActorCall
 from orbit_lite.errors import OverloadedError
 from orbit_lite.model import NodeId
 

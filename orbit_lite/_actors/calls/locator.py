@@ -10,7 +10,7 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
-from orbit_lite._actors.calls.call import ActorCall, Stage
+from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.claims import Claims
 from orbit_lite._actors.calls.population import Population

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import islice
 
-from orbit_lite._actors.calls.call import ActorCall, Stage
+from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell, Surroundings
 from orbit_lite._actors.registry import ActorType
 from orbit_lite.background import Tasks

@@ -13,10 +13,10 @@ from contextlib import AbstractContextManager
 from threading import get_ident
 from typing import Any, Final, cast
 
-from orbit_lite._actors.collections.declared import Declared
+from orbit_lite._actors.state import BadState, StateCodec
 from orbit_lite._actors.turns.buffer import IN_STORE, Tally, View
+from orbit_lite._actors.turns.declared import Declared
 from orbit_lite._actors.turns.frozen import refuse_change
-from orbit_lite._actors.turns.state import BadState, StateCodec
 from orbit_lite._actors.turns.tracking import Tracked
 from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._actors.turns.writers import Turn, Turns, current_turn

@@ -12,10 +12,10 @@ from operator import index
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, TypeVar
 
 from orbit_lite._actors.collections.access import Access
-from orbit_lite._actors.collections.declared import Misuse
 from orbit_lite._actors.collections.discovery import Declarable, is_constructing
 from orbit_lite._actors.collections.pending import Pending
 from orbit_lite._actors.turns.buffer import WriteBuffer
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.state_attribute import turns_of
 from orbit_lite._actors.turns.working_rows import WorkingRows
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, o
 
 from orbit_lite._actors.collections.access import Access
 from orbit_lite._actors.collections.base import Collection, checked_count
-from orbit_lite._actors.collections.declared import key_of_position, list_header, position_of_key, positions_in
 from orbit_lite._actors.collections.pending import Pending, Scan
+from orbit_lite._actors.turns.declared import key_of_position, list_header, position_of_key, positions_in
 from orbit_lite.errors import StorageError
 from orbit_lite.model._rows import SpaceChange
 

@@ -10,7 +10,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
-from orbit_lite._actors.collections.declared import Misuse
+from orbit_lite._actors.turns.declared import Misuse
 
 __all__ = ["Pending", "Scan"]
 

@@ -12,7 +12,7 @@ from orbit_lite._actors.queries.filler import Filler
 from orbit_lite._actors.queries.indexes import ActorKeys, Indexes
 from orbit_lite._actors.queries.query import Found, IndexStatus, ListIndexes, Match, Search
 from orbit_lite._actors.queries.search import InDoubt, PageSearch
-from orbit_lite._actors.turns.state import show_state
+from orbit_lite._actors.state import show_state
 from orbit_lite._values.record import UPGRADES
 from orbit_lite.background import Tasks
 from orbit_lite.errors import (

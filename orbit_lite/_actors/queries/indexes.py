@@ -18,7 +18,7 @@ from types import UnionType
 from typing import Annotated, Any, Final, Literal, NewType, Union, get_args, get_origin
 from uuid import UUID
 
-from orbit_lite._actors.turns.state import BadState, StateCodec, StateType
+from orbit_lite._actors.state import BadState, StateCodec, StateType
 from orbit_lite._store.keys import NONE, Keys, keys_of
 from orbit_lite._values.base import STATE, Run, refused
 from orbit_lite._values.build import Conversion, conversion_of

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Generic, NamedTuple, Protocol, Self, TypeAlias, TypeVar
 
 from orbit_lite._actors.queries.indexes import Field, Indexes
-from orbit_lite._actors.turns.state import BadState
+from orbit_lite._actors.state import BadState
 from orbit_lite._values.arguments import parse_result, render_json
 from orbit_lite._values.base import refused
 from orbit_lite._values.plain import Misfit

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from orbit_lite._actors.queries.indexes import WHOLE, Field, Indexes, shortened
 from orbit_lite._actors.queries.query import COMPARISONS, Condition, Search, key_for
-from orbit_lite._actors.turns.state import BadState
+from orbit_lite._actors.state import BadState
 from orbit_lite._store.keys import AWARE, NAIVE, NONE, after
 from orbit_lite._store.prepared import PREPARED, prepared_state
 from orbit_lite._values.base import ARGUMENT, Run, refused

@@ -1,1 +1,1 @@
-"""User code that blocks: threads for the code that says so, and limits for the code that does not."""
+"""User code that blocks: `@blocking` for the code that says so, and the search for the code that does not."""

@@ -13,9 +13,9 @@ from collections.abc import Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, ParamSpec, TypeVar, cast
 
-from orbit_lite._actors.calls.call import ActorCall, current_call
-from orbit_lite._actors.stalls.threads import Threads
+from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.system import ActorSystem
+from orbit_lite._actors.threads import Threads
 from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite.errors import ConfigurationError
 

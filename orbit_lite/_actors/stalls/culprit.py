@@ -5,8 +5,8 @@ from __future__ import annotations
 from types import CodeType, FrameType
 from typing import NamedTuple
 
+from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls.at_once import AtOnce
-from orbit_lite._actors.calls.call import ActorCall, current_call
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._runtime.internals import context_of_callback, run_handle
 

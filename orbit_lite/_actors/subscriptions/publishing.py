@@ -6,9 +6,9 @@ import secrets
 from contextvars import Context
 from threading import get_ident
 
+from orbit_lite._actors.state import BadState
 from orbit_lite._actors.subscriptions.events import EVENTS, Head
 from orbit_lite._actors.turns.frozen import refuse_change
-from orbit_lite._actors.turns.state import BadState
 from orbit_lite._actors.turns.writers import Turns, current_turn
 from orbit_lite._values.arguments import render_json
 from orbit_lite._values.forms import Form

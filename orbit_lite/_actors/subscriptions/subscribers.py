@@ -14,7 +14,7 @@ from contextvars import Context, copy_context
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from orbit_lite._actors.calls.call import current_call
+from orbit_lite._actors.call import current_call
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Forward
 from orbit_lite._actors.subscriptions.feed import Feed, Inbox

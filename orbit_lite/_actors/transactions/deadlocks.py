@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from orbit_lite._actors.calls.call import ActorCall, Stage
+from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.in_flight import Forwarded, InFlight
 from orbit_lite._actors.transactions.ports import Lockable, OtherCoordinators
 from orbit_lite.errors import DeadlockError, OrbitError, quote

@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
-from orbit_lite._actors.calls.call import ActorCall, current_call
+from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.transactions.coordinator import CANCELLED, Coordinator, State, _is_abandoned
 from orbit_lite._actors.transactions.locks import Locks
 from orbit_lite._actors.transactions.ports import Enlisted, OtherCoordinators

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TypeVar, cast
 
-from orbit_lite._actors.calls.call import ActorCall
+from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.transactions.driver import LocalRun, Transactions
 from orbit_lite._actors.transactions.running import Run, run_transaction

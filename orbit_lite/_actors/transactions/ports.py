@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from orbit_lite._actors.calls.call import ActorCall
+from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls.mailbox import Mailbox
 from orbit_lite._actors.transactions.coordinator import State
 from orbit_lite.model import (

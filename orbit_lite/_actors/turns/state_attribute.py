@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from typing import Any
 
-from orbit_lite._actors.collections.declared import Misuse
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.frozen import refuse_change
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._actors.turns.writers import Turns, current_turn

@@ -19,8 +19,8 @@ from functools import cache
 from itertools import islice
 from typing import Any, TypeAlias, cast
 
-from orbit_lite._actors.collections.declared import Declared
-from orbit_lite._actors.turns.state import BadState, StateCodec, StateType
+from orbit_lite._actors.state import BadState, StateCodec, StateType
+from orbit_lite._actors.turns.declared import Declared
 from orbit_lite._values.base import Run
 from orbit_lite._values.fields import fields_of, is_record
 from orbit_lite._values.messages import codec_of

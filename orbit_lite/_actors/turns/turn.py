@@ -17,8 +17,8 @@ from dataclasses import replace
 from typing import Any
 
 from orbit_lite._actors.queries.indexes import ActorKeys
+from orbit_lite._actors.state import StateType
 from orbit_lite._actors.turns.host import Call, Host
-from orbit_lite._actors.turns.state import StateType
 from orbit_lite._actors.turns.state_attribute import StateAttribute
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._actors.turns.writers import Turn, Turns, current_turn

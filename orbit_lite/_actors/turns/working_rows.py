@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterable, Sequence
 from contextvars import Context
 from typing import Any
 
-from orbit_lite._actors.collections.declared import Declared, Misuse
+from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.turns.buffer import WriteBuffer
+from orbit_lite._actors.turns.declared import Declared, Misuse
 from orbit_lite._actors.turns.host import Host
-from orbit_lite._actors.turns.state import StateCodec
 from orbit_lite._actors.turns.tracking import Kept, Live, Tracked
 from orbit_lite.errors import InvocationFailed, quote
 from orbit_lite.model._rows import SpaceChange

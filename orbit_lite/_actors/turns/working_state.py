@@ -8,12 +8,12 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple, Protocol
 
+from orbit_lite._actors.state import StateCodec, StateType
 from orbit_lite._actors.subscriptions.events import EVENTS
 from orbit_lite._actors.turns.activation import Activation
 from orbit_lite._actors.turns.buffer import Changes
 from orbit_lite._actors.turns.frozen import thaw
 from orbit_lite._actors.turns.host import Host
-from orbit_lite._actors.turns.state import StateCodec, StateType
 from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._store.prepared import prepared_state
 from orbit_lite.errors import InvocationFailed, OrbitError

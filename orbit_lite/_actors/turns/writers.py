@@ -22,8 +22,8 @@ from threading import get_ident
 from typing import Any, Protocol
 from weakref import ref
 
-from orbit_lite._actors.collections.declared import Misuse
 from orbit_lite._actors.subscriptions.feed import Feed
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.frozen import freeze, refuse_change
 from orbit_lite._actors.turns.host import Call, Host
 from orbit_lite._actors.turns.scope import current_scope, scope_of

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 
-from orbit_lite._actors.calls.call import ActorCall
+from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.turns.writers import Turns

@@ -15,10 +15,10 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, Protocol
 
-from orbit_lite._actors.calls.call import ActorCall, current_call
-from orbit_lite._actors.collections.declared import Misuse
+from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.raised import write_exception
-from orbit_lite._actors.stalls.threads import Job
+from orbit_lite._actors.threads import Job
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.writers import current_workflow
 from orbit_lite._actors.workflows.activation import Observer, RunHost
 from orbit_lite._actors.workflows.replay import Request

@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from functools import partial, wraps
 from typing import Any, TypeVar, cast, overload
 
-from orbit_lite._actors.collections.declared import Misuse
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._values.methods import Method
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConfigurationError

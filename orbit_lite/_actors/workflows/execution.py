@@ -18,7 +18,7 @@ from contextvars import Context
 from hashlib import sha256
 from typing import Any, Protocol, cast
 
-from orbit_lite._actors.calls.call import RUNNING, ActorCall
+from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.calls.failures import method_failed
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.scheduled.schedule import first_time

@@ -17,7 +17,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context
 from typing import Any, NoReturn, Protocol, cast
 
-from orbit_lite._actors.collections.declared import Misuse
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import Turns, current_workflow
 from orbit_lite._actors.workflows.declaring import is_workflow_code

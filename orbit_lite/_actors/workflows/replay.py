@@ -16,8 +16,8 @@ from functools import lru_cache, partial
 from heapq import heappop, heappush
 from typing import Any
 
-from orbit_lite._actors.collections.declared import Misuse
 from orbit_lite._actors.raised import read_exception
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.loop import WorkflowLoop
 from orbit_lite._actors.workflows.runs import RunRow, StepRow
 from orbit_lite._values.arguments import parse_arguments, parse_result

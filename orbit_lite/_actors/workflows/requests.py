@@ -16,11 +16,11 @@ from hashlib import sha256
 from typing import Any, NoReturn, cast
 from uuid import UUID
 
-from orbit_lite._actors.collections.declared import Misuse
 from orbit_lite._actors.collections.pending import Pending
 from orbit_lite._actors.proxy import Proxy, target_of
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
 from orbit_lite._actors.transactions.running import _result_form
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.handle import Target
 from orbit_lite._actors.workflows.loop import running_workflow

@@ -24,7 +24,7 @@ from json.encoder import encode_basestring_ascii as _quoted
 from typing import Any, ClassVar, Final, Self, cast
 
 from orbit_lite._actors.collections.access import Access
-from orbit_lite._actors.collections.declared import Declared, key_of_position, list_header, positions_in
+from orbit_lite._actors.turns.declared import Declared, key_of_position, list_header, positions_in
 from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._store.keys import after

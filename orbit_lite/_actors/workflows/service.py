@@ -11,7 +11,7 @@ from hashlib import sha256
 from threading import get_ident
 from typing import Any, TypeVar, cast
 
-from orbit_lite._actors.calls.call import RUNNING, ActorCall, current_call
+from orbit_lite._actors.call import RUNNING, ActorCall, current_call
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState

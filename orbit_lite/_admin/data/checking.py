@@ -12,11 +12,11 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
 
-from orbit_lite._actors.collections.declared import Declared
 from orbit_lite._actors.collections.discovery import declare_collections
 from orbit_lite._actors.reference import ActorContext
 from orbit_lite._actors.registry import ActorRegistry, ActorType
-from orbit_lite._actors.turns.state import StateCodec
+from orbit_lite._actors.state import StateCodec
+from orbit_lite._actors.turns.declared import Declared
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution import _catch_up, _has_only_new_steps
 from orbit_lite._actors.workflows.loop import workflow_context

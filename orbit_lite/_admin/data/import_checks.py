@@ -6,8 +6,8 @@ import inspect
 from collections.abc import Sequence
 from typing import Final
 
-from orbit_lite._actors.collections.declared import Declared, position_of_key, positions_in
 from orbit_lite._actors.collections.discovery import Declarable
+from orbit_lite._actors.turns.declared import Declared, position_of_key, positions_in
 from orbit_lite._actors.workflows.runs import INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
 from orbit_lite._admin.data.editor import Editor
 from orbit_lite._store.dump import Part

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, cast
 
-from orbit_lite._actors.turns.state import UNFINISHED
+from orbit_lite._actors.state import UNFINISHED
 from orbit_lite._admin.data.editor import Edit, Editor, Session
 from orbit_lite._admin.data.import_checks import Checks
 from orbit_lite._admin.data.lines import END, START, read_line

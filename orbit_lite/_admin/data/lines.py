@@ -14,8 +14,8 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any, Final, TypeVar
 
-from orbit_lite._actors.collections.declared import key_of_position, position_of_key
 from orbit_lite._actors.scheduled.schedule import check_time, next_time
+from orbit_lite._actors.turns.declared import key_of_position, position_of_key
 from orbit_lite._store.dump import Part
 from orbit_lite._store.keys import _key, value_of
 from orbit_lite._values.plain import Misfit

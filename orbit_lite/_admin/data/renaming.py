@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
-from orbit_lite._actors.turns.state import UNFINISHED
+from orbit_lite._actors.state import UNFINISHED
 from orbit_lite._actors.workflows.runs import RUNS, RunRow
 from orbit_lite._admin.data.editor import Edit, Editor, Session
 from orbit_lite._admin.data.saved import count_into, latest_rows, saved_actors, scan

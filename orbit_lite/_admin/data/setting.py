@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from orbit_lite._actors.turns.state import BadState, StateCodec, StateType
+from orbit_lite._actors.state import BadState, StateCodec, StateType
 from orbit_lite._values.base import refused
 from orbit_lite._values.build import Conversion
 from orbit_lite._values.fields import fields_of

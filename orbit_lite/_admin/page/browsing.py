@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from decimal import Decimal
 from functools import partial
 
-from orbit_lite._actors.collections.declared import position_of_key, positions_in
-from orbit_lite._actors.turns.state import show_state
+from orbit_lite._actors.state import show_state
+from orbit_lite._actors.turns.declared import position_of_key, positions_in
 from orbit_lite._admin.data.editor import Editor
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.data.saved import latest_rows

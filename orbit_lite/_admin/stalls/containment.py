@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from orbit_lite._actors.stalls.probation import Probation
+from orbit_lite._actors.calls.probation import Probation
 from orbit_lite._admin.node import Node
 from orbit_lite._admin.stalls.watchdog import Recipient, Watchdog
 from orbit_lite._admin.status.diagnosis import Stall, send_stall

@@ -15,7 +15,7 @@ from itertools import chain
 from typing import TypeVar
 
 import orbit_lite
-from orbit_lite._actors.turns.state import show_state
+from orbit_lite._actors.state import show_state
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.node import Node
 from orbit_lite._admin.status.reports import (

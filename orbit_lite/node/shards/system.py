@@ -13,7 +13,7 @@ from dataclasses import astuple
 from itertools import chain
 from typing import Any, Final, Protocol, TypeVar
 
-from orbit_lite._actors.calls.call import ActorCall, current_call
+from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls.dispatch import is_new_work
 from orbit_lite._actors.views import ActorsDrained
 from orbit_lite.actors import ActorSystem

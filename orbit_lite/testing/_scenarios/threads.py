@@ -6,7 +6,7 @@ import threading
 import time
 from typing import Any
 
-from orbit_lite._actors.stalls.threads import Job, Threads, _busy, current_job
+from orbit_lite._actors.threads import Job, Threads, _busy, current_job
 from orbit_lite.testing.simulation.process import Process
 
 __all__ = ["SteppedThreads", "sleep"]

@@ -5,7 +5,7 @@ import math
 
 import pytest
 
-from orbit_lite._actors.calls.call import ActorCall, Stage
+from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.in_flight import CALL_SIZE, InFlight
 from orbit_lite.errors import OverloadedError, TimeoutError
 from orbit_lite.model import AddressableReference, NodeId

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import InvocationFailed, actor
-from orbit_lite._actors.calls.call import Stage, current_call
-from orbit_lite._actors.stalls.probation import Probation
+from orbit_lite._actors.call import Stage, current_call
+from orbit_lite._actors.calls.probation import Probation
 from orbit_lite.errors import ConnectionLost
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId
 from orbit_lite.model._retries import GIVEN_UP

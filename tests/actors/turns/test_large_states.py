@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import InvocationFailed, actor, read_only
-from orbit_lite._actors.turns.state import StateCodec
+from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._values.purity import is_pure
 from orbit_lite._values.snapshot import Snapshot, snapshot_of

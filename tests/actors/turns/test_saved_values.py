@@ -19,7 +19,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from orbit_lite import actor, read_only
-from orbit_lite._actors.turns.state import show_state, state_type
+from orbit_lite._actors.state import show_state, state_type
 from orbit_lite._values.arguments import parse_arguments
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, SerializationError
 from orbit_lite.model import AddressableReference

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._actors.turns.state import StateType, Upgrade, state_type
+from orbit_lite._actors.state import StateType, Upgrade, state_type
 from orbit_lite._values.messages import message_codecs
 from orbit_lite.actors import ActorSystem, actor
 from orbit_lite.converters.protobuf import ProtobufCodec

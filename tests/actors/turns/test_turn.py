@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit_lite._actors.calls.call import current_call
+from orbit_lite._actors.call import current_call
 from orbit_lite.actors import ActorContext, ActorRef, ActorSystem, actor
 from orbit_lite.errors import (
     CommitRefused,

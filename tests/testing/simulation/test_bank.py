@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._actors.calls.call import ActorCall
+from orbit_lite._actors.call import ActorCall
 from orbit_lite.testing.simulation import run_seeds
 from orbit_lite.testing.simulation.actors import BANK_FAULTS, run_bank
 

@@ -6,7 +6,7 @@ from functools import cache
 
 import pytest
 
-from orbit_lite._actors.calls.call import ActorCall
+from orbit_lite._actors.call import ActorCall
 from orbit_lite.testing.simulation import explain
 from orbit_lite.testing.simulation.actors._programs.oracle import Change, Unit, broken_rules
 from orbit_lite.testing.simulation.actors._programs.run import PROGRAM_EFFECTS, run_programs

@@ -20,7 +20,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from orbit_lite._actors.calls.mailbox import Call
-from orbit_lite._actors.stalls.threads import Job, current_job
+from orbit_lite._actors.threads import Job, current_job
 from orbit_lite._actors.turns import host as _host
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.methods import refusal

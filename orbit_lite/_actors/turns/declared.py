@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any, get_args, get_origin
 
-from orbit_lite._actors.turns.state import BadState, StateType
+from orbit_lite._actors.state import BadState, StateType
 from orbit_lite._store.keys import Keys, keys_of
 from orbit_lite._values.base import refused
 from orbit_lite._values.build import Conversion, conversion_of

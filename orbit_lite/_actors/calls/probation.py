@@ -27,7 +27,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Any, NamedTuple, TypeVar
 
-from orbit_lite._actors.calls.call import ActorCall, Stage
+from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.mailbox import MailboxState
 from orbit_lite._runtime.wakeup import Wakeup
