@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from contextvars import Context
 from types import FrameType
+from typing import TYPE_CHECKING
 
 # ---------------------------------------------------------------- the running loop and the current task
 
@@ -34,7 +35,8 @@ run_handle = asyncio.Handle._run
 class FutureLike:
     """The base of an object that a task can await like a future. A subclass sets both attributes."""
 
-    __slots__ = ("_asyncio_future_blocking", "_loop")
+    if not TYPE_CHECKING:  # type checkers would refuse the slots' second names
+        __slots__ = ("_asyncio_future_blocking", "_loop")
 
     #: Tasks recognise a future by this flag. `__await__` sets it before it yields, and the task clears it.
     blocks_task: bool
