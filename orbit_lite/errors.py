@@ -335,7 +335,7 @@ class LoadShed(OverloadedError):
 
 
 class CommitRefused(ClusterError):
-    """A commit was refused because the actor has a newer life or record. Nothing has changed; a retry may succeed."""
+    """A change was not saved: the actor has moved, this task may not write, or a member's release is too old."""
 
     code = Status.ABORTED
     orb_code = "ORB-1308"

@@ -42,7 +42,7 @@ def written(page: Path) -> str:
 
 
 def options(command: click.Command) -> list[click.Option]:
-    return [option for option in command.params if isinstance(option, click.Option)]
+    return [option for option in command.params if isinstance(option, click.Option) and not option.hidden]
 
 
 #: Options of all commands that ask a node. The page explains them above.
@@ -89,6 +89,7 @@ def prose(text: str) -> str:
 def option_row(option: click.Option, context: click.Context) -> str:
     record = option.get_help_record(context) or ("", "")
     names, meaning = (" ".join(text.split()).replace("|", "\\|") for text in record)
+    meaning = re.sub(r"(\d+)<=x<=\d{10,}", r"x>=\1", meaning)  # such a bound is only the size of a message's field
     return f"| `{names}` | {meaning} |\n"
 
 

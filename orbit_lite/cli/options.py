@@ -105,6 +105,10 @@ class WholeNumber(click.IntRange):
 
     name = "whole number"
 
+    def get_metavar(self, *_args: object, **_kwargs: object) -> str:
+        """Return one word for `--help`, where the name would read as two arguments."""
+        return "N"
+
 
 def run(work: Coroutine[Any, Any, _T]) -> _T:
     """Run asynchronous work. Ctrl-C cancels it, so that it can clean up, and then raises KeyboardInterrupt."""

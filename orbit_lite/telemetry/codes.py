@@ -142,9 +142,11 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-1308": Explanation(
         "CommitRefused",
-        "The actor has moved to another node, or was changed there, while this change was saved. Nothing has changed.",
-        "",
-        "Repeat the call. Proxies do this by themselves where it is safe.",
+        "A change was refused, and nothing of it is saved. The actor has moved or was changed elsewhere, a task or "
+        "thread may not write to the actor now, or a member's release is too old for the change.",
+        "The message says which, and `retryable` whether repeating can help.",
+        "After a move, repeat the call: proxies do that by themselves where it is safe. Let a task "
+        "[call its actor](guides/actors.md#start-a-task) instead. Upgrade a member that the message names.",
     ),
     "ORB-1309": Explanation(
         "StateUnknown",
@@ -241,7 +243,7 @@ CODES: dict[str, Explanation] = {
         "SerializationError",
         "A value cannot be written as JSON or protobuf, or bytes cannot be read.",
         "The message names the value or its type.",
-        "Use the types that [Actors](explanation/actors.md) lists for arguments, results and state.",
+        "Use the types that [Actors](guides/actors.md#say-what-goes-in-and-out) lists.",
     ),
     "ORB-1501": Explanation(
         "ConversionError",
