@@ -5,7 +5,8 @@
 
 A record in tests/release/surface/ has one fact a line: `KIND SUBJECT`, or `KIND SUBJECT: DETAIL`. It leaves out what
 other records have. The check tries each fact on the package. exceptions.toml beside the records says which facts do not
-hold, and why. `record` also keeps the programs of the docs, in tests/release/programs/.
+hold, and why. A new name needs a page that describes it, or an entry in internal.toml.
+`record` also keeps the programs of the docs, in tests/release/programs/.
 """
 
 from __future__ import annotations
@@ -402,19 +403,27 @@ def read_records(folder: Path) -> set[Fact]:
     return set(map(Fact.parse, lines))
 
 
+def read_internal(folder: Path) -> set[str]:
+    """Return the subjects of the facts that need no page."""
+    lists = tomllib.loads((folder / "internal.toml").read_text(encoding="utf-8"))
+    return {f"{owner}{'/' if owner.startswith('/') else '.'}{name}" for owner, names in lists.items() for name in names}
+
+
 def check(folder: Path, pages: list[str]) -> list[str]:
-    """Return all problems. folder: has the records and the exceptions."""
+    """Return all problems. folder: has the records, the exceptions and the internal names."""
     released = read_records(folder)
     tables = tomllib.loads((folder / "exceptions.toml").read_text(encoding="utf-8"))
     excepted = {Fact.parse(line) for table in tables.values() for line in table}
-    problems = broken(released)
+    problems, facts, internal = broken(released), offered(pages), read_internal(folder)
+    unknown = internal - {fact.subject for fact in facts | released}
     return [
         *(f"{fact}\n  {problems[fact]}. Keep it in orbit_lite/_compat." for fact in sorted(problems.keys() - excepted)),
         *(f"{fact}\n  holds. Take it out of exceptions.toml." for fact in sorted(excepted - problems.keys())),
         *(
-            f"{name}\n  is new, and no page describes it. Describe it, or begin its name with _."
-            for name in undescribed(offered(pages), released, pages)
+            f"{name}\n  is new, and no page describes it. Describe it, begin it with _, or list it in internal.toml."
+            for name in undescribed({fact for fact in facts if fact.subject not in internal}, released, pages)
         ),
+        *(f"{subject}\n  is not public. Take it out of internal.toml." for subject in sorted(unknown)),
     ]
 
 

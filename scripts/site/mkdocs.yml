@@ -94,15 +94,36 @@ nav:
       - gRPC services: reference/services.md
       - Keys in etcd: reference/etcd-keys.md
       - Orbit-RS's messages: reference/converters.md
-      - Python:
-          - Nodes, clients, errors: reference/python/orbit_lite.md
-          - Actors: reference/python/orbit_lite.actors.md
-          - Tests: reference/python/orbit_lite.testing.md
+  - Python:
+      - Actors and nodes:
+          - Nodes, clients, actors: reference/python/orbit_lite.md
+          - Actor types and their settings: reference/python/orbit_lite.actors.md
+          - Settings and stopping of a node: reference/python/orbit_lite.node.md
+          - Errors: reference/python/orbit_lite.errors.md
+          - Two-phase commit: reference/python/orbit_lite.transactions.md
+          - The directory: reference/python/orbit_lite.directory.md
+          - Certificates: reference/python/orbit_lite.security.md
+          - Security settings: reference/python/orbit_lite.security.security_config.md
+          - Metrics and logs: reference/python/orbit_lite.telemetry.md
+          - Metrics for other libraries: reference/python/orbit_lite.telemetry.bridges.md
+      - Network layer:
           - gRPC: reference/python/orbit_lite.rpc.md
+          - Interceptors: reference/python/orbit_lite.rpc.interceptors.md
+          - HTTP/2 settings: reference/python/orbit_lite.http2.md
+          - Services and their clients: reference/python/orbit_lite.services.md
+          - Raft and state machines: reference/python/orbit_lite.raft.md
+          - Log stores and backups: reference/python/orbit_lite.storage.md
           - etcd: reference/python/orbit_lite.etcd.md
           - Protobuf: reference/python/orbit_lite.codec.md
+          - Protobuf as JSON: reference/python/orbit_lite.codec.json.md
+          - Protobuf descriptors: reference/python/orbit_lite.codec.descriptors.md
           - Values: reference/python/orbit_lite.model.md
-          - Metrics for other libraries: reference/python/orbit_lite.telemetry.bridges.md
+          - Converters: reference/python/orbit_lite.converters.md
+      - Testing:
+          - Nodes for tests: reference/python/orbit_lite.testing.md
+          - Simulation of state machines: reference/python/orbit_lite.testing.simulation.md
+          - Hypothesis strategies: reference/python/orbit_lite.testing.strategies.md
+          - etcd for tests: reference/python/orbit_lite.testing.etcd.md
   - Explanation:
       - Actors: explanation/actors.md
       - Transactions: explanation/transactions.md
@@ -144,7 +165,6 @@ plugins:
           options:
             docstring_style: null
             filters: public
-            heading_level: 2
             members_order: __all__
             separate_signature: true
             show_root_full_path: false

@@ -119,12 +119,25 @@ def test_the_check_fails_for_a_broken_fact_and_for_an_exception_that_is_not_need
     (tmp_path / "exceptions.toml").write_text(
         '[hooks]\n"name orbit_lite.Channel" = "x"\n"name orbit_lite.Excused" = "y"'
     )
+    (tmp_path / "internal.toml").touch()
     monkeypatch.setattr(surface, "RECORDS", tmp_path)
     assert surface.check(tmp_path, PAGES) == [
         "name orbit_lite.Lost\n  is gone. Keep it in orbit_lite/_compat.",
         "name orbit_lite.Channel\n  holds. Take it out of exceptions.toml.",
     ]
     assert surface.main(["check"]) == 1
+
+
+def test_a_new_name_needs_no_page_if_it_is_listed_as_internal(monkeypatch, tmp_path):
+    new = {Fact("name", "orbit_lite.Gear"), Fact("name", "orbit_lite.Knob"), Fact("route", "/orbit.lite.Gears/Turn")}
+    monkeypatch.setattr(surface, "offered", lambda pages: new)
+    (tmp_path / "exceptions.toml").touch()
+    (tmp_path / "internal.toml").write_text('orbit_lite = ["Gear", "Gone"]\n"/orbit.lite.Gears" = ["Turn"]')
+    assert surface.check(tmp_path, ["A page."]) == [
+        "name orbit_lite.Knob\n  is new, and no page describes it. "
+        "Describe it, begin it with _, or list it in internal.toml.",
+        "orbit_lite.Gone\n  is not public. Take it out of internal.toml.",
+    ]
 
 
 def test_a_record_has_what_is_new_and_the_programs_of_the_pages_and_never_changes(monkeypatch, tmp_path):
