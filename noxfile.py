@@ -7,6 +7,7 @@ run; `nox -R` also skips the installation.
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import subprocess
 import sys
@@ -99,6 +100,8 @@ nox.options.reuse_venv = "yes"
 nox.options.error_on_missing_interpreters = False
 # uv installs the versions of the lock, and checks their hashes. pip takes the newest that pyproject.toml allows.
 os.environ.setdefault("UV_CONSTRAINT", str(LOCK))
+# The seed of all draws in tests, see tests/conftest.py. Only `explore` and `fuzz` take a fresh one.
+os.environ.setdefault("PYTHONHASHSEED", "0")
 # What scripts/test runs, side by side. .ci/run names the others that a change must pass.
 nox.options.sessions = [f"tests-{RUNNING}", "types", "lint"]
 
@@ -149,6 +152,18 @@ def newest(session: nox.Session) -> None:
     run_in_workers(session, session.posargs or ["-m", QUICK, *NOT_RELEASED])
     if not session.posargs:
         session.run("pytest", "-n", "auto", "-m", SLOW, *SUBCLASSED.values())
+
+
+@nox.session
+def explore(session: nox.Session) -> None:
+    """Run the quick tests with a fresh seed, and print how to repeat each failure; `-- tests/raft` runs others."""
+    session.install(".[testing,generate]", *groups("test", "peers"))
+    draw_seed(session)
+    run_in_workers(session, session.posargs or ["-m", QUICK, *NOT_RELEASED])
+
+
+def draw_seed(session: nox.Session) -> None:
+    session.env["PYTHONHASHSEED"] = str(secrets.randbelow(2**32))
 
 
 def run_in_workers(session: nox.Session, arguments: list[str], workers: str = "auto") -> None:
@@ -370,6 +385,7 @@ def crash(session: nox.Session) -> None:
 def fuzz(session: nox.Session) -> None:
     """Run the property tests of http2, codec and rpc with 100 times the examples: `nox -s fuzz -- SECONDS [...]`."""
     session.install(".[testing]", *groups("test", "peers"))
+    draw_seed(session)
     seconds, *others = session.posargs or ["1800"]
     environment = {"HYPOTHESIS_PROFILE": "thorough", "FUZZ_SECONDS": seconds}
     # --timeout is the limit of one test: tests that run when the seconds are over still finish.

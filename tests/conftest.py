@@ -1,11 +1,12 @@
-"""Settings of the whole test run: how hard Hypothesis tries, and the seed that repeats a failure."""
+"""Settings of the whole test run: how hard Hypothesis tries, the seed of all draws, and shared fixtures."""
 
 from __future__ import annotations
 
 import gc
 import os
+import random
 import re
-import secrets
+import shlex
 import shutil
 import signal
 import sys
@@ -21,6 +22,7 @@ from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from orbit_lite.fast import FAST
 from orbit_lite.security.certificates import Subject
@@ -28,9 +30,20 @@ from orbit_lite.security.signing import can_sign, sign
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 from orbit_lite.testing.processes.cluster import reserve
 
+#: The one seed of a run: for Hypothesis, for `random`, and for the order of sets. Python reads the variable when it
+#: starts, so noxfile.py sets it, too. The default here reaches workers and other child processes.
+SEED = os.environ.setdefault("PYTHONHASHSEED", "0")
+
+# Hypothesis mixes the constants of all imported modules into its draws, and has no setting against that. The examples
+# of a test would depend on the tests that ran before it.
+pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda path: False)
+
 # Examples take as long as the machine is busy, so no deadline and no complaint about slow generation:
 # the time limit of a test is pytest's. Where CI is set, Hypothesis would derandomize, and ignore the run's seed.
-_COMMON = settings(deadline=None, derandomize=False, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
+# No database: it would replay the examples of earlier runs.
+_COMMON = settings(
+    database=None, deadline=None, derandomize=False, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
+)
 # PyPy compiles what runs often, and few examples are not often: each takes several times as long there.
 _EXAMPLES = 10 if sys.implementation.name == "pypy" else 30
 settings.register_profile("default", _COMMON, max_examples=_EXAMPLES)
@@ -71,10 +84,15 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    random.seed(f"{SEED} setup {item.name}")
     if not FAST and item.get_closest_marker("fast_path"):
         pytest.skip("the fast paths are off")
     if time.monotonic() > _FUZZ_UNTIL:
         pytest.skip("the time for fuzzing is over")
+
+
+def pytest_runtest_call(item: pytest.Item) -> None:
+    random.seed(f"{SEED} call {item.name}")  # again: a shared fixture draws only for the first test that needs it
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -99,7 +117,7 @@ class _Uvloop:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Draw one seed for the run, so that it can be shown; workers get the controller's.
+    """Give Hypothesis the run's seed.
 
     Let ctrl-C interrupt tests, and programs that they start, also where a shell runs all this in the background.
     """
@@ -108,7 +126,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.option.uvloop:
         config.pluginmanager.register(_Uvloop())
     if config.option.hypothesis_seed is None:
-        config.option.hypothesis_seed = os.environ.setdefault("HYPOTHESIS_SEED", str(secrets.randbelow(2**32)))
+        config.option.hypothesis_seed = SEED
 
 
 @pytest.hookimpl(optionalhook=True)  # without pytest-xdist there is no such hook
@@ -117,13 +135,16 @@ def pytest_xdist_auto_num_workers() -> int:
     return (os.cpu_count() or 1) + 1
 
 
-def pytest_report_header(config: pytest.Config) -> str:
-    return f"hypothesis: --hypothesis-seed={config.option.hypothesis_seed} repeats this run's draws"
+def pytest_report_header() -> str:
+    return f"seed: PYTHONHASHSEED={SEED}"
 
 
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    if terminalreporter.stats.get("failed"):
-        terminalreporter.write_line(f"repeat the draws with --hypothesis-seed={config.option.hypothesis_seed}")
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    variables = [
+        f"{name}={os.environ[name]}" for name in ("PYTHONHASHSEED", "HYPOTHESIS_PROFILE") if name in os.environ
+    ]
+    for report in terminalreporter.stats.get("failed", ()):
+        terminalreporter.write_line(f"to repeat the draws: {shlex.join([*variables, 'pytest', report.nodeid])}")
 
 
 # ---------------------------------------------------------------- secrets

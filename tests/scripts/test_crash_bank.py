@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from random import Random
+from random import Random, getrandbits
 
 import pytest
 from crash_bank import Round, crash_bank
@@ -76,4 +76,4 @@ async def test_a_node_serves_the_module_of_the_bank() -> None:
 async def test_the_bank_is_right_while_its_nodes_and_its_database_are_struck(
     tmp_path: Path, postgres: LocalPostgres
 ) -> None:
-    assert await crash_bank(tmp_path, 24, Random(), postgres)
+    assert await crash_bank(tmp_path, 24, Random(getrandbits(32)), postgres)
