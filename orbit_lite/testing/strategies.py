@@ -160,11 +160,10 @@ _phrases = st.text(max_size=40)
 def node_ids() -> SearchStrategy[NodeId]:
     """Draw everyday ids, and odd ones that test the text form: colons and parentheses, empty namespaces, any script."""
     everyday = st.builds(NodeId, st.from_regex(r"node-[0-9]{1,3}", fullmatch=True))
-    alphabet = st.sampled_from("():") | st.characters(codec="utf-8")
-    odd_key = st.text(alphabet, min_size=1, max_size=20).filter(lambda key: not key.endswith(")"))
-    odd_namespace = st.just("") | st.text(alphabet, max_size=10).filter(
-        lambda name: ":" not in name and not name.startswith("(")
-    )
+    # Two strategies: in one alphabet with all of Unicode, the punctuation would hardly ever be drawn.
+    odd = st.text("():a", min_size=1, max_size=4) | _words
+    odd_key = odd.filter(lambda key: not key.endswith(")"))
+    odd_namespace = st.just("") | odd.filter(lambda name: ":" not in name and not name.startswith("("))
     return everyday | st.builds(NodeId, odd_key, odd_namespace)
 
 

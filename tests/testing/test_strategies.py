@@ -7,11 +7,12 @@ import subprocess
 import sys
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from random import Random
 
 import betterproto
 import pytest
 from betterproto.lib.google.protobuf import Struct
-from hypothesis import HealthCheck, Phase, find, given, settings
+from hypothesis import Phase, find, given, settings
 from hypothesis import strategies as st
 
 from orbit_lite.converters.presence import fields, is_present
@@ -37,13 +38,17 @@ from orbit_proto.grpc.health.v1 import HealthListResponse
 from orbit_proto.orbit.shared import KeyProto, MessageContentProto, NodeInfoProto
 from orbit_proto.orbit.transactions import TransactionVoteProto, VoteMessage
 
-once = settings(max_examples=1000, phases=[Phase.generate], database=None, suppress_health_check=list(HealthCheck))
+
+def assert_draws(strategy, condition):
+    """Search with a seed of its own, so that the run's seed has no say."""
+    search = settings(max_examples=1000, phases=[Phase.generate])
+    assert condition(find(strategy, condition, settings=search, random=Random(0)))
 
 
 def test_every_strategy_of_the_module_draws() -> None:
     for name in orbit.__all__:
         strategy = orbit.protos(KeyProto) if name == "protos" else getattr(orbit, name)()
-        find(strategy, lambda _: True, settings=once)
+        assert_draws(strategy, lambda _: True)
 
 
 @given(orbit.messages())
@@ -73,7 +78,7 @@ def test_keys_and_references_keep_to_the_kinds_asked_for(kind: KeyKind) -> None:
 )
 def test_every_member_of_a_union_is_drawn(strategy: st.SearchStrategy[object], members: object) -> None:
     for member in getattr(members, "__args__"):  # noqa: B009  (a union has them, which mypy does not know)
-        find(strategy, lambda value, member=member: isinstance(value, member), settings=once)  # type: ignore[misc]
+        assert_draws(strategy, lambda value, member=member: isinstance(value, member))  # type: ignore[misc]
 
 
 @given(orbit.node_ids())
@@ -82,8 +87,8 @@ def test_node_ids_have_a_text_form_that_reads_back(node_id: NodeId) -> None:
 
 
 def test_node_ids_try_the_text_form() -> None:
-    find(orbit.node_ids(), lambda node_id: ":" in node_id.key, settings=once)
-    find(orbit.node_ids(), lambda node_id: node_id.namespace == "", settings=once)
+    assert_draws(orbit.node_ids(), lambda node_id: ":" in node_id.key and "(" in node_id.key)
+    assert_draws(orbit.node_ids(), lambda node_id: node_id.namespace == "")
 
 
 @given(orbit.node_infos())
@@ -120,20 +125,20 @@ def test_parts_can_be_replaced(message: Message, transaction_message: Transactio
 
 def test_protos_leave_out_and_put_in_every_field() -> None:
     votes = orbit.protos(VoteMessage)
-    find(votes, lambda message: not is_present(message, "vote"), settings=once)
-    find(votes, lambda message: is_present(message, "vote") and not message.vote, settings=once)
-    find(orbit.protos(TransactionVoteProto), lambda vote: fields(vote)["reason"] == "", settings=once)
+    assert_draws(votes, lambda message: not is_present(message, "vote"))
+    assert_draws(votes, lambda message: is_present(message, "vote") and not message.vote)
+    assert_draws(orbit.protos(TransactionVoteProto), lambda vote: fields(vote)["reason"] == "")
 
 
 def test_protos_choose_none_or_one_member_of_a_oneof() -> None:
     contents = orbit.protos(MessageContentProto)
-    find(contents, lambda content: betterproto.which_one_of(content, "content")[0] == "", settings=once)
+    assert_draws(contents, lambda content: betterproto.which_one_of(content, "content")[0] == "")
     for name in ("error", "info_request", "invocation_response_error"):
-        find(contents, lambda content, name=name: content.is_set(name), settings=once)  # type: ignore[misc]
+        assert_draws(contents, lambda content, name=name: content.is_set(name))  # type: ignore[misc]
 
 
 def test_protos_draw_enum_numbers_without_a_name() -> None:
-    find(orbit.protos(NodeInfoProto), lambda node: node.status.name is None, settings=once)
+    assert_draws(orbit.protos(NodeInfoProto), lambda node: node.status.name is None)
 
 
 def test_a_failing_test_shows_the_message_as_it_was_drawn() -> None:
@@ -193,4 +198,4 @@ def test_the_package_loads_without_hypothesis_and_the_strategies_say_what_to_ins
 
 
 def test_string_keys_reach_any_script() -> None:
-    find(orbit.keys(), lambda key: isinstance(key, StringKey) and not key.key.isascii(), settings=once)
+    assert_draws(orbit.keys(), lambda key: isinstance(key, StringKey) and not key.key.isascii())
