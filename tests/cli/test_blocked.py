@@ -214,6 +214,8 @@ async def test_a_call_that_merely_meets_two_kills_goes_on(cluster):
         await cluster.until(lambda: len(cluster.runs("wait")) == 3)
         cluster.go()
         await waiting
+        assert await call(client, 0, "value") == 1
+        assert len(cluster.runs("wait")) == 3
 
 
 async def test_a_blocked_shard_is_named_while_it_is_blocked_and_a_pause_is_no_stall(cluster):

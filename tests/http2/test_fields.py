@@ -409,7 +409,9 @@ def changed(name: str, value: str | None, fields: Fields = REQUEST) -> Fields:
     ],
 )
 def test_what_http2_allows_in_requests_is_well_formed(fields: Fields) -> None:
-    HeaderBlock(fields).check("request")
+    block = HeaderBlock(fields)
+    block.check("request")
+    assert block.plain == "request" or block.content_length is not None
 
 
 REQUEST_FAULTS: dict[str, Fields] = {
@@ -479,7 +481,9 @@ def test_what_http2_forbids_in_requests_is_malformed(name: str) -> None:
     ],
 )
 def test_what_http2_allows_in_responses_is_well_formed(kind: str, fields: Fields) -> None:
-    HeaderBlock(fields).check(kind)
+    block = HeaderBlock(fields)
+    block.check(kind)
+    assert block.plain == kind or block.content_length is not None or block.is_interim
 
 
 @pytest.mark.parametrize(

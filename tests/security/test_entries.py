@@ -38,4 +38,4 @@ def test_anything_else_is_refused(data: bytes) -> None:
 @given(st.binary(max_size=100))
 def test_any_bytes_are_an_entry_or_refused(data: bytes) -> None:
     with suppress(ParseError):
-        decode(data)
+        assert type(decode(data)) in map(type, ENTRIES)

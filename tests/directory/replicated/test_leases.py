@@ -326,7 +326,9 @@ async def test_what_was_asked_of_a_frozen_leader_goes_to_the_next_one(monkeypatc
 
         monkeypatch.setattr(town.network, "carry", frozen)
         async with asyncio.timeout(5.0):
-            await asyncio.gather(asker.refresh(), asker.resolve_addressable(AddressableReference.of("Account", "new")))
+            new = AddressableReference.of("Account", "new")
+            _, home = await asyncio.gather(asker.refresh(), asker.resolve_addressable(new))
+        assert asker.known_home(new) == home
 
 
 @virtual_time

@@ -282,7 +282,10 @@ def test_a_leader_that_cannot_commit_takes_no_more_than_it_may_hold(solo: MakeSo
 
 def test_a_single_large_proposal_is_taken_when_nothing_waits(solo: MakeSolo) -> None:
     node = solo(config=RaftConfig(max_uncommitted_bytes=10)).lead()
+    before = len(node.committed)
     node.propose("a" * 100)
+    node.acknowledge_all()
+    assert len(node.committed) == before + 1
 
 
 @pytest.mark.parametrize(
@@ -448,8 +451,10 @@ def test_a_hand_over_is_given_up_when_the_target_is_unreachable(solo: MakeSolo) 
     node = solo().lead()
     node.core.transfer(N2, node.now)
     [sent] = node.settle()
+    assert node.core.status().transfer is not None
     node.core.unreachable(sent, node.now)
-    node.propose("a")
+    assert node.core.status().transfer is None
+    assert {one.to for one in node.propose("a")} == {N2, N3}
 
 
 def test_the_targets_answer_alone_changes_nothing(solo: MakeSolo) -> None:
@@ -469,7 +474,8 @@ def test_only_a_voter_can_take_over(solo: MakeSolo, target: NodeId) -> None:
 def test_handing_over_to_oneself_is_done_already(solo: MakeSolo) -> None:
     node = solo().lead()
     node.core.transfer(N1, node.now)
-    node.propose("a")
+    assert node.core.status().transfer is None
+    assert {one.to for one in node.propose("a")} == {N2, N3}
 
 
 def test_a_hand_over_loses_nothing_and_takes_no_election_timeout(cluster: MakeCluster) -> None:

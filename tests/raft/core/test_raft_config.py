@@ -41,4 +41,8 @@ def test_an_invalid_setting_is_named(settings: dict[str, Any]) -> None:
 
 def test_the_largest_settings_leave_room_for_framing() -> None:
     room = 4 * MIB - 64 * 1024
-    RaftConfig(max_entry_bytes=room * 3 // 4, max_append_bytes=room * 3 // 4, snapshot_chunk_bytes=room)
+    largest = {"max_entry_bytes": room * 3 // 4, "max_append_bytes": room * 3 // 4, "snapshot_chunk_bytes": room}
+    RaftConfig(**largest)
+    for name, value in largest.items():
+        with pytest.raises(ConfigurationError, match=name):
+            RaftConfig(**largest | {name: value + 1})

@@ -19,9 +19,12 @@ def test_details_survive_the_trailer(items: list[StatusDetail]) -> None:
     assert decode_details(encode_details(Status.ABORTED, "why", items)) == tuple(items)
 
 
-@given(st.binary(max_size=60))
-def test_bytes_that_are_no_status_have_no_details(data: bytes) -> None:
-    decode_details(data)
+@given(details, st.binary(max_size=60))
+def test_bytes_that_are_no_status_have_no_details(items: list[StatusDetail], noise: bytes) -> None:
+    status = encode_details(Status.ABORTED, "why", items)
+    assert decode_details(status[:-1]) == ()
+    assert decode_details(status + b"\x0f" + noise) == ()  # there is no wire type 7
+    assert all(isinstance(detail, StatusDetail) for detail in decode_details(noise))
 
 
 def test_a_detail_knows_its_type() -> None:

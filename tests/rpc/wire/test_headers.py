@@ -135,7 +135,7 @@ def test_a_repeated_block_is_read_once() -> None:
 @given(st.lists(st.tuples(st.text(max_size=8), st.text(max_size=8)), max_size=6))
 def test_any_header_block_is_a_request_or_a_refusal(headers: list[tuple[str, str]]) -> None:
     with suppress(HttpRefusal, StatusRefusal):
-        read_request(block((*GOOD, *headers)), KNOWN)
+        assert read_request(block((*GOOD, *headers)), KNOWN).path == "/s.S/M"
 
 
 def test_a_request_is_written_in_the_order_of_the_specification() -> None:
