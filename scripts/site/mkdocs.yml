@@ -44,6 +44,7 @@ nav:
   - How-to guides:
       - Write actors:
           - Actors: guides/actors.md
+          - Transactions: guides/transactions.md
           - Collections: guides/collections.md
           - Find actors by their state: guides/queries.md
           - Push live updates: guides/live-updates.md
