@@ -74,7 +74,7 @@ TABLES = {
         Figure("transactions/s with 10 % on one hot actor", "transactions", durable.HOT, peers=(durable.POSTGRES,)),
     ),
     "workflows": tuple(
-        Figure(f"runs/s on {case}", workflows.SPEED, case, peers=(workflows.RESTATE,))
+        Figure(f"five-step workflows/s on {case}", workflows.SPEED, case, peers=(workflows.RESTATE,))
         for case in (workflows.case(nodes, count) for nodes in workflows.CLUSTERS for count in workflows.IN_FLIGHT)
     ),
     "runs": (
@@ -84,7 +84,7 @@ TABLES = {
     ),
     data.SCENARIO: (
         *(
-            Figure(f"{command}: {text}, against a tenth", data.SCENARIO, data.compared(command), metric)
+            Figure(f"{command}: {text}, growth for 10 times the actors", data.SCENARIO, data.compared(command), metric)
             for command in data.COMMANDS
             for metric, text in data.RATIOS.items()
         ),
@@ -96,9 +96,9 @@ TABLES = {
         Figure(f"{rows.MEMORY}, MiB", rows.SCENARIO, rows.MEMORY, "figure"),
     ),
     COMMIT: tuple(
-        Figure(f"calls/s, {case}", COMMIT, case, peers=(durable.POSTGRES,), has_ratio=True) for case in CALLS
+        Figure(f"durable calls/s, {case}", COMMIT, case, peers=(durable.POSTGRES,), has_ratio=True) for case in CALLS
     ),
-    RELEASE: tuple(Figure(f"{case}, per s", RELEASE, case, peers=(failover.OTHER,), has_ratio=True) for case in WORKS),
+    RELEASE: tuple(Figure(f"{case}, per s", RELEASE, case) for case in WORKS),
     following.FOLLOW: tuple(
         Figure(f"durable calls/s, {case}", following.FOLLOW, case, peers=(following.NONE,), has_ratio=True)
         for case in following.CASES
@@ -112,7 +112,7 @@ TABLES = {
         Figure(f"minutes of {failover.LOAD}", "failover", failover.LOAD, "minutes"),
         Figure("leases lost meanwhile", "failover", failover.LOAD, "lost"),
     ),
-    "idle": (Figure("CPU of an idle cluster, % of a core", "idle", failover.IDLE, "percent", (failover.OTHER,)),),
+    "idle": (Figure("CPU of an idle cluster, % of a core", "idle", failover.IDLE, "percent"),),
     "raft": (
         Figure("puts/s, 64 in flight", "raft", raft.case(64), peers=(raft.ETCD,)),
         Figure("a put alone, p50 in µs", "raft", raft.case(1), "p50_us", (raft.ETCD,)),
@@ -173,9 +173,7 @@ def renewed(page: str, run: Run, caption: str) -> str:
 def _caption_of(figures: Sequence[Figure], caption: str) -> str:
     """Return the caption with only what the command needs to measure these figures."""
     scenarios = " ".join(dict.fromkeys(figure.scenario.replace("idle", failover.SCENARIO) for figure in figures))
-    shortened = re.sub(r" --(contender|markdown) [^ `]+", "", caption)
-    is_compared = any(failover.OTHER in figure.peers for figure in figures)
-    shortened = re.sub(r" --against [^ `]+", " --against PYTHON" * is_compared, shortened)
+    shortened = re.sub(r" --(against|contender|markdown) [^ `]+", "", caption)
     return re.sub(r"(?<=scripts/bench )[a-z ]+(?= --|`)", scenarios, shortened)
 
 
@@ -192,16 +190,22 @@ def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) ->
             ratio = results.ratio(figure.scenario, str(figure.case), figure.metric, OURS, name)
             yield f"{name}: {median}" + (f" (ratio {ratio.median:.2f})" if figure.has_ratio and ratio else "")
 
+    def spread(figure: Figure) -> str:
+        found = results.spread(figure.scenario, str(figure.case), OURS, figure.metric)
+        return f"{_rounded(found.low)}–{_rounded(found.high)}" if found and found.low != found.high else ""
+
+    varies = any(map(spread, figures))
     compares = any(figure.peers for figure in figures)
-    yield ["figure", "median", "range", *(name.removeprefix(f"{OURS}, ") for name in others), *["beside"] * compares]
-    yield ["---", *["---:"] * (2 + len(others)), *["---"] * compares]
+    interpreters = (name.removeprefix(f"{OURS}, ") for name in others)
+    yield ["figure", "median", *["range"] * varies, *interpreters, *["beside"] * compares]
+    yield ["---", *["---:"] * (1 + varies + len(others)), *["---"] * compares]
     for figure in figures:
         if ours := results.spread(figure.scenario, str(figure.case), OURS, figure.metric):
             elsewhere = dict(medians(figure, others))
             yield [
                 figure.text,
                 _rounded(ours.median),
-                f"{_rounded(ours.low)}–{_rounded(ours.high)}",
+                *[spread(figure)] * varies,
                 *(elsewhere.get(name, "") for name in others),
                 *[", ".join(beside(figure))] * compares,
             ]

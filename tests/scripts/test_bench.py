@@ -348,6 +348,13 @@ def test_a_run_renews_the_tables_that_it_has_measured_and_nothing_else() -> None
     assert summary.renewed(page + other, run, "By a command.") == page.replace("old\n", table) + other
 
 
+def test_a_table_of_single_samples_has_no_ranges():
+    run = Run((Contender(OURS, OURS),))
+    run.results.add("raft", "64 in flight", OURS, {"calls_per_s": 7})
+    table = summary.renewed("<!-- scripts/bench writes raft -->\n<!-- to here -->", run, "")
+    assert "| figure | median | beside |\n| --- | ---: | --- |\n| puts/s, 64 in flight | 7 |  |\n" in table
+
+
 def test_the_page_has_a_place_for_each_table() -> None:
     assert sorted(re.findall(r"<!-- scripts/bench writes (\w+) -->", PAGE.read_text("utf-8"))) == sorted(summary.TABLES)
 
