@@ -203,6 +203,12 @@ def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
     assert outcome.returncode == 0, outcome.stdout
 
 
+def test_the_first_page_of_the_manual_links_to_all_others():
+    first = ROOT / "docs/README.md"
+    linked = {first.parent / name for name in re.findall(r"\]\(([^)#]+)", first.read_text(encoding="utf-8"))}
+    assert set(first.parent.rglob("*.md")) - linked == {first}
+
+
 def test_the_readme_shows_the_bank_of_the_demo() -> None:
     shown = [code for _, name, code in _BLOCK.findall(PAGES[0].read_text(encoding="utf-8")) if name == "bank.py"]
     assert shown == [(ROOT / "orbit_lite/cli/demo/bank.py").read_text(encoding="utf-8")]
