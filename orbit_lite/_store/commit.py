@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
+from orbit_lite._store.answers import Failure, failure_in
 from orbit_lite.converters.records import actor_to_text, change_to_proto
 from orbit_lite.errors import OrbitError, SerializationError
 from orbit_lite.model import Change, ChangeSet
-from orbit_lite.model._answers import Failure, failure_in
 from orbit_lite.model._limits import change_problem
 from orbit_lite.model._rows import IndexKey, SpaceChange, size_of
 from orbit_lite.model.records import delivery_of

@@ -21,13 +21,13 @@ from dataclasses import dataclass, field
 from heapq import merge
 from typing import Final
 
+from orbit_lite._store.answers import failure_in
 from orbit_lite._store.index_entries import IndexEntries
 from orbit_lite._store.layers import OVERHEAD, Answer, Layers, Recent, Record, Result, StoredCall, StoredSpace, Tables
 from orbit_lite._store.rows import NO_SPACE, Rows
 from orbit_lite.converters.records import check_fields, unpack_index_keys
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, Life
-from orbit_lite.model._answers import failure_in
 from orbit_lite.model._rows import Space
 from orbit_lite.model.records import delivery_of
 from orbit_proto.orbit import lite

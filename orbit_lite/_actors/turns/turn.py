@@ -22,6 +22,7 @@ from orbit_lite._actors.turns.host import Call, Host
 from orbit_lite._actors.turns.state_attribute import StateAttribute
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._actors.turns.writers import Turn, Turns, current_turn
+from orbit_lite._store.answers import Failure, failure_in
 from orbit_lite._store.prepared import prepare
 from orbit_lite._values.arguments import parse_result, render_json
 from orbit_lite._values.methods import Method
@@ -34,7 +35,6 @@ from orbit_lite.errors import (
     UniqueViolation,
 )
 from orbit_lite.model import Change, ChangeSet, Life, Records
-from orbit_lite.model._answers import Failure, failure_in
 from orbit_lite.model._idempotency import is_from_key, key_mark
 from orbit_lite.model.records import delivery_of
 

@@ -22,11 +22,11 @@ from pathlib import Path
 from typing import Any, Final
 from zlib import crc32
 
+from orbit_lite._store.answers import Failure, failure_in
 from orbit_lite._store.rules import Answer, Head, Recent, Record, Result, StoredCall
 from orbit_lite._store.sqlite.rows import SCHEMA, RowTables, add_tables, copy_rows, has_rows
 from orbit_lite._store.sqlite.sql import COPY, ROWS, Damaged, batches, first, for_keys, put
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.model._answers import Failure, failure_in
 from orbit_lite.model._formats import check_format
 from orbit_lite.storage._vacuum import vacuum
 from orbit_lite.storage.files import sync
