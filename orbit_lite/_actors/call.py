@@ -19,9 +19,7 @@ from hashlib import sha256
 from typing import Any, Final
 from zlib import crc32
 
-from orbit_lite._actors.calls.mailbox import Call
 from orbit_lite._actors.threads import Job, current_job
-from orbit_lite._actors.turns import host as _host
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.methods import refusal
 from orbit_lite.errors import (
@@ -34,14 +32,14 @@ from orbit_lite.errors import (
     UniqueViolation,
     quote,
 )
-from orbit_lite.model import AddressableReference, Attempt, Json, JsonText, NodeId
+from orbit_lite.model import AddressableReference, Attempt, Json, JsonText, NodeId, TransactionContext
 from orbit_lite.model._limits import LONGEST_CALL_ID
 from orbit_lite.telemetry.tracing import step
 
 __all__ = ["RUNNING", "SEEKING", "ActorCall", "Stage", "call_ids", "current_call"]
 
 #: The call whose method or hook runs now, also in the tasks that it started.
-current_call: contextvars.ContextVar[ActorCall | None] = _host.current_call
+current_call: contextvars.ContextVar[ActorCall | None] = contextvars.ContextVar("orbit_lite.actor_call", default=None)
 
 
 def call_ids() -> Iterator[str]:
@@ -68,9 +66,11 @@ _FIRST: Final = Attempt.FIRST
 _BEGUN = (Stage.RUNNING, Stage.SAVING)
 
 
-class ActorCall(Call):
-    """One call. deadline: a loop time. arguments: their text, or immutable values.
+class ActorCall:
+    """One call of one actor. deadline: a loop time. arguments: their text, or immutable values.
 
+    owner: the system that hosts the actor; the same reference with another owner is another actor. parent: the call, of
+    any actor, whose method makes this one and waits for it. size: bytes of memory that it holds.
     caller: the call whose method makes this one, even if it does not wait for it. id, attempt: see `InvocationRequest`.
     hold: waits until the state that the method found is durable, before a call by it or its tasks may leave.
     """
@@ -90,20 +90,44 @@ class ActorCall(Call):
         "has_counted",
         "hold",
         "id",
+        "is_over",
+        "is_reading",
         "jobs",
         "loop",
+        "method",
+        "owner",
+        "parent",
+        "reference",
         "refused",
         "since",
+        "size",
         "stage",
         "task",
+        "transaction",
         "turn",
         "waits_since",
     )
 
     def __init__(
-        self, owner: object, reference: AddressableReference, method: str, parent: Call | None = None, size: int = 0
+        self,
+        owner: object,
+        reference: AddressableReference,
+        method: str,
+        parent: ActorCall | None = None,
+        size: int = 0,
+        *,
+        transaction: TransactionContext | None = None,
     ) -> None:
-        Call.__init__(self, owner, reference, method, parent, size)
+        self.owner = owner
+        self.reference = reference
+        self.method = method
+        self.parent: ActorCall | None = None if parent is None or parent.is_over else parent
+        self.size = size
+        self.transaction = transaction
+        #: Whether the method has returned, or will not begin.
+        self.is_over: bool = False
+        #: Whether the call may run beside other readers. Set it before `Mailbox.admit`.
+        self.is_reading = False
         self.stage: Stage = SEEKING
         #: The running loop, if known: looking it up costs a system call.
         self.loop: asyncio.AbstractEventLoop | None = None
@@ -168,7 +192,7 @@ class ActorCall(Call):
     def end(self) -> None:
         """Mark the call as ended. Tasks that its method left behind do not belong to it any more."""
         self.is_over = True
-        self.parent = self.caller = self.task = None
+        self.parent = self.caller = self.task = None  # else such tasks could build an endless chain of calls
 
     def take_turn(self, refusal: OrbitError | None = None) -> bool:
         """Give the waiting caller its turn, or the reason why it gets none. Return False if it no longer waits."""
@@ -197,6 +221,17 @@ class ActorCall(Call):
                 raise CommitRefused(f"{problem}: {error.message}", executed=executed, retryable=True) from error
             may_repeat = error.retryable or not isinstance(error, CommitRefused)
             raise type(error)(f"{problem}: {error.message}", executed=executed, retryable=may_repeat) from error
+
+    def circle(self) -> list[ActorCall] | None:
+        """Return the chain of calls by which the actor would wait for itself, this one last; None: it would not."""
+        chain: list[ActorCall] = [self]
+        ancestor = self.parent
+        while ancestor is not None and not ancestor.is_over:
+            chain.append(ancestor)
+            if ancestor.owner is self.owner and ancestor.reference == self.reference:
+                return chain[::-1]
+            ancestor = ancestor.parent
+        return None
 
     def refuse_circle(self) -> None:
         """Raise InvocationFailed (FAILED_PRECONDITION, not executed) if the actor would wait for itself."""
@@ -265,3 +300,6 @@ class ActorCall(Call):
         if isinstance(error, asyncio.CancelledError) and self.task is not None:
             return self.task.cancelling() <= self._cancels
         return True
+
+    def __str__(self) -> str:
+        return f"{quote(str(self.reference))}.{quote(self.method)}"

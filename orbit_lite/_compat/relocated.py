@@ -89,6 +89,8 @@ RELOCATED = {
     "records.postgres.upkeep": "_store.postgres.upkeep",
     "records.state": "_store.rules",
     "records.tables": "_store.sqlite.tables",
+    "rpc.link.carrier": "rpc.link.connection",
+    "rpc.link.handshakes": "rpc.link.secure",
     "rpc.link.wakeup": "_runtime.wakeup",
     "rpc.server.eager": "_runtime.eager",
     "security.renewal": "_client.renewal",

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Protocol
+from typing import Any
 
 from orbit_lite._values.plain import Misfit, name_of, shown
 from orbit_lite.errors import SerializationError, quote
@@ -17,7 +17,6 @@ __all__ = [
     "DEEPEST",
     "RESULT",
     "STATE",
-    "Builder",
     "Converter",
     "Run",
     "Use",
@@ -87,16 +86,6 @@ class Converter:
     cls: type | None = None
     as_is: frozenset[type] = frozenset()
     is_text: bool = False
-
-
-class Builder(Protocol):
-    """Makes the converters of an annotation's parts. has_hooks: reading runs code of the user's."""
-
-    has_hooks: bool
-
-    def build(self, annotation: Any, default: Callable[[], Any] | None = None) -> Converter:
-        """Return the converter. default: makes the default of the field. Raises ConfigurationError."""
-        ...
 
 
 def misfit(annotation: object, value: object) -> Misfit:

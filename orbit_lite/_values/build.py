@@ -41,7 +41,7 @@ class Conversion:
 
 def conversion_of(annotation: Any) -> Conversion:
     """Return the conversion. Raises ConfigurationError for an annotation whose values JSON cannot carry."""
-    builder = _Builder()
+    builder = Builder()
     try:
         converter = builder.build(annotation)
     except RecursionError as error:
@@ -49,8 +49,8 @@ def conversion_of(annotation: Any) -> Conversion:
     return Conversion(converter.dump, converter.load, builder.has_hooks)
 
 
-class _Builder:
-    """See Builder."""
+class Builder:
+    """Makes the converters of an annotation's parts. has_hooks: reading runs code of the user's."""
 
     def __init__(self) -> None:
         self.has_hooks = False
@@ -58,6 +58,7 @@ class _Builder:
         self._named: list[tuple[Any, list[Converter]]] = []
 
     def build(self, annotation: Any, default: _Default = None) -> Converter:
+        """Return the converter. default: makes the default of the field. Raises ConfigurationError."""
         annotation = _unwrapped(annotation)
         origin = get_origin(annotation) or annotation
         if plain_of(annotation) is ANYTHING:
@@ -65,7 +66,7 @@ class _Builder:
         if origin is Literal:
             return of_literal(annotation)
         if origin in (Union, UnionType):
-            return of_union(annotation, list(dict.fromkeys(members_of(annotation))), self, default)
+            return of_union(annotation, list(dict.fromkeys(members_of(annotation))), self.build, default)
         if origin in ARRAYS:
             return self._array(annotation, origin, default)
         if origin in MAPS:

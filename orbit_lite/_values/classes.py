@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, is_dataclass
 from functools import partial
 from types import MemberDescriptorType
-from typing import Annotated, Any, NotRequired, Required, get_args, get_origin
+from typing import TYPE_CHECKING, Annotated, Any, NotRequired, Required, get_args, get_origin
 
-from orbit_lite._values.base import STATE, Builder, Converter, Run, misfit, placed
+from orbit_lite._values.base import STATE, Converter, Run, misfit, placed
 from orbit_lite._values.containers import ANY
 from orbit_lite._values.defaults import has_constant_hooks, is_constant
 from orbit_lite._values.fields import Field, annotations_of, fields_of, hint_of, hooks_of
@@ -17,6 +17,9 @@ from orbit_lite._values.messages import MessageCodec
 from orbit_lite._values.plain import Misfit
 from orbit_lite._values.unknown import UNKNOWN, keep, with_unknown
 from orbit_lite.errors import OrbitError, quote
+
+if TYPE_CHECKING:
+    from orbit_lite._values.build import Builder
 
 __all__ = ["generated_fields", "of_class", "of_message", "of_named_tuple", "of_typed_dict", "refusal", "set_fields"]
 

@@ -12,9 +12,9 @@ from contextlib import suppress
 from dataclasses import MISSING
 from datetime import date, datetime
 from enum import Enum
-from typing import Any, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
-from orbit_lite._values.base import ARGUMENT, RESULT, STATE, Builder, Converter, Run, misfit, placed
+from orbit_lite._values.base import ARGUMENT, RESULT, STATE, Converter, Run, misfit, placed
 from orbit_lite._values.classes import generated_fields, refusal, set_fields
 from orbit_lite._values.containers import ANY
 from orbit_lite._values.defaults import has_constant_hooks
@@ -24,6 +24,9 @@ from orbit_lite._values.plain import Misfit, name_of
 from orbit_lite._values.unknown import keep, with_unknown
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model.json import write_json
+
+if TYPE_CHECKING:
+    from orbit_lite._values.build import Builder
 
 __all__ = ["of_field", "of_model", "of_special", "refers_to"]
 

@@ -5,13 +5,13 @@ A member is written as `{"Order": …}`, unless it is plain JSON or a literal, o
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from types import NoneType
 from typing import Any, Literal, get_args, get_origin
 
-from orbit_lite._values.base import Builder, Converter, Run, misfit
+from orbit_lite._values.base import Converter, Run, misfit
 from orbit_lite._values.plain import Misfit, name_of, plain_of
 from orbit_lite.errors import ConfigurationError
 
@@ -26,12 +26,12 @@ class _Member:
     tag: str | None
 
 
-def of_union(annotation: Any, args: Sequence[Any], builder: Builder, default: Any) -> Converter:
+def of_union(annotation: Any, args: Sequence[Any], build: Callable[..., Converter], default: Any) -> Converter:
     """Return the converter. args: the members, none of which is an alias or a union. default: see `Builder.build`."""
     others = [arg for arg in args if arg is not NoneType]
     if len(others) == 1:
-        return _of_optional(builder.build(others[0], default))
-    members = [_Member(builder.build(arg), _tag(arg)) for arg in args]
+        return _of_optional(build(others[0], default))
+    members = [_Member(build(arg), _tag(arg)) for arg in args]
     tagged = {member.tag: member.converter for member in members if member.tag is not None}
     bare = [member.converter for member in members if member.tag is None]
     kinds = [kind for plain in map(plain_of, args) if plain is not None for kind in plain.kinds & {list, dict}]

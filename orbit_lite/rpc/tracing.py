@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from orbit_lite.errors import OrbitError, Status
 from orbit_lite.rpc.endpoint import Endpoint
@@ -32,15 +32,6 @@ _SERVER_ERRORS = frozenset(
         Status.DATA_LOSS,
     }
 )
-
-
-class Served(Protocol):
-    """The part of a ServerCall that a span needs. status: how it ended; None if the caller has left."""
-
-    @property
-    def method(self) -> Method: ...
-    @property
-    def status(self) -> Status | None: ...
 
 
 class CallTracing(Tracing):
@@ -114,16 +105,16 @@ class CallTracing(Tracing):
             return bool(head.traceparent)
         return self.begins() and self._decided_by not in head.metadata
 
-    async def serve(self, call: Served, head: RequestHead, handle: Callable[[], Awaitable[None]]) -> None:
-        """Run a handler in a span, which continues the caller's trace."""
-        api, path = self.api, call.method.path
+    async def serve(self, head: RequestHead, handle: Callable[[], Awaitable[Status | None]]) -> None:
+        """Run a handler in a span, which continues the caller's trace. handle: returns None if the caller has left."""
+        api, path = self.api, head.path
         carrier = {name: value for name, value in head.metadata.items() if isinstance(value, str)}
         carrier["traceparent"] = head.traceparent
         before = api.propagate.extract(carrier, api.context.Context())
         attributes: dict[str, Any] = {"rpc.system.name": "grpc", "rpc.method": path[1:]}
         with span(path[1:], attributes, context=before, kind=api.trace.SpanKind.SERVER) as made:
-            await handle()
-            status = Status.CANCELLED if call.status is None else call.status
+            if (status := await handle()) is None:
+                status = Status.CANCELLED
             _end(made, status, is_error=status in _SERVER_ERRORS)
 
 

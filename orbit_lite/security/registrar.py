@@ -13,10 +13,11 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 from orbit_lite.errors import AuthenticationError, ConfigurationError, Executed, OverloadedError, ParseError, quote
 from orbit_lite.model import Identity, NodeId, Role
+from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import FailedPrecondition, Unavailable
 from orbit_lite.security._origin import Origin
 from orbit_lite.security.authority import Authority, check_hosts, draw_serial
@@ -26,7 +27,7 @@ from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.signing import can_sign
 from orbit_lite.security.tokens import ID_LENGTH, SECRET_BYTES, JoinToken, fingerprint
 
-__all__ = ["INVITED", "MACHINE", "Log", "Registrar"]
+__all__ = ["INVITED", "MACHINE", "Registrar"]
 
 _log = logging.getLogger("orbit_lite.security")
 
@@ -49,19 +50,12 @@ _MOST_MADE: Final = 4
 _STEP: Final = 10.0
 
 
-class Log(Protocol):
-    """The replicated log: RaftConsensus."""
-
-    async def propose(self, machine: str, data: bytes, *, timeout: float | None = ...) -> bytes: ...
-    async def read(self, timeout: float | None = ...) -> None: ...
-
-
 class Registrar:
     """The registrar on one node. authority: the cluster's CA, if the node has it."""
 
     def __init__(
         self,
-        log: Log,
+        log: RaftConsensus,
         record: SecurityRecord,
         *,
         cluster: str,
@@ -110,7 +104,7 @@ class Registrar:
         return tuple(self._endpoints())
 
     async def _propose(self, entry: Entry) -> str:
-        """Write an entry, and return the answer. Raises AuthenticationError if refused, and `Log.propose`'s errors."""
+        """Write an entry, and return the answer. Raises AuthenticationError if refused, and `propose`'s errors."""
         answer = (await self._log.propose(MACHINE, encode(entry), timeout=_STEP)).decode()
         if answer.startswith("!"):
             raise AuthenticationError(answer[1:])

@@ -72,12 +72,10 @@ SHELLS = {
     "orbit_lite._actors.transactions.driver",
     "orbit_lite._actors.transactions.enlistment",
     "orbit_lite._actors.transactions.locks",
-    "orbit_lite._actors.transactions.ports",
     "orbit_lite._actors.transactions.running",
     "orbit_lite._actors.turns.activation",
     "orbit_lite._actors.turns.buffer",
     "orbit_lite._actors.turns.frozen",
-    "orbit_lite._actors.turns.host",
     "orbit_lite._actors.turns.scope",
     "orbit_lite._actors.turns.state_attribute",
     "orbit_lite._actors.turns.turn",
@@ -154,10 +152,8 @@ SHELLS = {
     "orbit_lite.rpc.context",
     "orbit_lite.rpc.deadline",
     "orbit_lite.rpc.interceptors",
-    "orbit_lite.rpc.link.carrier",
     "orbit_lite.rpc.link.connection",
     "orbit_lite.rpc.link.exchange",
-    "orbit_lite.rpc.link.handshakes",
     "orbit_lite.rpc.link.hush",
     "orbit_lite.rpc.link.inbox",
     "orbit_lite.rpc.link.keepalive",
@@ -181,6 +177,13 @@ SHELLS = {
     "orbit_lite.rpc.server.workers",
     "orbit_lite.rpc.tls",
     "orbit_lite.rpc.tracing",
+}
+# Pure modules that name a class of a shell in their annotations, and do not import it at run time.
+ANNOTATIONS = {
+    ("_actors.calls.mailbox", "_actors.call"),
+    ("rpc.client.assignment", "rpc.link.connection"),
+    ("rpc.client.balance.backend", "rpc.client.pool_endpoint"),
+    ("rpc.server.upkeep", "rpc.link.connection"),
 }
 
 
@@ -207,6 +210,12 @@ def test_the_contracts_hold() -> None:
 def test_every_file_of_a_core_package_is_pure_or_named_as_a_shell() -> None:
     grimp = pytest.importorskip("grimp", reason="import-linter's graph is a compiled extension, not to be had on PyPy")
     graph = grimp.build_graph("orbit_lite", include_external_packages=True, cache_dir=None)
+    at_run_time = grimp.build_graph("orbit_lite", exclude_type_checking_imports=True, cache_dir=None)
+    for core, shell in ANNOTATIONS:
+        edge = {"importer": f"orbit_lite.{core}", "imported": f"orbit_lite.{shell}"}
+        assert graph.direct_import_exists(**edge), edge
+        assert not at_run_time.direct_import_exists(**edge), edge
+        graph.remove_import(**edge)
     effects = set(CONTRACTS["pure"]["forbidden_modules"])
     files = modules(*(f"orbit_lite.{name}" for name in CORES))
     assert {name for name in files if graph.find_upstream_modules(name) & effects} == SHELLS

@@ -9,7 +9,7 @@ The instance comes and goes with activation; the cell stays as long as calls wai
 An actor with a `state` has a `DurableTurn` for each activation. The cell decides when calls run and when replies leave;
 the durable turn decides what is saved. A call goes there once, by `perform`; at its end the cell only looks at the
 commit that its reply must wait for, and whether the actor can go on. Transactions use `tentative`, `propose` and
-`decide`. `_actors.turns.host` lists all that the durable turn asks of the cell.
+`decide`.
 """
 
 from __future__ import annotations
@@ -136,7 +136,7 @@ class Cell:
     ) -> None:
         self.actor_type = actor_type
         self.reference = reference
-        self.mailbox: Mailbox[ActorCall] = Mailbox(actor_type.mailbox_size(around.config), around.config.mailbox_bytes)
+        self.mailbox = Mailbox(actor_type.mailbox_size(around.config), around.config.mailbox_bytes)
         self.time_limit = actor_type.invocation_timeout(around.config)
         self.calls = self.workflow_calls = 0
         self.loop = asyncio.get_running_loop()  # cached: each call needs it, and a lookup costs a system call
@@ -451,7 +451,7 @@ class Cell:
         return self._held(0)
 
     def propose(self, turn: Turn, *, is_commit: bool) -> Held:
-        """Return what a turn has done to the actor up to now, for its own transaction; see `Enlisted.written`."""
+        """Return what a turn has done to the actor up to now, for its own transaction; see `Enlistment.written`."""
         change = None if self.durable is None else self.durable.propose(turn, is_commit=is_commit)
         return self._held(self.calls + 1, change)
 
@@ -485,7 +485,7 @@ class Cell:
         return is_ours
 
     def end_activation(self) -> None:
-        """See Lockable. An actor without a record stays as it is."""
+        """Make the actor reload its record once it is unlocked. An actor without a record stays as it is."""
         if self.durable is not None:
             self.durable.turns.is_alive = False
 
@@ -496,25 +496,16 @@ class Cell:
     # ------------------------------------------------------------ what a durable turn asks
 
     @property
-    def is_idle(self) -> bool:
-        """Whether the actor is active and has nothing to do."""
-        return self.mailbox.is_idle
-
-    @property
     def is_deactivating(self) -> bool:
         """Whether the activation ends."""
         return self.mailbox.state is MailboxState.RETIRING
 
-    def has_threads(self) -> bool:
-        """See Host."""
-        return any(call.jobs for call in self.mailbox.running)
-
     def admits_tasks(self) -> bool:
-        """See Host."""
+        """Return whether the node may run the actor, and no transaction has locked it."""
         return self.mailbox.holder is None and (not self.epoch or self.may_run())
 
     def lose_activation(self, reason: str) -> None:
-        """See Host."""
+        """Fail the running calls and deactivate the actor, because a commit is lost or a read has failed."""
         self._is_dropped = True
         if self.mailbox.state is MailboxState.LOCKED:
             self._begin_anew()  # the transaction has read unsaved state, and cannot commit

@@ -17,8 +17,8 @@ never deadlock (wound-wait: Rosenkrantz, Stearns, Lewis 1978): an older one abor
 younger one waits. All other calls keep their place: a transaction overtakes them only by taking a younger one's place.
 
 An actor that calls itself, directly or through other actors of the node, would wait until a time limit ends the call.
-Each call knows its caller, so `Call.circle` finds the cycle, and the call is refused. Cycles through other nodes are
-left to `transactions._deadlocks`.
+Each call knows its caller, so `ActorCall.circle` finds the cycle, and the call is refused. Cycles through other nodes
+are left to `transactions.deadlocks`.
 """
 
 from __future__ import annotations
@@ -26,12 +26,15 @@ from __future__ import annotations
 import enum
 import sys
 from collections import OrderedDict
-from typing import Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_lite.errors import InternalError, OverloadedError, quote
-from orbit_lite.model import AddressableReference, TransactionContext
+from orbit_lite.model import TransactionContext
 
-__all__ = ["BUSY", "IDLE", "Call", "Mailbox", "MailboxState"]
+if TYPE_CHECKING:
+    from orbit_lite._actors.call import ActorCall
+
+__all__ = ["BUSY", "IDLE", "Mailbox", "MailboxState"]
 
 
 class MailboxState(enum.Enum):
@@ -51,64 +54,10 @@ IDLE: Final = MailboxState.IDLE
 BUSY: Final = MailboxState.BUSY
 
 
-class Call:
-    """One call of one actor.
-
-    owner: the system that hosts the actor; the same reference with another owner is another actor. parent: the call, of
-    any actor, whose method makes this one and waits for it. size: bytes of memory that it holds. transaction: the one
-    transaction to which it belongs, or None.
-
-    `is_over` is set once the method has returned or will not begin, `is_reading` before `admit` for a call that may run
-    alongside other readers.
-    """
-
-    __slots__ = ("is_over", "is_reading", "method", "owner", "parent", "reference", "size", "transaction")
-
-    def __init__(
-        self,
-        owner: object,
-        reference: AddressableReference,
-        method: str,
-        parent: Call | None = None,
-        size: int = 0,
-        *,
-        transaction: TransactionContext | None = None,
-    ) -> None:
-        self.owner = owner
-        self.reference = reference
-        self.method = method
-        self.parent: Call | None = None if parent is None or parent.is_over else parent
-        self.is_over: bool = False
-        self.is_reading: bool = False
-        self.size = size
-        self.transaction = transaction
-
-    def end(self) -> None:
-        """Mark the call as ended. Tasks that its method left behind do not belong to it any more."""
-        self.is_over = True
-        self.parent = None  # else tasks that outlive their calls could build an endless chain of them
-
-    def circle(self) -> list[Call] | None:
-        """Return the chain of calls by which the actor would wait for itself, this one last; None: it would not."""
-        chain: list[Call] = [self]
-        ancestor = self.parent
-        while ancestor is not None and not ancestor.is_over:
-            chain.append(ancestor)
-            if ancestor.owner is self.owner and ancestor.reference == self.reference:
-                return chain[::-1]
-            ancestor = ancestor.parent
-        return None
-
-    def __str__(self) -> str:
-        return f"{quote(str(self.reference))}.{quote(self.method)}"
-
-
-_Call = TypeVar("_Call", bound=Call)
-
 _NOBODY: frozenset[Any] = frozenset()
 
 
-class Mailbox(Generic[_Call]):
+class Mailbox:
     """capacity: calls that may wait behind the running one. capacity_bytes: memory that they may hold together; a
     single call may hold more. holder: the transaction that has locked the actor.
 
@@ -132,15 +81,15 @@ class Mailbox(Generic[_Call]):
 
     def __init__(self, capacity: int, capacity_bytes: int = sys.maxsize) -> None:
         self.state = MailboxState.NEW
-        self.current: _Call | None = None
+        self.current: ActorCall | None = None
         self.holder: TransactionContext | None = None
         self.is_moving = self.holds_readers = False
         self._joining = 0  # calls of the holder that wait
-        self._beside: frozenset[_Call] = _NOBODY  # calls that read beside `current`
+        self._beside: frozenset[ActorCall] = _NOBODY  # calls that read beside `current`
         self._capacity = capacity
         self._capacity_bytes = capacity_bytes
         self._bytes = 0
-        self._waiting: OrderedDict[_Call, None] = OrderedDict()
+        self._waiting: OrderedDict[ActorCall, None] = OrderedDict()
 
     @property
     def depth(self) -> int:
@@ -148,7 +97,7 @@ class Mailbox(Generic[_Call]):
         return len(self._waiting)
 
     @property
-    def following(self) -> _Call | None:
+    def following(self) -> ActorCall | None:
         """The call that has waited longest."""
         return next(iter(self._waiting), None)
 
@@ -162,7 +111,7 @@ class Mailbox(Generic[_Call]):
         """Whether the actor is being activated or deactivated."""
         return self.state in (MailboxState.ACTIVATING, MailboxState.RETIRING)
 
-    def admit(self, call: _Call) -> bool:
+    def admit(self, call: ActorCall) -> bool:
         """Take a call. Return True if it has its turn, and `finish` must follow; False if it waits.
 
         Raises OverloadedError, and changes nothing, when the mailbox is full.
@@ -193,7 +142,7 @@ class Mailbox(Generic[_Call]):
         self._joining += is_joining
         return False
 
-    def withdraw(self, call: _Call) -> bool:
+    def withdraw(self, call: ActorCall) -> bool:
         """Remove a waiting call. Return False if it was not waiting."""
         if self._waiting.pop(call, self) is not None:
             return False
@@ -233,14 +182,14 @@ class Mailbox(Generic[_Call]):
             raise self._illegal("begin")
         self.state = MailboxState.ACTIVATING
 
-    def activated(self) -> _Call | None:
+    def activated(self) -> ActorCall | None:
         """Note that the actor is ready. Return the call whose turn it is, or None if none waits."""
         if self.state is not MailboxState.ACTIVATING:
             raise self._illegal("activated")
         return self._give_turn()
 
     @property
-    def running(self) -> tuple[_Call, ...]:
+    def running(self) -> tuple[ActorCall, ...]:
         """Calls that run."""
         return () if self.current is None else (self.current, *self._beside)
 
@@ -248,7 +197,7 @@ class Mailbox(Generic[_Call]):
     def _is_open_to_readers(self) -> bool:
         return self.current is not None and self.current.is_reading and self.holder is None and not self.holds_readers
 
-    def next_reader(self) -> _Call | None:
+    def next_reader(self) -> ActorCall | None:
         """Give the next call its turn if it may read alongside the running calls, and return it; else None."""
         if not self._waiting or not self._is_open_to_readers:
             return None
@@ -260,7 +209,7 @@ class Mailbox(Generic[_Call]):
         self._beside |= {call}
         return call
 
-    def let_in(self, call: _Call) -> bool:
+    def let_in(self, call: ActorCall) -> bool:
         """Give a waiting call its turn beside the running one, which waits for it. Return False if it does not wait."""
         if self.state is not BUSY or self.holder is not None or call not in self._waiting:
             return False
@@ -269,7 +218,7 @@ class Mailbox(Generic[_Call]):
         self._beside |= {call}
         return True
 
-    def finish(self, call: _Call | None = None) -> _Call | None:
+    def finish(self, call: ActorCall | None = None) -> ActorCall | None:
         """End the turn of a running call; None means the only running call. Return the next call.
 
         Return None if no call waits, or if others still run.
@@ -295,7 +244,7 @@ class Mailbox(Generic[_Call]):
             raise self._illegal("lock")
         self.holder = transaction
 
-    def unlock(self) -> _Call | None:
+    def unlock(self) -> ActorCall | None:
         """Release the transaction's lock. Return the call whose turn it is; None: a call runs, or none waits."""
         if self.holder is None or not (self.state in (MailboxState.LOCKED, BUSY) or self.runs_hook):
             raise self._illegal("unlock")
@@ -326,7 +275,7 @@ class Mailbox(Generic[_Call]):
         self.holder, self._joining = None, 0  # the hook may have failed during its commit
         return self.state is MailboxState.NEW
 
-    def close(self) -> list[_Call]:
+    def close(self) -> list[ActorCall]:
         """Close after a failed activation. Return the calls that waited, in their order."""
         if self.state is not MailboxState.ACTIVATING:
             raise self._illegal("close")
@@ -336,7 +285,7 @@ class Mailbox(Generic[_Call]):
         self._bytes = 0
         return calls
 
-    def _give_turn(self) -> _Call | None:
+    def _give_turn(self) -> ActorCall | None:
         if not self._waiting or self.is_moving:
             self.current = None
             self.state = IDLE
@@ -349,7 +298,7 @@ class Mailbox(Generic[_Call]):
             self._joining = sum(call.transaction == self.holder for call in rivals) - 1
         return self._run(following)
 
-    def _join(self) -> _Call | None:
+    def _join(self) -> ActorCall | None:
         """Give the turn to the next call of the transaction that holds the actor."""
         if self._joining:
             self._joining -= 1
@@ -358,7 +307,7 @@ class Mailbox(Generic[_Call]):
         self.state = MailboxState.LOCKED
         return None
 
-    def _run(self, call: _Call) -> _Call:
+    def _run(self, call: ActorCall) -> ActorCall:
         del self._waiting[call]
         self._bytes -= call.size
         self.current = call
@@ -372,5 +321,5 @@ class Mailbox(Generic[_Call]):
         return f"<Mailbox {self.state.value}, {self.depth} waiting>"
 
 
-def _age(call: Call) -> tuple[int, str]:
+def _age(call: ActorCall) -> tuple[int, str]:
     return call.transaction.age if call.transaction is not None else (sys.maxsize, "")

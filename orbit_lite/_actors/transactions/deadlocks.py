@@ -17,13 +17,16 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.in_flight import Forwarded, InFlight
-from orbit_lite._actors.transactions.ports import Lockable, OtherCoordinators
+from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite.errors import DeadlockError, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId, Trail, TransactionContext, Wait
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.calls.cell import Cell
 
 __all__ = ["DeadlockDetector", "victim_of"]
 
@@ -70,7 +73,7 @@ class DeadlockDetector:
     def __init__(
         self,
         node_id: NodeId,
-        cells: Mapping[AddressableReference, Lockable],
+        cells: Mapping[AddressableReference, Cell],
         in_flight: InFlight,
         others: OtherCoordinators | None,
         *,
@@ -83,13 +86,13 @@ class DeadlockDetector:
         self._others = others
         self._wound = wound
         self._spawn = spawn
-        self._looks: dict[Lockable, _Look] = {}
+        self._looks: dict[Cell, _Look] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._known: dict[object, list[ActorCall | Forwarded]] | None = None
 
     # ------------------------------------------------------------ actors that may be stuck
 
-    def watch(self, actor: Lockable, call: ActorCall) -> None:
+    def watch(self, actor: Cell, call: ActorCall) -> None:
         """Watch an actor when a call starts waiting for it."""
         call.waits_since = time.time()
         if actor not in self._looks:
@@ -120,7 +123,7 @@ class DeadlockDetector:
         if self._looks:
             self._look_later()
 
-    async def _search(self, actor: Lockable, look: _Look) -> None:
+    async def _search(self, actor: Cell, look: _Look) -> None:
         try:
             cycle = await self._behind(actor, Trail(actor.reference))
             if cycle is None:
@@ -145,7 +148,7 @@ class DeadlockDetector:
 
     # ------------------------------------------------------------ the trail
 
-    async def _behind(self, actor: Lockable, trail: Trail) -> Trail | None:
+    async def _behind(self, actor: Cell, trail: Trail) -> Trail | None:
         """Follow what keeps an actor busy."""
         if actor.mailbox.holder is not None:
             return await self.follow_transaction(actor.mailbox.holder, trail)

@@ -11,12 +11,12 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.transactions.coordinator import CANCELLED, Coordinator, State, _is_abandoned
 from orbit_lite._actors.transactions.locks import Locks
-from orbit_lite._actors.transactions.ports import Enlisted, OtherCoordinators
+from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.transactions.running import Run, run_transaction
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._values.arguments import parse_result, render_arguments
@@ -50,6 +50,9 @@ from orbit_lite.model import (
     TransactionView,
 )
 from orbit_lite.telemetry import Sample
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.transactions.enlistment import Enlistment
 
 __all__ = ["LocalRun", "Transactions"]
 
@@ -314,7 +317,7 @@ class LocalRun:
         self._transactions = transactions
         self._is_named = is_named
         self._coordinator = Coordinator(attempt, transactions.tally)
-        self._enlisted: Enlisted | None = None
+        self._enlisted: Enlistment | None = None
         self._callers: list[asyncio.Task[Any]] = []
         self._cut: set[asyncio.Task[Any]] = set()
         self._outside: list[TransactionOperation] = []
@@ -328,7 +331,7 @@ class LocalRun:
         """Return the attempt as operators see it."""
         return TransactionView.of(self.attempt, self.state.value, self._coordinator.actors)
 
-    def enlist(self, actor: Enlisted, held: Held) -> None:
+    def enlist(self, actor: Enlistment, held: Held) -> None:
         """Enlist the actor whose method began the transaction, and which is locked for it."""
         self._enlisted = actor
         self._coordinator.hold(held)

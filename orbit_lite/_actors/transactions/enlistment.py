@@ -10,9 +10,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TypeVar, cast
+from typing import TypeVar
 
-from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.transactions.driver import LocalRun, Transactions
 from orbit_lite._actors.transactions.running import Run, run_transaction
@@ -39,7 +38,7 @@ async def transact_in(
     timeout: float,
 ) -> _Result:
     """Run a transaction for a method or one of its tasks; see `ActorCaller.run_transaction`."""
-    call, cell = cast(ActorCall, turn.call), cast(Cell, turn.turns.host)
+    call, cell = turn.call, turn.turns.host
     mailbox = cell.mailbox
     is_task = asyncio.current_task() is not call.task and not call.is_own_thread()
     first = call.begun.pop(id, None) if id is not None and call.begun else None
@@ -105,7 +104,7 @@ async def _enlist(cell: Cell, turn: Turn, run: LocalRun, *, is_task: bool) -> En
 
 
 class Enlistment:
-    """The actor's part in one attempt. It ends when both the attempt's function and its lock have. Implements Enlisted.
+    """The actor's part in one attempt. It ends when both the attempt's function and its lock have.
 
     calls_own_actor: a task's attempt has called the actor, so the transaction must wait for the end of the method.
     """
@@ -144,13 +143,17 @@ class Enlistment:
             self._used_outside |= not self._is_inside
 
     def before_call(self, reference: AddressableReference) -> None:
-        """See Enlisted."""
+        """Note that the attempt calls an actor."""
         if self._is_task and reference == self._cell.reference:
             self.calls_own_actor = True
             self.run.wound()
 
     def written(self, *, is_commit: bool) -> Held:
-        """See Enlisted."""
+        """Return what the method has done to the actor up to now.
+
+        is_commit: whether the transaction changes anything else. If it changes anything, the method's call takes
+        effect.
+        """
         if not self._is_locked:  # else no rollback would take back what the actor proposes
             raise TransactionAborted("the actor that began the transaction lost its lock", retryable=True)
         held = self._cell.propose(self.turn, is_commit=is_commit)
@@ -159,7 +162,7 @@ class Enlistment:
         return held
 
     def leave(self) -> None:
-        """See Enlisted."""
+        """Note that the attempt's function has ended."""
         self._is_running = False
         self._end()
 

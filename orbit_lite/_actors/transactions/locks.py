@@ -13,12 +13,14 @@ import itertools
 import logging
 import secrets
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.transactions.coordinator import State
-from orbit_lite._actors.transactions.ports import Lockable
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model import ANSWERS_KEPT, Change, Records, TransactionContext, TransactionEnd, TransactionView
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.calls.cell import Cell
 
 __all__ = ["Locks"]
 
@@ -49,7 +51,7 @@ class _Holding:
 
     def __init__(self, number: int, began: float, patience: float) -> None:
         self.number = number
-        self.cells: dict[Lockable, None] = {}
+        self.cells: dict[Cell, None] = {}
         self.began = began
         self.patience = patience
         self.asked = 0.0
@@ -88,7 +90,7 @@ class Locks:
                 waiting = sum(cell.mailbox.depth for cell in holding.cells)
                 yield TransactionView.of(attempt, "", tuple(cell.reference for cell in holding.cells), waiting)
 
-    def add(self, cell: Lockable, attempt: TransactionContext) -> None:
+    def add(self, cell: Cell, attempt: TransactionContext) -> None:
         """Note that an attempt has locked an actor."""
         attempts = self._held.setdefault(attempt.id, {})
         if (holding := attempts.get(attempt)) is None:
@@ -100,7 +102,7 @@ class Locks:
         if self._timer is None:
             self._look_later()
 
-    def has(self, cell: Lockable, attempt: TransactionContext) -> bool:
+    def has(self, cell: Cell, attempt: TransactionContext) -> bool:
         """Return whether the attempt has locked the actor."""
         holding = self._held.get(attempt.id, {}).get(attempt)
         return holding is not None and cell in holding.cells

@@ -1,17 +1,13 @@
-"""What transactions need from the actors of a node, and from other nodes."""
+"""What transactions need from other nodes."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Protocol
 
-from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.calls.mailbox import Mailbox
 from orbit_lite._actors.transactions.coordinator import State
 from orbit_lite.model import (
-    AddressableReference,
     Change,
-    Held,
     InvocationRequest,
     JsonText,
     NodeId,
@@ -20,52 +16,7 @@ from orbit_lite.model import (
     TransactionContext,
 )
 
-__all__ = ["Enlisted", "Lockable", "OtherCoordinators"]
-
-
-class Lockable(Protocol):
-    """An actor that a transaction can lock, and for which calls wait: a Cell."""
-
-    @property
-    def reference(self) -> AddressableReference: ...
-
-    @property
-    def mailbox(self) -> Mailbox[ActorCall]: ...
-
-    def let_in(self, call: ActorCall) -> bool:
-        """Let a call run while the method that caused it waits. Return whether the actor's class allows that."""
-        ...
-
-    def end_activation(self) -> None:
-        """Make the actor reload its record once it is unlocked."""
-        ...
-
-    def unlock(self, transaction: TransactionContext, change: Change | None) -> bool:
-        """Release a transaction's lock. change: what was committed; None: the actor is as it was before.
-
-        Return False if the transaction did not hold the lock any more, or another node may run the actor by now.
-        """
-        ...
-
-
-class Enlisted(Protocol):
-    """An actor whose method has begun an attempt, in which the actor's own state takes part: an Enlistment."""
-
-    def written(self, *, is_commit: bool) -> Held:
-        """Return what the method has done to the actor up to now.
-
-        is_commit: whether the transaction changes anything else. If it changes anything, the method's call takes
-        effect.
-        """
-        ...
-
-    def before_call(self, reference: AddressableReference) -> None:
-        """Note that the attempt calls an actor."""
-        ...
-
-    def leave(self) -> None:
-        """Note that the attempt's function has ended."""
-        ...
+__all__ = ["OtherCoordinators"]
 
 
 class OtherCoordinators(Protocol):

@@ -9,7 +9,7 @@ from copy import deepcopy
 from functools import cache
 from typing import Any, NoReturn
 
-from orbit_lite._actors.turns.host import current_call
+from orbit_lite._actors.call import current_call
 from orbit_lite._values.purity import CHANGING
 from orbit_lite.errors import CommitRefused
 

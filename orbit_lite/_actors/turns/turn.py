@@ -14,11 +14,11 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import aclosing, closing
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.queries.indexes import ActorKeys
 from orbit_lite._actors.state import StateType
-from orbit_lite._actors.turns.host import Call, Host
 from orbit_lite._actors.turns.state_attribute import StateAttribute
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._actors.turns.writers import Turn, Turns, current_turn
@@ -38,6 +38,9 @@ from orbit_lite.model import Change, ChangeSet, Life, Records
 from orbit_lite.model._idempotency import is_from_key, key_mark
 from orbit_lite.model.records import delivery_of
 
+if TYPE_CHECKING:
+    from orbit_lite._actors.calls.cell import Cell
+
 __all__ = ["DurableTurn"]
 
 #: The result of a stream at its end.
@@ -54,7 +57,7 @@ class DurableTurn:
 
     def __init__(
         self,
-        host: Host,
+        host: Cell,
         cls: type,
         states: StateType,
         claimed: Life,
@@ -73,7 +76,7 @@ class DurableTurn:
 
     # ------------------------------------------------------------ turns
 
-    def perform(self, call: Call, method: Method, begin: Callable[[], Any], *, is_locked: bool) -> Any:
+    def perform(self, call: ActorCall, method: Method, begin: Callable[[], Any], *, is_locked: bool) -> Any:
         """Return the coroutine or async generator that runs a method as a turn.
 
         begin: returns the method's own. is_locked: the call's transaction has called the actor before.
@@ -87,7 +90,7 @@ class DurableTurn:
             return self._perform_once(call, method, begin())
         return self.run(call, method, begin())
 
-    async def run(self, call: Call, method: Method | None, work: Awaitable[object]) -> object:
+    async def run(self, call: ActorCall, method: Method | None, work: Awaitable[object]) -> object:
         """Run a method, or else a hook, and commit the state that it leaves. If it raises, the state is as before."""
         turns = self.turns
         turn = Turn(turns, call, method)
@@ -112,7 +115,7 @@ class DurableTurn:
             await turns.make_room()  # the next call waits
         return result
 
-    async def _perform_once(self, call: Call, method: Method, work: Coroutine[Any, Any, object]) -> object:
+    async def _perform_once(self, call: ActorCall, method: Method, work: Coroutine[Any, Any, object]) -> object:
         """Like `run`, but if an earlier attempt has taken effect, return its answer instead."""
         with closing(work):
             if (answer := await self._recall(call)) is None:
@@ -127,7 +130,7 @@ class DurableTurn:
         error.raised = failure.raised
         raise error
 
-    async def _recall(self, call: Call) -> str | None:
+    async def _recall(self, call: ActorCall) -> str | None:
         """Return the answer of an attempt that took effect; None: none did. Raises IdempotencyKeyReused."""
         if (mark := key_mark(call.id)) is not None and call.is_reading:
             return None
@@ -145,7 +148,7 @@ class DurableTurn:
             call.refused = error  # the method has not failed: it has not run
             raise
 
-    def keep_failure(self, call: Call, error: BaseException) -> None:
+    def keep_failure(self, call: ActorCall, error: BaseException) -> None:
         """Commit the error of a repeated call as its answer, so that a delayed earlier attempt cannot run."""
         if not (call.id and call.attempt and self.turns.is_alive) or (call.is_reading and key_mark(call.id)):
             return
@@ -160,7 +163,7 @@ class DurableTurn:
             self.turns.commit(self._change(call, failure.to_answer()))
 
     async def _perform_many(
-        self, call: Call, method: Method, values: AsyncGenerator[object, None]
+        self, call: ActorCall, method: Method, values: AsyncGenerator[object, None]
     ) -> AsyncGenerator[object, None]:
         """Run a streaming method. Each `yield` commits; a failure undoes only what came after the last one."""
         turns = self.turns
@@ -213,7 +216,7 @@ class DurableTurn:
             self.turns.restore()
         return error
 
-    async def deactivate(self, call: Call, *, has_hook: bool) -> None:
+    async def deactivate(self, call: ActorCall, *, has_hook: bool) -> None:
         """Commit what tasks have left, run the actor's last hook if it has one, and wait until all is durable."""
         turns, activation = self.turns, self._activation
         try:
@@ -242,7 +245,7 @@ class DurableTurn:
         return Change(activation.actor, activation.epoch, activation.version, activation.version)
 
     def propose(self, turn: Turn, *, is_commit: bool) -> Change:
-        """Return what the turn has done to the actor up to now, for its own transaction; see `Enlisted.written`."""
+        """Return what the turn has done to the actor up to now, for its own transaction; see `Enlistment.written`."""
         call = turn.call
         state = self._checked(turn)
         if turn.prepares and (state != self._activation.state or self._activation.has_written()):
@@ -285,7 +288,7 @@ class DurableTurn:
             raise InvocationFailed.because(problem)
         return state
 
-    def _keep(self, turn: Turn, call: Call | None, result: object) -> None:
+    def _keep(self, turn: Turn, call: ActorCall | None, result: object) -> None:
         """Commit the state if it has changed. call: the one whose result is committed with it.
 
         A repeated call always stores its result, so that a delayed earlier attempt cannot run. So does a call that has
@@ -327,7 +330,7 @@ class DurableTurn:
             activation.roll_back()
             raise
 
-    def _change(self, call: Call | None, answer: str) -> Change:
+    def _change(self, call: ActorCall | None, answer: str) -> Change:
         """Return what the actor's calls did since the last change, with the answer of this one."""
         if call is None or not call.id:
             return self._activation.change()

@@ -10,15 +10,17 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import Context
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.turns.buffer import WriteBuffer
 from orbit_lite._actors.turns.declared import Declared, Misuse
-from orbit_lite._actors.turns.host import Host
 from orbit_lite._actors.turns.tracking import Kept, Live, Tracked
 from orbit_lite.errors import InvocationFailed, quote
 from orbit_lite.model._rows import SpaceChange
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.calls.cell import Cell
 
 __all__ = ["WorkingRows"]
 
@@ -36,7 +38,7 @@ class WorkingRows:
 
     __slots__ = ("_host", "_kept", "_live", "_state", "_timer", "buffer", "reads", "unawaited")
 
-    def __init__(self, buffer: WriteBuffer, host: Host | None = None, state: Callable[[], object] = object) -> None:
+    def __init__(self, buffer: WriteBuffer, host: Cell | None = None, state: Callable[[], object] = object) -> None:
         self.buffer = buffer
         self.unawaited: dict[object, str] = {}
         self.reads = 0
@@ -143,7 +145,7 @@ class WorkingRows:
 
     def look(self) -> None:
         """Log changes to kept values and drop the unused ones, unless a turn will."""
-        if self._host is not None and self._host.is_idle:
+        if self._host is not None and self._host.mailbox.is_idle:
             with self.buffer.lock:
                 self._sweep()
 

@@ -6,14 +6,13 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from orbit_lite._actors.state import StateCodec, StateType
 from orbit_lite._actors.subscriptions.events import EVENTS
 from orbit_lite._actors.turns.activation import Activation
 from orbit_lite._actors.turns.buffer import Changes
 from orbit_lite._actors.turns.frozen import thaw
-from orbit_lite._actors.turns.host import Host
 from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._store.prepared import prepared_state
 from orbit_lite.errors import InvocationFailed, OrbitError
@@ -21,17 +20,13 @@ from orbit_lite.model import Life
 from orbit_lite.model._limits import LARGEST_STATE
 from orbit_lite.model._rows import SpaceChange
 
+if TYPE_CHECKING:
+    from orbit_lite._actors.calls.cell import Cell
+    from orbit_lite._actors.turns.state_attribute import StateAttribute
+
 __all__ = ["Savepoint", "WorkingState"]
 
 _log = logging.getLogger("orbit_lite.actors")
-
-
-class Attribute(Protocol):
-    """Where an instance keeps its state."""
-
-    def get(self, instance: Any) -> Any: ...
-
-    def set(self, instance: Any, state: Any) -> None: ...
 
 
 class Savepoint(NamedTuple):
@@ -54,7 +49,7 @@ class WorkingState:
 
     __slots__ = ("_attribute", "_blank", "_host", "_type", "activation", "codec", "last_events", "must_save", "rows")
 
-    def __init__(self, host: Host, attribute: Attribute, states: StateType, claimed: Life) -> None:
+    def __init__(self, host: Cell, attribute: StateAttribute, states: StateType, claimed: Life) -> None:
         self._host = host
         self._attribute = attribute
         self._type = states

@@ -19,13 +19,13 @@ from contextlib import suppress
 from contextvars import Context, ContextVar
 from functools import partial
 from threading import get_ident
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 from weakref import ref
 
+from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.subscriptions.feed import Feed
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.frozen import freeze, refuse_change
-from orbit_lite._actors.turns.host import Call, Host
 from orbit_lite._actors.turns.scope import current_scope, scope_of
 from orbit_lite._actors.turns.working_state import Savepoint, WorkingState
 from orbit_lite._store.prepared import prepared_state
@@ -33,6 +33,10 @@ from orbit_lite._values.methods import Method
 from orbit_lite.errors import CommitRefused, Executed, IndexNotReady, OrbitError, quote
 from orbit_lite.model import Change, ChangeSet, LaterCall, RecordedCall, Records
 from orbit_lite.model._limits import LARGEST_ROWS
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.calls.cell import Cell
+    from orbit_lite._actors.transactions.enlistment import Enlistment
 
 __all__ = ["Turn", "Turns", "current_turn", "current_workflow"]
 
@@ -72,7 +76,7 @@ class Turn:
         "turns",
     )
 
-    def __init__(self, turns: Turns, call: Call, method: Method | None) -> None:
+    def __init__(self, turns: Turns, call: ActorCall, method: Method | None) -> None:
         self.turns = turns
         self.call = call
         self.method = method
@@ -85,22 +89,6 @@ class Turn:
         turns.running.append(self)
         if turns.state.rows is not None:
             turns.state.rows.begin()
-
-
-class OwnTransaction(Protocol):
-    """An attempt that a turn has begun, and in which the actor's state takes part: an Enlistment."""
-
-    @property
-    def turn(self) -> Turn: ...
-
-    @property
-    def run(self) -> object: ...
-
-    def note_access(self, *, is_inside: bool) -> None: ...
-
-    def unlocked(self, *, is_committed: bool) -> None: ...
-
-    def abort(self) -> None: ...
 
 
 #: The turn to which the running code belongs. It stays in the tasks that the turn leaves behind.
@@ -143,7 +131,7 @@ class Turns:
         "undecided",
     )
 
-    def __init__(self, host: Host, state: WorkingState, records: Records, owner: object) -> None:
+    def __init__(self, host: Cell, state: WorkingState, records: Records, owner: object) -> None:
         self.host = host
         self.state = state
         self.activation = state.activation
@@ -153,7 +141,7 @@ class Turns:
         self.last_commit: asyncio.Future[None] | None = None
         self.undecided: asyncio.Future[None] | None = None
         self.running: list[Turn] = []
-        self.enlistment: OwnTransaction | None = None
+        self.enlistment: Enlistment | None = None
         self.feed: Feed | None = None  # from the first subscriber on
         self.runs: Any = None
         self.is_shared = False
@@ -361,7 +349,7 @@ class Turns:
 
     def has_threads(self) -> bool:
         """Return whether a blocking method may change the state at any moment."""
-        return self.host.has_threads() or any(turn.call.jobs for turn in self.running)
+        return any(call.jobs for call in self.host.mailbox.running) or any(turn.call.jobs for turn in self.running)
 
     def frozen(self) -> Any:
         """Return the saved state as a copy that refuses changes."""
@@ -425,7 +413,7 @@ class Turns:
         host, self._timer = self.host, None
         if not self.is_alive:
             return
-        if host.is_idle:
+        if host.mailbox.is_idle:
             self.state.codec.drop_snapshot()
             self.save()
             if self.state.rows is not None:
@@ -437,7 +425,7 @@ class Turns:
                 "`self.state`, and keep no reference into it",
                 quote(str(host.reference)),
             )
-        if self._ended or not host.is_idle:
+        if self._ended or not host.mailbox.is_idle:
             self._look_in(min(2 * pause, _LONGEST_PAUSE))
         else:
             self._replaced, self._has_thread, self._may_differ = None, False, False

@@ -104,7 +104,8 @@ class RunHost:
         async def in_turn(_: object) -> None:
             write()
 
-        if not (FAST and self.cell.is_idle and turns.is_alive and turns.may_commit_alone()) or turns.is_congested:
+        is_idle = self.cell.mailbox.is_idle
+        if not (FAST and is_idle and turns.is_alive and turns.may_commit_alone()) or turns.is_congested:
             await self.turn(in_turn, is_durable=is_durable)
             return
         self._is_saving = True

@@ -13,17 +13,16 @@ import logging
 import random
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.raised import write_exception
 from orbit_lite._actors.threads import Job
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.writers import current_workflow
-from orbit_lite._actors.workflows.activation import Observer, RunHost
 from orbit_lite._actors.workflows.replay import Request
 from orbit_lite._actors.workflows.requests import Place, Step, text_of
-from orbit_lite._actors.workflows.runs import RunRow, StepRow
+from orbit_lite._actors.workflows.runs import StepRow
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -38,6 +37,9 @@ from orbit_lite.errors import (
 from orbit_lite.model import Attempt
 from orbit_lite.model._limits import LONGEST_SHARED_STEP
 from orbit_lite.model.messages import WORKFLOW
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.workflows.execution import Execution
 
 __all__ = ["StepAttempt", "step_key", "texts_of"]
 
@@ -74,28 +76,6 @@ def texts_of(error: BaseException) -> tuple[str, str]:
 _INTERRUPTED = texts_of(InvocationFailed("the step was interrupted after a transaction of it had committed"))
 
 
-class Owner(Protocol):
-    """The step's `Execution`."""
-
-    run: RunRow
-    activation: RunHost
-    observer: Observer
-    doubtful: set[Request]
-    savers: dict[str, Any]
-
-    def key_of(self, request: Request) -> str: ...
-
-    def is_pending(self, request: Request) -> bool: ...
-
-    def row_for(self, request: Request, status: str = ...) -> StepRow: ...
-
-    def poke(self) -> None: ...
-
-    def reserve(self, request: Request) -> None: ...
-
-    def settle(self, request: Request, row: StepRow | None) -> None: ...
-
-
 class _StepCall(ActorCall):
     """The caller of the calls that a step makes beside its actor. It holds no turn, so they may come back to it."""
 
@@ -112,7 +92,7 @@ class _Unsaved(SerializationError):
 class StepAttempt:
     """`run` needs a task of its own."""
 
-    def __init__(self, owner: Owner, request: Request) -> None:
+    def __init__(self, owner: Execution, request: Request) -> None:
         self._owner = owner
         self._activation = owner.activation
         self._request = request

@@ -16,7 +16,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
 from hashlib import sha256
-from typing import Any, Protocol, cast
+from typing import TYPE_CHECKING, cast
 
 from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.calls.failures import method_failed
@@ -36,6 +36,9 @@ from orbit_lite.model import Json
 from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model._limits import LARGEST_RUN_VALUE
 
+if TYPE_CHECKING:
+    from orbit_lite._actors.workflows.service import Runs
+
 __all__ = ["Execution"]
 
 _log = logging.getLogger("orbit_lite.actors")
@@ -48,22 +51,6 @@ _LONG_RUN, _STAY_PER_STEP = 50, 0.05
 _IN_A_ROW = 200
 #: Executions in a row that may be lost without a new step. Then the run pauses: it may be what ends the nodes.
 _MOST_LOSSES = 10
-
-
-class Siblings(Protocol):
-    """The actor's `Runs`."""
-
-    executions: dict[str, Execution]
-    savers: dict[str, Any]
-
-    @property
-    def is_draining(self) -> bool: ...
-
-    async def distribute(self) -> None: ...
-
-    def announce(self, run: RunRow) -> None: ...
-
-    def rest(self) -> None: ...
 
 
 class _Presence(ActorCall):
@@ -88,7 +75,7 @@ class Execution:
     _replay: Replay
 
     def __init__(
-        self, activation: RunHost, siblings: Siblings, observer: Observer, id: str, *, is_new: bool, was_lost: bool
+        self, activation: RunHost, siblings: Runs, observer: Observer, id: str, *, is_new: bool, was_lost: bool
     ) -> None:
         self.activation = activation
         self.observer = observer

@@ -15,7 +15,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
-from typing import Any, NoReturn, Protocol, cast
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import Scope, current_scope
@@ -30,6 +30,9 @@ from orbit_lite._runtime.internals import (
     running_loop,
     set_running_loop,
 )
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.workflows.replay import Replay
 
 __all__ = ["Suspended", "WorkflowLoop", "refuse_in_workflow", "running_workflow", "workflow_context"]
 
@@ -48,16 +51,6 @@ class Suspended(BaseException):
     """Unwinds the code of a run that leaves memory. The run itself goes on."""
 
 
-class Clock(Protocol):
-    """now: the time of the last outcome, in Unix milliseconds."""
-
-    now: int
-
-    def timer(self, due: int) -> asyncio.Future[Any]:
-        """Return a future that is done at that time."""
-        ...
-
-
 class _Task(asyncio.Task[Any]):
     """Its hash is not its address, so a set of tasks, such as `asyncio.wait` returns, has one order in all replays."""
 
@@ -70,10 +63,10 @@ class _Task(asyncio.Task[Any]):
 
 
 class WorkflowLoop(CustomLoop):
-    """Runs only inside `run_ready`."""
+    """Runs only inside `run_ready`. replay: has its time and its timers."""
 
-    def __init__(self, clock: Clock) -> None:
-        self.clock = clock
+    def __init__(self, replay: Replay) -> None:
+        self.replay = replay
         self._ready: deque[asyncio.Handle] = deque()
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._timers: dict[int, asyncio.Future[Any]] = {}  # by the id of their handle
@@ -142,7 +135,7 @@ class WorkflowLoop(CustomLoop):
             if self._timers.pop(id(handle), None) is not None:
                 self._ready.append(handle)
 
-        timer = self._timers[id(handle)] = self.clock.timer(round(min(max(0.0, when), 1e12) * 1000))
+        timer = self._timers[id(handle)] = self.replay.timer(round(min(max(0.0, when), 1e12) * 1000))
         timer.add_done_callback(fire)
         return handle
 
@@ -151,7 +144,7 @@ class WorkflowLoop(CustomLoop):
             timer.cancel()
 
     def time(self) -> float:
-        return self.clock.now / 1000
+        return self.replay.now / 1000
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
@@ -165,7 +158,7 @@ class WorkflowLoop(CustomLoop):
             coro.close()
             raise Misuse("`asyncio.as_completed` starts coroutines in an order that no replay repeats: give it tasks")
         else:  # with the time, since asyncio has one set of the tasks of all runs
-            task = _Task((self.clock.now << 16) + self._created, coro, loop=self, **options)
+            task = _Task((self.replay.now << 16) + self._created, coro, loop=self, **options)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task

@@ -280,7 +280,7 @@ class Replay:
             request.future.cancel()
             request.on_end = None
         self._context.copy().run(self._loop.unwind)
-        del self._loop.clock
+        del self._loop.replay
 
 
 def _never_awaited(request: Request) -> Misuse:

@@ -112,7 +112,7 @@ def running_replay(method: str) -> Replay:
     """Return the replay to which the running code belongs. Raises Misuse."""
     if (loop := running_workflow()) is None:
         raise Misuse(f"`self.context.{method}` works only in a method with @workflow, and not inside one of its steps")
-    return cast(Replay, loop.clock)
+    return loop.replay
 
 
 def check_name(name: object, what: str) -> str:

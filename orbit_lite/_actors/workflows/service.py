@@ -59,7 +59,7 @@ class Workflows:
         """Return the runs of an activation, to any thread."""
         with turns.activation.buffer.lock:
             if turns.runs is None:
-                turns.runs = Runs(self, RunHost(self._system, cast(Cell, turns.host), turns))
+                turns.runs = Runs(self, RunHost(self._system, turns.host, turns))
         return cast(Runs, turns.runs)
 
     def _active(self) -> Iterator[Runs]:

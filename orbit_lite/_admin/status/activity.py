@@ -5,9 +5,9 @@ Nodes poll each other for the activity while somebody watches one of them; `orbi
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any
 
 from orbit_lite.converters.presence import counts, each, fields, text, texts, uint32, uint64
 from orbit_lite.telemetry.activity import ActiveMethod, ActiveSecond
@@ -43,31 +43,22 @@ class NodeActivity:
     errors: tuple[tuple[float, str], ...] = ()
 
 
-class Source(Protocol):
-    """The node that reports."""
-
-    def activity(self, after: int) -> NodeActivity:
-        """Return what this node did since this second of its Unix time."""
-        ...
-
-    async def look(self, after: int = 0) -> tuple[int, str]:
-        """Return the state of the cluster as JSON, with its number, once there is a newer one than `after`."""
-        ...
-
-
 class ActivityService(lite.ActivityBase):
-    """The service over one node."""
+    """The service over one node. activity, look: see `ActivityClient`."""
 
-    def __init__(self, source: Source) -> None:
-        self._source = source
+    def __init__(
+        self, activity: Callable[[int], NodeActivity], look: Callable[[int], Awaitable[tuple[int, str]]]
+    ) -> None:
+        self._activity = activity
+        self._look = look
 
     async def get_activity(self, get_activity_request: lite.GetActivityRequest) -> lite.GetActivityResponse:
         """Return what the node did in the last seconds."""
-        return _to_proto(self._source.activity(get_activity_request.after))
+        return _to_proto(self._activity(get_activity_request.after))
 
     async def get_overview(self, get_overview_request: lite.GetOverviewRequest) -> lite.GetOverviewResponse:
         """Return the state of the whole cluster."""
-        return lite.GetOverviewResponse(*await self._source.look(get_overview_request.after))
+        return lite.GetOverviewResponse(*await self._look(get_overview_request.after))
 
 
 class ActivityClient:
@@ -77,11 +68,11 @@ class ActivityClient:
         self._stub = lite.ActivityStub(channel)
 
     async def activity(self, after: int = 0, *, timeout: float | None = None) -> NodeActivity:
-        """See `Source`."""
+        """Return what the node did since this second of its Unix time."""
         return _from_proto(await self._stub.get_activity(lite.GetActivityRequest(after), timeout=timeout))
 
     async def look(self, after: int = 0, *, timeout: float | None = None) -> tuple[int, str]:
-        """See `Source`."""
+        """Return the state of the cluster as JSON, with its number, once there is a newer one than `after`."""
         answer = await self._stub.get_overview(lite.GetOverviewRequest(after), timeout=timeout)
         return answer.number, answer.state
 

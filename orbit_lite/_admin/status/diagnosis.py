@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from orbit_lite.converters.presence import build, each, fields, texts
 from orbit_lite.errors import ParseError, quote
@@ -13,12 +13,11 @@ from orbit_lite.model import NodeId
 from orbit_lite.model.shards import node_of
 from orbit_lite.rpc import current_call
 from orbit_lite.services.callers import check_name, check_node
-from orbit_lite.telemetry.recorder import Event
+from orbit_lite.telemetry.recorder import Event, Recorder
 from orbit_proto.orbit import lite
 
 __all__ = [
     "Contact",
-    "Diagnosable",
     "DiagnosisClient",
     "DiagnosisService",
     "Examination",
@@ -104,38 +103,27 @@ class Examination:
 _Value = TypeVar("_Value", Contact, Examination, Stall)
 
 
-class Diagnosable(Protocol):
-    """The node behind the service."""
-
-    async def examine(self, *, thoroughly: bool) -> Examination:
-        """Describe the node. thoroughly: measure it, and call the other members."""
-        ...
-
-    @property
-    def events(self) -> Sequence[Event]:
-        """The last events, the oldest first."""
-        ...
-
-
 class DiagnosisService(lite.DiagnosisBase):
     """The service over one node. note: takes the reports of stalls. judge: see `Probation.verdict`."""
 
     def __init__(
         self,
         node_id: str,
-        node: Diagnosable,
+        examine: Callable[[bool], Awaitable[Examination]],
+        recorder: Recorder,
         *,
         note: Callable[[Stall], None] = lambda _: None,
         judge: Callable[[str, str], Awaitable[bool | None]] | None = None,
     ) -> None:
         self._node_id = node_id
-        self._node = node
+        self._examine = examine
+        self._recorder = recorder
         self._note = note
         self._judge = judge
 
     async def examine(self, examine_request: lite.ExamineRequest) -> lite.ExamineResponse:
         """Return the node's description and measurements."""
-        found = await self._node.examine(thoroughly=examine_request.thoroughly)
+        found = await self._examine(examine_request.thoroughly)
         values = _values(found) | {
             "problems": list(found.problems),
             "contacts": [lite.Contact(**_values(one)) for one in found.contacts],
@@ -159,7 +147,7 @@ class DiagnosisService(lite.DiagnosisBase):
 
     async def list_events(self, list_events_request: lite.ListEventsRequest) -> lite.ListEventsResponse:
         """Return the last events."""
-        events = [lite.Event(event.at, event.term, event.index, event.text) for event in self._node.events]
+        events = [lite.Event(event.at, event.term, event.index, event.text) for event in self._recorder.events]
         return lite.ListEventsResponse(self._node_id, events)
 
 

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Awaitable, Collection, Coroutine, Iterator, Sequence
 from dataclasses import astuple
 from itertools import chain
-from typing import Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls.dispatch import is_new_work
@@ -20,8 +20,10 @@ from orbit_lite.actors import ActorSystem
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import AddressableReference, Json, NodeId
 from orbit_lite.model.shards import node_of, split_shard
-from orbit_lite.node.shards.reports import Report
 from orbit_lite.telemetry import Sample
+
+if TYPE_CHECKING:
+    from orbit_lite.node.shards.supervisor import Supervisor
 
 __all__ = ["NodeActors", "ShardActors"]
 
@@ -70,23 +72,10 @@ class ShardActors(ActorSystem):
         yield Sample("orbit_shard_crossed_calls_total", self._crossed, labels)
 
 
-class OtherShards(Protocol):
-    """The shards from 1 on: a `Supervisor`."""
-
-    @property
-    def reports(self) -> Sequence[Report]: ...
-
-    def set_held(self, is_held: bool) -> None: ...
-
-    async def quiesce(self, timeout: float) -> int: ...
-
-    def command(self, name: str, *arguments: object) -> Awaitable[list[Any]]: ...
-
-
 class NodeActors(ShardActors):
     """The actors of shard 0. These methods of `ActorSystem` cover all shards; counts are up to a second old."""
 
-    others: OtherShards
+    others: Supervisor
 
     async def _everywhere(self, here: Awaitable[_T], name: str, *arguments: object) -> list[_T]:
         theirs, ours = await asyncio.gather(self.others.command(name, *arguments), here)

@@ -21,13 +21,16 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING
 
 from orbit_lite.backoff import Backoff, Redial
 from orbit_lite.errors import OverloadedError
 from orbit_lite.rpc.rpc_config import PoolConfig
 
-__all__ = ["MAX_WAITING", "Assignment", "Connectable", "Postponed", "Slot", "Waiter"]
+if TYPE_CHECKING:
+    from orbit_lite.rpc.link.connection import Connection
+
+__all__ = ["MAX_WAITING", "Assignment", "Postponed", "Slot", "Waiter"]
 
 #: Jitter of the maximum age, as a fraction: connections opened together must not end together (gRFC A9).
 AGE_JITTER = 0.1
@@ -35,29 +38,11 @@ AGE_JITTER = 0.1
 MAX_WAITING = 10_000
 
 
-class Connectable(Protocol):
-    """A connection, as Assignment sees it."""
-
-    @property
-    def has_left(self) -> bool:
-        """Whether it takes no more calls."""
-
-    @property
-    def ended_well(self) -> bool:
-        """Whether the peer had served calls before that, without complaint."""
-
-    @property
-    def stream_limit(self) -> int | None: ...
-
-
-C = TypeVar("C", bound=Connectable)
-
-
 @dataclass(slots=True, eq=False)
-class Slot(Generic[C]):
+class Slot:
     """One connection. Times are monotonic seconds."""
 
-    connection: C
+    connection: Connection
     has_to_last: float
     """If it is lost before this time, that counts as a failed dial, see `Redial`."""
     retires: float
@@ -68,11 +53,11 @@ class Slot(Generic[C]):
 
 
 @dataclass(slots=True, eq=False)
-class Waiter(Generic[C]):
+class Waiter:
     """A call in line. slot: its connection, once it has one."""
 
-    avoid: Slot[C] | None = None
-    slot: Slot[C] | None = None
+    avoid: Slot | None = None
+    slot: Slot | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,17 +68,17 @@ class Postponed:
 
 
 @dataclass(slots=True)
-class Assignment(Generic[C]):
+class Assignment:
     """The connections of one endpoint, and the calls that wait for them."""
 
     config: PoolConfig
     max_connections: int
     max_waiting: int = MAX_WAITING
-    slots: list[Slot[C]] = field(default_factory=list)
-    waiting: deque[Waiter[C]] = field(default_factory=deque)
-    granted: list[Waiter[C]] = field(default_factory=list)
+    slots: list[Slot] = field(default_factory=list)
+    waiting: deque[Waiter] = field(default_factory=deque)
+    granted: list[Waiter] = field(default_factory=list)
     """Waiters that have just got their slot. The caller wakes them and clears the list."""
-    closing: list[C] = field(default_factory=list)
+    closing: list[Connection] = field(default_factory=list)
     """Unneeded connections. The caller closes them and clears the list."""
     dials: int = 0
     """Connections that are being dialled."""
@@ -105,8 +90,8 @@ class Assignment(Generic[C]):
     # ------------------------------------------------------------ calls
 
     def ask(
-        self, now: float, *, avoid: Slot[C] | None = None, patience: float = float("inf")
-    ) -> Slot[C] | Waiter[C] | Postponed:
+        self, now: float, *, avoid: Slot | None = None, patience: float = float("inf")
+    ) -> Slot | Waiter | Postponed:
         """Begin a call. Return its connection, to give back by `ended`, or its place in line, to give up by `leave`.
 
         avoid: the connection on which the call failed before, used only if there is no other. patience: seconds that
@@ -126,7 +111,7 @@ class Assignment(Generic[C]):
         self.waiting.append(waiter)
         return waiter
 
-    def take_only(self, now: float) -> Slot[C] | None:
+    def take_only(self, now: float) -> Slot | None:
         """Begin a call on the only connection, if there is just one and it is far from full. Nothing becomes due."""
         if len(self.slots) != 1 or self.waiting:
             return None
@@ -141,14 +126,14 @@ class Assignment(Generic[C]):
         slot.calls += 1
         return slot
 
-    def take(self, now: float) -> Slot[C] | None:
+    def take(self, now: float) -> Slot | None:
         """Begin a call like `ask`, but return None if it would have to wait."""
         self._sweep(now)
         if self.waiting or (slot := self._best(now, None)) is None:
             return None
         return self._take(slot, now)
 
-    def leave(self, waiter: Waiter[C], now: float) -> None:
+    def leave(self, waiter: Waiter, now: float) -> None:
         """Stop waiting. If the waiter has got a connection meanwhile, the next one gets it."""
         if waiter.slot is not None:
             slot, waiter.slot = waiter.slot, None
@@ -156,7 +141,7 @@ class Assignment(Generic[C]):
         elif waiter in self.waiting:
             self.waiting.remove(waiter)
 
-    def ended(self, slot: Slot[C], now: float) -> bool:
+    def ended(self, slot: Slot, now: float) -> bool:
         """End a call of the slot. Return False if nothing has become due."""
         slot.calls -= 1
         slot.last_used = now
@@ -189,7 +174,7 @@ class Assignment(Generic[C]):
         """Note that a dial has begun or is scheduled."""
         self.dials += 1
 
-    def opened(self, connection: C, now: float, draw: float) -> None:
+    def opened(self, connection: Connection, now: float, draw: float) -> None:
         """Add the new connection of a successful dial. draw: random number in 0..1."""
         self.dials -= 1
         self._note_stability(now)
@@ -197,7 +182,7 @@ class Assignment(Generic[C]):
         self.slots.append(Slot(connection, self.redial.opened(now, draw), retires, now))
         self._grant(now)
 
-    def dial_failed(self, now: float, draw: float) -> list[Waiter[C]]:
+    def dial_failed(self, now: float, draw: float) -> list[Waiter]:
         """Note a failed dial, which delays the next one. Return the waiters that fail with it. draw: random in 0..1."""
         self.dials -= 1
         self._note_stability(now)
@@ -205,7 +190,7 @@ class Assignment(Generic[C]):
         self._sweep(now)
         return [] if self.dials or any(self._usable(now)) else self.abandon()
 
-    def abandon(self) -> list[Waiter[C]]:
+    def abandon(self) -> list[Waiter]:
         """Remove all waiters from the line and return them."""
         waiters = list(self.waiting)
         self.waiting.clear()
@@ -238,29 +223,29 @@ class Assignment(Generic[C]):
             waiter.slot = self._take(slot, now)
             self.granted.append(waiter)
 
-    def _best(self, now: float, avoid: Slot[C] | None) -> Slot[C] | None:
+    def _best(self, now: float, avoid: Slot | None) -> Slot | None:
         # While other connections are being dialled, calls above the soft limit wait for them.
         limit = self._soft_limit if self.dials and not self.redial.failures else self._hard_limit
         open_to_calls = (slot for slot in self._usable(now) if slot.calls < limit(slot))
         return min(open_to_calls, key=lambda slot: (slot is avoid, slot.calls), default=None)
 
     @staticmethod
-    def _take(slot: Slot[C], now: float) -> Slot[C]:
+    def _take(slot: Slot, now: float) -> Slot:
         slot.calls += 1
         slot.last_used = now
         return slot
 
-    def _usable(self, now: float) -> Iterator[Slot[C]]:
+    def _usable(self, now: float) -> Iterator[Slot]:
         for slot in self.slots:
             if not slot.connection.has_left and not slot.is_retiring and now < slot.retires:
                 yield slot
 
-    def _hard_limit(self, slot: Slot[C]) -> int:
+    def _hard_limit(self, slot: Slot) -> int:
         """Return how many calls the peer allows at once. If none, one call waits there, in case that changes."""
         limit = slot.connection.stream_limit
         return self.config.soft_stream_limit if limit is None else max(1, limit)
 
-    def _soft_limit(self, slot: Slot[C]) -> int:
+    def _soft_limit(self, slot: Slot) -> int:
         return min(self.config.soft_stream_limit, self._hard_limit(slot))
 
     def _note_stability(self, now: float) -> None:

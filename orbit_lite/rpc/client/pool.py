@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import Context
 from dataclasses import dataclass, replace
 from types import TracebackType
-from typing import Protocol, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Self, TypeVar, cast
 from weakref import WeakSet
 
 from orbit_lite import _compat
@@ -34,6 +34,9 @@ from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.metadata import MetadataLike
 from orbit_lite.telemetry.metrics import Sample
 
+if TYPE_CHECKING:
+    from orbit_lite.rpc.client.balance.group import EndpointGroup
+
 __all__ = ["ConnectionPool", "EndpointStats", "PoolStats", "PooledChannel"]
 
 log = logging.getLogger("orbit_lite.rpc")
@@ -42,13 +45,6 @@ T = TypeVar("T")
 
 #: Seconds between checks of the endpoints that no resolver names any more.
 LINGER = 1.0
-
-
-class Group(Protocol):
-    """The endpoints of a balanced channel."""
-
-    def samples(self) -> Iterator[Sample]: ...
-    async def close(self) -> None: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,7 +85,7 @@ class ConnectionPool:
         self.pool_config = pool or PoolConfig()
         self.zone = zone
         #: The balancers that use this pool. The pool reports their metrics, and closes them when it closes.
-        self.groups: set[Group] = set()
+        self.groups: set[EndpointGroup] = set()
         #: Called with the URL of an endpoint when a call waits for a connection, or has heard nothing for a second.
         self._on_quiet: Callable[[str], None] = lambda _: None
         self._breaker = breaker or BreakerConfig()

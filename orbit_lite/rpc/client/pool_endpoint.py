@@ -13,7 +13,7 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from time import monotonic
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
 from orbit_lite.rpc.client.admission import Admission
@@ -28,12 +28,13 @@ from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
-from orbit_lite.rpc.link.exchange import Exchange
-from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, TransportConfig
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.headers import OK
 from orbit_lite.telemetry.metrics import GRPC, CallStats, MethodStats, Sample
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.client.balance.member import Member
 
 __all__ = ["EndpointStats", "PoolEndpoint"]
 
@@ -56,18 +57,6 @@ class EndpointStats:
     """Moving average over successful unary calls, in milliseconds."""
     dials: int = 0
     dial_failures: int = 0
-
-
-class Observer(Protocol):
-    """A balancer's view of an endpoint."""
-
-    def call_ended(
-        self, status: Status | None, stream: Stream | Exchange, error: OrbitError | None, started: float, is_unary: bool
-    ) -> None:
-        """Note the end of a call that was sent. status: None = its caller left. started: monotonic seconds."""
-
-    def connection_left(self) -> None:
-        """Note that a connection takes no more calls."""
 
 
 #: Seconds that a call waits for a connection to a peer that was given up. If it is frozen, a dial takes much longer.
@@ -93,7 +82,7 @@ class PoolEndpoint:
         self.config = config
         self.admission = Admission(endpoint.url, breaker)
         self.share = self.admission.share
-        self.observers: list[Observer] = []
+        self.observers: list[Member] = []
         #: Whether a channel to this endpoint alone may exist. If not, the pool drops it with its last observer.
         self.is_pinned = False
         #: Whether its callers have an alternative. Then failed dials cause no warning and no alert.
@@ -102,13 +91,13 @@ class PoolEndpoint:
         self._on_connected: Callable[[], object] = lambda: None
         self._policy = policy
         self._budget = RetryBudget(policy.config)
-        self.assignment: Assignment[Connection] = Assignment(pool_config, config.max_connections_per_endpoint)
+        self.assignment: Assignment = Assignment(pool_config, config.max_connections_per_endpoint)
         self.latency: float | None = None
         """Moving average in seconds; None before the first sample."""
         #: The unary calls, by method.
         self.calls = CallStats()
         self._requests = self._errors = self._dials = self._dial_failures = 0
-        self._line: dict[Waiter[Connection], asyncio.Future[None]] = {}
+        self._line: dict[Waiter, asyncio.Future[None]] = {}
         self._dialling: set[asyncio.Task[None]] = set()
         self._last_failure = "cannot connect"
         self._gone = ""  # why the peer was given up; empty once it is reached again
@@ -126,7 +115,7 @@ class PoolEndpoint:
             calls += slot.calls
         return calls
 
-    def acquire_at_once(self, now: float) -> Slot[Connection] | None:
+    def acquire_at_once(self, now: float) -> Slot | None:
         """Return a connection like `acquire`, or None if the call would have to wait."""
         if self._is_closed or self._line:
             return None
@@ -135,9 +124,7 @@ class PoolEndpoint:
             self.carry_out()
         return slot
 
-    async def acquire(
-        self, avoid: Slot[Connection] | None = None, deadline: Deadline | None = None
-    ) -> Slot[Connection]:
+    async def acquire(self, avoid: Slot | None = None, deadline: Deadline | None = None) -> Slot:
         """Return a connection for one call. Give it back by `release`.
 
         deadline: the caller's. If the next dial begins too late for it, this raises ConnectError at once. The caller
@@ -161,7 +148,7 @@ class PoolEndpoint:
             raise ConnectError(problem, peer=self.endpoint.url)
         return verdict
 
-    async def _wait(self, waiter: Waiter[Connection]) -> Slot[Connection]:
+    async def _wait(self, waiter: Waiter) -> Slot:
         granted = self._line[waiter] = asyncio.get_running_loop().create_future()
         try:
             self.carry_out()
@@ -180,14 +167,12 @@ class PoolEndpoint:
         finally:
             del self._line[waiter], granted  # breaks the cycle between a failed future and its error
 
-    def release(self, slot: Slot[Connection]) -> None:
+    def release(self, slot: Slot) -> None:
         """Give back the connection of a call that has ended."""
         if self.assignment.ended(slot, monotonic()):
             self.carry_out()
 
-    def ended(
-        self, slot: Slot[Connection] | None, status: Status | None, started: float, stats: MethodStats | None
-    ) -> None:
+    def ended(self, slot: Slot | None, status: Status | None, started: float, stats: MethodStats | None) -> None:
         """Give back a call's connection, and count it; see `Caller.call_ended`. stats: None for streams."""
         now = monotonic()
         if slot is not None and self.assignment.ended(slot, now):

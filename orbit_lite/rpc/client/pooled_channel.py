@@ -20,7 +20,6 @@ from orbit_lite.rpc.client.unary import Sender, reply_of
 from orbit_lite.rpc.context import call_deadline, current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
-from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.method import CardinalityLike, method_of
@@ -45,11 +44,11 @@ class PooledChannel:
 
     __slots__ = ("_endpoint", "_retry", "avoid", "is_committed", "last", "target")
 
-    def __init__(self, endpoint: PoolEndpoint, *, retry: bool = False, avoid: Slot[Connection] | None = None) -> None:
+    def __init__(self, endpoint: PoolEndpoint, *, retry: bool = False, avoid: Slot | None = None) -> None:
         self._endpoint = endpoint
         self._retry = retry
         self.avoid = avoid
-        self.last: Slot[Connection] | None = None
+        self.last: Slot | None = None
         """The connection of the last call."""
         self.is_committed = False
         """Whether the last call that failed had got response headers before."""
@@ -215,7 +214,7 @@ class _PooledCaller:
         self.at = at
         self._started = self._sent = started  # `_sent`: after the wait for admission
         self._stats = stats
-        self.slot: Slot[Connection] | None = None
+        self.slot: Slot | None = None
         self._is_admitted: bool | None = None  # None = nobody was asked; False = the call is critical
 
     def open_at_once(self, headers: Headers, data: bytes, now: float, expires: float) -> Exchange | None:

@@ -142,7 +142,7 @@ class Connection(asyncio.BufferedProtocol):
         self.ended_well = False
         #: Whether the transport is closed.
         self.has_closed = False
-        #: Only the keep-alive uses these two.
+        #: For the keep-alive: when the unanswered PING was sent, and when to give up if nothing arrives.
         self.pinged_at: float | None = None
         self.gives_up_at = 0.0
         self._accept = accept
@@ -154,7 +154,7 @@ class Connection(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._buffer = read_buffer(self.loop)
         self.outbox = Outbox(self.loop, self.h2, self.streams)
-        self.inbox = Inbox(self, self.loop, self.h2, self.outbox)
+        self.inbox = Inbox(self)
         #: Messages that wait for the peer to read. While it is full, no further message should be made.
         self.backlog = Backlog(settings.max_unsent, load)
         #: Messages that the peer has begun and not completed.

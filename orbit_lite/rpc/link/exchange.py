@@ -6,19 +6,21 @@ it creates that stream and passes the news on, so that only `Stream` has the rul
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import ResponsesReceived
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.streams import closed
-from orbit_lite.rpc.link.carrier import Carrier
 from orbit_lite.rpc.link.endings import Ending
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES
 from orbit_lite.rpc.wire.headers import OK, Outcome
 from orbit_lite.rpc.wire.metadata import Metadata
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.link.connection import Connection
 
 __all__ = ["Exchange", "deliver"]
 
@@ -38,7 +40,7 @@ class Exchange(Wakeup):
     #: The pool reads these attributes of a stream that has ended. It sees an exchange only after its reply.
     head, is_head_only, receive_ended = None, False, True
 
-    def __init__(self, connection: Carrier, stream_id: int, expires: float, max_size: int) -> None:
+    def __init__(self, connection: Connection, stream_id: int, expires: float, max_size: int) -> None:
         self.loop = connection.loop  # set here, since calling the parent's __init__ would double the time
         self.is_done = self.blocks_task = False
         self._callback = self._context = self._cancelled = None
@@ -86,7 +88,7 @@ class Exchange(Wakeup):
         return self.stream()
 
 
-def deliver(responses: ResponsesReceived, connection: Carrier) -> bool:
+def deliver(responses: ResponsesReceived, connection: Connection) -> bool:
     """Give each response of a run to its owner. Return whether the connection has fewer streams now."""
     head, tail, streams = responses.head, responses.tail, connection.streams
     # A header block that was read before keeps the result.

@@ -8,16 +8,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from orbit_lite._runtime.wakeup import Wakeup, fire_all
-from orbit_lite.http2.connection import Connection as Http2
 from orbit_lite.http2.errors import ErrorCode
-from orbit_lite.http2.events import Event
 from orbit_lite.http2.reading import FrameReader
-from orbit_lite.rpc.context import Peer
-from orbit_lite.rpc.link.endings import ConnectionEnded
-from orbit_lite.rpc.link.outbox import FIRST_BATCH, Outbox
+from orbit_lite.rpc.link.outbox import FIRST_BATCH
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.link.connection import Connection
 
 __all__ = ["Inbox"]
 
@@ -28,28 +27,17 @@ log = logging.getLogger("orbit_lite.rpc")
 OUTPUT_LIMIT = 4 << 20
 
 
-class Receiver(Protocol):
-    """A connection, as its Inbox sees it."""
-
-    peer: Peer
-    ended: ConnectionEnded | None
-
-    def process(self, event: Event) -> None: ...
-    def close(self, reason: str, code: ErrorCode) -> None: ...
-    def give_up(self, reason: str) -> None: ...
-
-
 class Inbox:
     """Reads for one connection, and checks that the peer completes in time what it has begun."""
 
     __slots__ = ("_connection", "_h2", "_loop", "_more", "_outbox", "_reader", "_timer", "_woken")
 
-    def __init__(self, connection: Receiver, loop: asyncio.AbstractEventLoop, h2: Http2, outbox: Outbox) -> None:
+    def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._loop = loop
-        self._h2 = h2
-        self._outbox = outbox
-        self._reader = FrameReader(h2)
+        self._loop = connection.loop
+        self._h2 = connection.h2
+        self._outbox = connection.outbox
+        self._reader = FrameReader(connection.h2)
         self._woken: list[Wakeup] = []
         self._more: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None

@@ -15,7 +15,10 @@ from __future__ import annotations
 import asyncio
 import math
 from contextvars import Context
-from typing import Protocol
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.link.connection import Connection
 
 __all__ = ["KeepAlive"]
 
@@ -24,29 +27,6 @@ _SLACK = 0.05
 #: Seconds of silence before the early PING, and from that PING until the connection is doubted.
 EARLY = 1.0
 DOUBT = 2.0
-
-
-class Watched(Protocol):
-    """A connection, as KeepAlive sees it. Times are those of the event loop."""
-
-    last_received: float
-    """When anything was last received."""
-    pinged_at: float | None
-    """When the unanswered PING was sent, or None. KeepAlive sets it."""
-    gives_up_at: float
-    """When the connection is given up if nothing arrives. KeepAlive sets it."""
-    is_hurried: bool
-    """Whether KeepAlive watches it closely. KeepAlive sets it; if it is False, a new call calls `hurry`."""
-
-    @property
-    def is_worth_a_ping(self) -> bool: ...
-    @property
-    def may_be_asked_early(self) -> bool:
-        """Whether this would be the first PING, or the first one since the peer answered something."""
-
-    def ping(self) -> None: ...
-    def doubt(self) -> None: ...
-    def give_up(self, reason: str) -> None: ...
 
 
 class KeepAlive:
@@ -66,21 +46,21 @@ class KeepAlive:
         self._slack = _SLACK * min(interval, timeout) if shared else 0.0
         self._early = min(EARLY, interval)
         self._doubt = min(DOUBT, timeout)
-        self._watched: set[Watched] = set()
+        self._watched: set[Connection] = set()
         self._next = math.inf
         self._handle: asyncio.TimerHandle | None = None
 
-    def watch(self, connection: Watched) -> None:
+    def watch(self, connection: Connection) -> None:
         """Begin to watch a connection."""
         self._watched.add(connection)
         self._look_at(self._loop.time() + self._interval)
 
-    def hurry(self, connection: Watched) -> None:
+    def hurry(self, connection: Connection) -> None:
         """Watch a connection closely, because a call waits for the peer."""
         connection.is_hurried = True
         self._look_at(self._loop.time() + self._early)
 
-    def forget(self, connection: Watched) -> None:
+    def forget(self, connection: Connection) -> None:
         """Stop watching a connection."""
         self._watched.discard(connection)
         if not self._watched and self._handle is not None:
@@ -102,7 +82,7 @@ class KeepAlive:
         if self._watched and first < math.inf:
             self._look_at(first)
 
-    def _due(self, connection: Watched, now: float) -> float:
+    def _due(self, connection: Connection, now: float) -> float:
         """Test a connection, doubt it, or give it up, if it is time. Return when to check it again."""
         asked = connection.pinged_at
         if asked is not None and connection.last_received < asked:  # uvloop's clock counts whole milliseconds

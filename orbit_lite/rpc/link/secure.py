@@ -9,16 +9,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
+from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, cast
 
 from orbit_lite.errors import AuthenticationError, InternalError
-from orbit_lite.rpc.link.handshakes import Handshakes
 from orbit_lite.rpc.link.sockets import read_buffer
 from orbit_lite.rpc.tls import Caller, TlsCredentials
 
-__all__ = ["SecureTransport"]
+__all__ = ["Handshakes", "SecureTransport"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
@@ -26,6 +26,8 @@ log = logging.getLogger("orbit_lite.rpc")
 _MOST_WAITING = 512 * 1024
 #: The first byte of HTTP/2. That of TLS is 22.
 _PLAIN = ord("P")
+#: Seconds that handshakes may take in one turn of the loop. A step that has begun runs to completion.
+SHARE = 0.002
 
 
 class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
@@ -287,3 +289,81 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
         if name == "identity":
             return self._identity
         return default if self._socket is None else self._socket.get_extra_info(name, default)
+
+
+class Handshakes:
+    """All handshakes of a server. timeout: seconds for each; most: how many may be open at once.
+
+    Any peer can start one. If there are too many, the host with the most loses its oldest. Together they get only a
+    share of the event loop, because one costs about a millisecond, as much as 50 calls.
+    """
+
+    def __init__(self, timeout: float, most: int) -> None:
+        self._timeout = timeout
+        self._most = most
+        self._open: dict[SecureTransport, float] = {}  # with the time when each must have ended; sorted by that
+        self._hosts = Counter[str]()  # how many of `_open` each has
+        self._waiting: dict[str, deque[SecureTransport]] = {}  # by host; one of each takes its turn
+        self._turn: asyncio.Handle | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def begin(self, one: SecureTransport) -> None:
+        """Note a new connection. If there are too many, drop the oldest of the host with the most."""
+        loop = asyncio.get_running_loop()
+        self._open[one] = loop.time() + self._timeout
+        self._hosts[one.host] += 1
+        if len(self._open) > self._most:
+            greediest = max(self._hosts, key=self._hosts.__getitem__)
+            next(other for other in self._open if other.host == greediest).give_up("too many handshakes are open")
+        if self._timer is None:
+            self._timer = loop.call_later(self._timeout, self._end_late)
+
+    def end(self, one: SecureTransport) -> None:
+        """Forget a handshake, which has succeeded or failed."""
+        if self._open.pop(one, None) is not None:
+            self._hosts[one.host] -= 1
+            if not self._hosts[one.host]:
+                del self._hosts[one.host]
+
+    def wait(self, one: SecureTransport) -> None:
+        """Queue the next step of a handshake. Call this once for all data that has arrived."""
+        self._waiting.setdefault(one.host, deque()).append(one)
+        if self._turn is None:
+            self._turn = asyncio.get_running_loop().call_soon(self._take_turn)
+
+    def _take_turn(self) -> None:
+        self._turn = None
+        loop = asyncio.get_running_loop()
+        end = loop.time() + SHARE
+        while self._waiting:
+            host = next(iter(self._waiting))
+            line = self._waiting.pop(host)
+            one = line.popleft()
+            if line:
+                self._waiting[host] = line
+            if one in self._open:
+                one.step()
+            if self._waiting and loop.time() >= end:
+                self._turn = loop.call_soon(self._take_turn)
+                return
+
+    def _end_late(self) -> None:
+        self._timer = None
+        loop = asyncio.get_running_loop()
+        while self._open:
+            one, due = next(iter(self._open.items()))
+            if due > loop.time():
+                self._timer = loop.call_at(due, self._end_late)
+                return
+            one.give_up(f"the handshake took longer than {self._timeout:g} s")
+
+    def close(self) -> None:
+        """Abort all handshakes."""
+        for handle in (self._turn, self._timer):
+            if handle is not None:
+                handle.cancel()
+        for one in list(self._open):
+            one.give_up("the server was closed")

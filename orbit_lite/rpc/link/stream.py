@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.fast import FAST
@@ -18,12 +19,14 @@ from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.streams import Stream as Http2Stream
 from orbit_lite.rpc.context import Peer
-from orbit_lite.rpc.link.carrier import Carrier
 from orbit_lite.rpc.link.endings import ConnectionEnded, Ending, StreamReset
 from orbit_lite.rpc.link.outbox import MESSAGE
 from orbit_lite.rpc.link.waiting import Backlog
 from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES
 from orbit_lite.rpc.wire.metadata import Headers
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.link.connection import Connection
 
 __all__ = ["ConnectionEnded", "Stream", "StreamReset"]
 
@@ -59,7 +62,7 @@ class Stream:
         "turns",
     )
 
-    def __init__(self, connection: Carrier, h2: Http2Stream) -> None:
+    def __init__(self, connection: Connection, h2: Http2Stream) -> None:
         self._connection = connection
         # A unary call's stream has one piece of data and at most one waiter, so lists are only created when needed.
         self._data: list[tuple[bytes, int]] | tuple[()] = ()

@@ -11,8 +11,7 @@ from functools import partial
 from typing import Any
 
 from orbit_lite.errors import IoError
-from orbit_lite.rpc.link.handshakes import Handshakes
-from orbit_lite.rpc.link.secure import SecureTransport
+from orbit_lite.rpc.link.secure import Handshakes, SecureTransport
 from orbit_lite.rpc.tls import TlsLike, tls_credentials
 
 __all__ = ["Listeners", "most_files"]

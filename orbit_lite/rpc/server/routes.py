@@ -6,9 +6,11 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeAlias
 
+from grpclib.const import Handler
+
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.fast import FAST
-from orbit_lite.rpc.method import CardinalityLike, Method, wrapped_method
+from orbit_lite.rpc.method import Method, wrapped_method
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.shortcut import Shortcut
 
@@ -16,19 +18,6 @@ __all__ = ["Guard", "Route", "Servable", "routes_of"]
 
 #: Decides whether a call may run, before its request is read.
 Guard: TypeAlias = Callable[[ServerCall[Any, Any]], None]
-
-
-class Handler(Protocol):
-    """The entry of one method in `__mapping__`; grpclib.const.Handler fits."""
-
-    @property
-    def func(self) -> Callable[[Any], Awaitable[None]]: ...
-    @property
-    def cardinality(self) -> CardinalityLike: ...
-    @property
-    def request_type(self) -> type: ...
-    @property
-    def reply_type(self) -> type: ...
 
 
 class Servable(Protocol):

@@ -345,7 +345,7 @@ class Server:
             served = route.served = ServedMethod(route.method, self._max_size, packed=self._packed, stats=stats)
         call: ServerCall[Any, Any] = ServerCall(stream, served, head, self._cancel_call)
         if self._tracing is not None and self._tracing.serves(head):
-            work = self._tracing.serve(call, head, partial(self._serve, call, route, stream))
+            work = self._tracing.serve(head, partial(self._serve_traced, call, route, stream))
         else:
             work = self._serve(call, route, stream)
         idle = self._parked
@@ -373,6 +373,10 @@ class Server:
             return False
         self._parked.append(parked)
         return True
+
+    async def _serve_traced(self, call: ServerCall[Any, Any], route: Route, stream: Stream) -> Status | None:
+        await self._serve(call, route, stream)
+        return call.status
 
     async def _serve(self, call: ServerCall[Any, Any], route: Route, stream: Stream) -> None:
         """Run a call's handler, and end the call with the result."""

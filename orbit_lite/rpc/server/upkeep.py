@@ -7,9 +7,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from orbit_lite.rpc.rpc_config import ServerConfig
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.link.connection import Connection
 
 __all__ = ["Upkeep", "affordable_connections"]
 
@@ -25,32 +28,6 @@ PATIENCE = 1.0
 SHARE = 4
 #: Most connections if nothing else limits them: at about 5 KB each they take 50 MB.
 MOST_CONNECTIONS = 10_000
-
-
-class Kept(Protocol):
-    """A connection, as Upkeep sees it. Times are those of the event loop."""
-
-    made_at: float
-    idle_since: float
-    is_retiring: bool
-
-    @property
-    def waiting_bytes(self) -> int: ...
-    @property
-    def waiting_since(self) -> float: ...
-    @property
-    def has_certificate(self) -> bool: ...
-    @property
-    def is_known(self) -> bool: ...  # the peer has an identity
-    @property
-    def owner(self) -> object: ...  # the peer's identity, else its host
-    @property
-    def ended(self) -> object: ...  # the reason; false while it is open
-    @property
-    def is_idle(self) -> bool: ...
-    def retire(self) -> None: ...
-    def close(self, reason: str) -> None: ...
-    def abort(self) -> None: ...
 
 
 class Upkeep:
@@ -69,7 +46,7 @@ class Upkeep:
         limits = [self._config.max_connection_idle, self._config.max_connection_age, CERTIFIED_AGE]
         return max(min(limit for limit in limits if limit is not None) / _LOOKS, 0.01)
 
-    def look(self, connections: Iterable[Kept], now: float) -> None:
+    def look(self, connections: Iterable[Connection], now: float) -> None:
         """Retire connections that are idle or open for too long, and close those whose grace has passed."""
         config = self._config
         for connection in list(connections):
@@ -88,7 +65,7 @@ class Upkeep:
             ):
                 connection.retire()
 
-    def _age_limit(self, connection: Kept) -> float | None:
+    def _age_limit(self, connection: Connection) -> float | None:
         limit = self._config.max_connection_age
         if limit is None:
             if not connection.has_certificate:
@@ -98,7 +75,7 @@ class Upkeep:
         part = (hash(connection.made_at) % 1000) / 1000
         return limit * (1 + AGE_JITTER * (2 * part - 1))
 
-    def make_room(self, connections: Iterable[Kept], new: Kept, count: int) -> bool:
+    def make_room(self, connections: Iterable[Connection], new: Connection, count: int) -> bool:
         """Close a connection if there are too many: the one that is idle for longest, or `new` if none is idle.
 
         Anonymous peers never displace peers with an identity, and yield to them even in the middle of a call. So
@@ -113,13 +90,13 @@ class Upkeep:
         _close_one(still_open, new, "too many connections")
         return True
 
-    def limit_owner(self, connections: Iterable[Kept], new: Kept) -> None:
+    def limit_owner(self, connections: Iterable[Connection], new: Connection) -> None:
         """Close a connection if the owner of the new one has too many: as `make_room`, among its own."""
         own = [connection for connection in connections if connection.owner == new.owner and not connection.ended]
         if len(own) > self.max_own_connections:
             _close_one(own, new, "this identity has too many connections")
 
-    def relieve(self, connections: Iterable[Kept], now: float, excess: int) -> int:
+    def relieve(self, connections: Iterable[Connection], now: float, excess: int) -> int:
         """Close connections whose clients keep the server waiting, until `excess` bytes are free.
 
         Begins with the client that holds most on all its connections, and of these with the one that has waited for
@@ -139,7 +116,7 @@ class Upkeep:
         return closed
 
 
-def _close_one(connections: Iterable[Kept], new: Kept, reason: str) -> None:
+def _close_one(connections: Iterable[Connection], new: Connection, reason: str) -> None:
     others = [other for other in connections if other is not new and (new.is_known or not other.is_known)]
     if idle := [other for other in others if other.is_idle]:
         chosen = min(idle, key=lambda other: (other.is_known, other.idle_since))

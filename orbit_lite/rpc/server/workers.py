@@ -23,7 +23,7 @@ from multiprocessing.connection import Connection, wait
 from multiprocessing.context import BaseContext
 from multiprocessing.process import BaseProcess
 from types import FrameType
-from typing import Any, Protocol
+from typing import Any
 
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConfigurationError, IoError
@@ -302,17 +302,13 @@ class _Supervisor:
 # ---------------------------------------------------------------- the worker
 
 
-class _Closable(Protocol):
-    def close(self) -> object: ...
-
-
 def _work(
     main: Main,
     index: int,
     sock: socket.socket,
     control: Connection[bytes, bytes],
     *,
-    copies: Iterable[_Closable],
+    copies: Iterable[Connection[bytes, bytes] | socket.socket],
     grace: float,
 ) -> None:
     """Run a worker process."""

@@ -17,9 +17,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
 from dataclasses import replace
-from typing import Any, Protocol
+from typing import Any
 
 from orbit_lite.converters import ConnectionInfoResponseConverter, MessageConverter
 from orbit_lite.converters.presence import fields, int64
@@ -47,10 +46,10 @@ from orbit_lite.model import (
     Unicast,
 )
 from orbit_lite.rpc import ResourceExhausted, current_call
+from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.services.actors.invocation_errors import write_error
 from orbit_lite.services.callers import AllowCall, check_invocation
-from orbit_lite.services.streaming import ReplyStream
 from orbit_proto.orbit.shared import (
     ConnectionInfoRequestProto,
     ConnectionInfoResponseProto,
@@ -66,17 +65,6 @@ OPEN_STREAM = "/orbit.shared.ConnectionService/OpenStream"
 
 #: Seconds allowed for flushing the answers of invocations that a drain cancels.
 FLUSH_GRACE = 1.0
-
-
-class MessageStream(ReplyStream, Protocol):
-    """A server's call object in grpclib's shape: iterate over its messages, and send answers.
-
-    may_be_left: true while no invocation runs: a client that leaves then does not count as a failed call.
-    """
-
-    may_be_left: bool
-
-    def __aiter__(self) -> AsyncIterator[MessageProto]: ...
 
 
 class OrbitConnectionService(ConnectionServiceBase):
@@ -122,7 +110,7 @@ class OrbitConnectionService(ConnectionServiceBase):
         mapping = super().__mapping__()
         return mapping | {OPEN_STREAM: mapping[OPEN_STREAM]._replace(func=self.serve_stream)}
 
-    async def serve_stream(self, stream: MessageStream) -> None:
+    async def serve_stream(self, stream: ServerCall[Any, Any]) -> None:
         """Serve one OpenStream until its client ends or vanishes, or the service has drained.
 
         Raises DrainingError after a drain. It tells the client that invocations without an answer did not run.
@@ -176,7 +164,7 @@ class OrbitConnectionService(ConnectionServiceBase):
 class _ServerStream:
     """One OpenStream being served: a reader, and a task per running invocation."""
 
-    def __init__(self, service: OrbitConnectionService, stream: MessageStream) -> None:
+    def __init__(self, service: OrbitConnectionService, stream: ServerCall[Any, Any]) -> None:
         self.running: set[asyncio.Task[None]] = set()
         self._service = service
         self._stream = stream

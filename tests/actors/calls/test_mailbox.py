@@ -3,7 +3,8 @@ from __future__ import annotations
 import pytest
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from orbit_lite._actors.calls.mailbox import Call, Mailbox, MailboxState
+from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.calls.mailbox import Mailbox, MailboxState
 from orbit_lite.errors import Executed, InternalError, OverloadedError
 from orbit_lite.model import AddressableReference, NodeId, TransactionContext
 
@@ -14,12 +15,12 @@ def reference(key: str = "alice") -> AddressableReference:
     return AddressableReference.of("Account", key)
 
 
-def call(key: str = "alice", *, parent: Call | None = None, owner: object = None, size: int = 0) -> Call:
-    return Call(owner, reference(key), "method", parent, size=size)
+def call(key: str = "alice", *, parent: ActorCall | None = None, owner: object = None, size: int = 0) -> ActorCall:
+    return ActorCall(owner, reference(key), "method", parent, size=size)
 
 
-def active() -> Mailbox[Call]:
-    mailbox: Mailbox[Call] = Mailbox(CAPACITY)
+def active() -> Mailbox:
+    mailbox: Mailbox = Mailbox(CAPACITY)
     mailbox.begin()
     assert mailbox.activated() is None
     return mailbox
@@ -29,7 +30,7 @@ def active() -> Mailbox[Call]:
 
 
 def test_calls_wait_for_the_activation_and_then_run_in_their_order() -> None:
-    mailbox: Mailbox[Call] = Mailbox(CAPACITY)
+    mailbox: Mailbox = Mailbox(CAPACITY)
     first, second = call(), call()
     assert not mailbox.admit(first)
     mailbox.begin()
@@ -60,7 +61,7 @@ def test_a_full_mailbox_refuses_and_has_not_changed() -> None:
 
 
 def test_before_the_first_turn_there_is_room_for_the_call_that_will_run_too() -> None:
-    mailbox: Mailbox[Call] = Mailbox(CAPACITY)
+    mailbox: Mailbox = Mailbox(CAPACITY)
     for _ in range(CAPACITY + 1):
         mailbox.admit(call())
     with pytest.raises(OverloadedError):
@@ -68,7 +69,7 @@ def test_before_the_first_turn_there_is_room_for_the_call_that_will_run_too() ->
 
 
 def test_waiting_calls_are_bounded_in_bytes_too_except_a_single_one() -> None:
-    mailbox: Mailbox[Call] = Mailbox(CAPACITY, 100)
+    mailbox: Mailbox = Mailbox(CAPACITY, 100)
     mailbox.begin()
     mailbox.activated()
     assert mailbox.admit(call(size=1_000))
@@ -122,7 +123,7 @@ def test_a_busy_actor_does_not_retire() -> None:
 
 
 def test_a_failed_activation_hands_all_calls_back_in_their_order() -> None:
-    mailbox: Mailbox[Call] = Mailbox(CAPACITY)
+    mailbox: Mailbox = Mailbox(CAPACITY)
     calls = [call(), call()]
     for one in calls:
         mailbox.admit(one)
@@ -143,12 +144,12 @@ class Machine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.mailbox: Mailbox[Call] = Mailbox(CAPACITY)
-        self.waiting: list[Call] = []
-        self.current: Call | None = None
+        self.mailbox: Mailbox = Mailbox(CAPACITY)
+        self.waiting: list[ActorCall] = []
+        self.current: ActorCall | None = None
         self.state = MailboxState.NEW
 
-    def next_turn(self, given: Call | None) -> None:
+    def next_turn(self, given: ActorCall | None) -> None:
         assert given is (self.waiting[0] if self.waiting else None)
         self.current = self.waiting.pop(0) if self.waiting else None
         self.state = MailboxState.BUSY if self.current else MailboxState.IDLE
@@ -246,8 +247,8 @@ def transaction(since: int, name: str = "t", number: int = 0) -> TransactionCont
     return TransactionContext(since, name, 0, NodeId("node-1"), number)
 
 
-def call_of(holder: TransactionContext) -> Call:
-    return Call(None, reference(), "method", transaction=holder)
+def call_of(holder: TransactionContext) -> ActorCall:
+    return ActorCall(None, reference(), "method", transaction=holder)
 
 
 def test_a_locked_actor_runs_only_calls_of_its_transaction() -> None:
@@ -381,5 +382,5 @@ def test_calls_do_not_remember_callers_that_are_over() -> None:
 
 
 def test_a_call_shows_hostile_names_on_one_line() -> None:
-    shown = str(Call(None, reference("a\nb"), "m\x1b[0m"))
+    shown = str(ActorCall(None, reference("a\nb"), "m\x1b[0m"))
     assert shown == r"Account:a\nb.m\x1b[0m"

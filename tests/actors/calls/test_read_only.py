@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._actors.calls.mailbox import Call, Mailbox
+from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.calls.mailbox import Mailbox
 from orbit_lite.actors import ActorSystem, actor, read_only
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import AddressableReference
@@ -17,14 +18,14 @@ from orbit_lite.model import AddressableReference
 Host = Callable[..., ActorSystem]
 
 
-def call(*, reads: bool) -> Call:
-    made = Call(None, AddressableReference.of("Library", "a"), "method")
+def call(*, reads: bool) -> ActorCall:
+    made = ActorCall(None, AddressableReference.of("Library", "a"), "method")
     made.is_reading = reads
     return made
 
 
-def active() -> Mailbox[Call]:
-    mailbox: Mailbox[Call] = Mailbox(10)
+def active() -> Mailbox:
+    mailbox: Mailbox = Mailbox(10)
     mailbox.begin()
     mailbox.activated()
     return mailbox

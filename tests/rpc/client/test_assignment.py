@@ -21,23 +21,23 @@ class Line:
     ended_well: bool = False
 
 
-def make(*, most: int = 3, max_waiting: int = 100, **config: float) -> Assignment[Line]:
+def make(*, most: int = 3, max_waiting: int = 100, **config: float) -> Assignment:
     return Assignment(PoolConfig(**config), most, max_waiting)  # type: ignore[arg-type]  # soft_stream_limit is an int
 
 
-def open_one(pool: Assignment[Line], now: float = 0.0, limit: int | None = 2) -> Line:
+def open_one(pool: Assignment, now: float = 0.0, limit: int | None = 2) -> Line:
     pool.dialling()
     pool.opened(line := Line(stream_limit=limit), now, 0.5)
     return line
 
 
-def take(pool: Assignment[Line], now: float = 0.0, **options: object) -> Slot[Line]:
+def take(pool: Assignment, now: float = 0.0, **options: object) -> Slot:
     slot = pool.ask(now, **options)  # type: ignore[arg-type]
     assert isinstance(slot, Slot)
     return slot
 
 
-def wait(pool: Assignment[Line], now: float = 0.0) -> Waiter[Line]:
+def wait(pool: Assignment, now: float = 0.0) -> Waiter:
     waiter = pool.ask(now)
     assert isinstance(waiter, Waiter)
     return waiter
@@ -315,8 +315,8 @@ class AnyOrder(RuleBasedStateMachine):
             redial_max=8.0,
         )
         self.now = 0.0
-        self.expected: list[Waiter[Line]] = []  # who waits, in order
-        self.held: list[Slot[Line]] = []
+        self.expected: list[Waiter] = []  # who waits, in order
+        self.held: list[Slot] = []
         self.closed: list[Line] = []
 
     def act(self) -> None:

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import asyncio
 
-from orbit_lite.rpc.link.handshakes import SHARE, Handshakes
+from orbit_lite.rpc.link.secure import SHARE, Handshakes
 from orbit_lite.testing.clock import VirtualTimeLoop, virtual_time
 
 

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import enum
 from math import inf
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from orbit_lite.rpc.client.balance.rules import Weighting
 from orbit_lite.rpc.client.breaker import Breaker
 from orbit_lite.rpc.rpc_config import BreakerConfig
 
-__all__ = ["Backend", "Locality", "SharedEndpoint"]
+if TYPE_CHECKING:
+    from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
+
+__all__ = ["Backend", "Locality"]
 
 #: An endpoint is slow if its latency is this many times that of another.
 SLOW = 5.0
@@ -30,20 +33,10 @@ class Locality(enum.IntEnum):
     OTHER = 2
 
 
-class SharedEndpoint(Protocol):
-    """The pool's side of an endpoint, which all channels share."""
-
-    @property
-    def open_calls(self) -> int: ...
-
-    def share(self, now: float) -> float:
-        """Return the fraction of its usual calls that the endpoint should get; 0 = it refuses them."""
-
-
 class Backend:
     """One endpoint of a balancer."""
 
-    def __init__(self, link: SharedEndpoint, config: BreakerConfig) -> None:
+    def __init__(self, link: PoolEndpoint, config: BreakerConfig) -> None:
         self.link = link
         self.locality = Locality.OTHER
         #: Whether it is connected and, if health is checked, serving.

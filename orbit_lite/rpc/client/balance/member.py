@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Coroutine
 from math import inf
 from time import monotonic
-from typing import Any, Protocol
+from typing import TYPE_CHECKING
 
 from orbit_lite.errors import DrainingError, OrbitError, Status
 from orbit_lite.rpc.client.balance.backend import Backend
-from orbit_lite.rpc.client.balance.rules import Balancing
 from orbit_lite.rpc.client.balance.watches import watch_health, watch_load
 from orbit_lite.rpc.client.breaker import is_fault
 from orbit_lite.rpc.client.dial import ATTEMPT_DELAY
@@ -23,6 +21,9 @@ from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire.headers import OK, read_outcome
 from orbit_lite.rpc.wire.orca import LOAD_METADATA, LoadReport, read_report
 
+if TYPE_CHECKING:
+    from orbit_lite.rpc.client.balance.group import EndpointGroup
+
 __all__ = ["Member"]
 
 log = logging.getLogger("orbit_lite.rpc")
@@ -31,21 +32,10 @@ log = logging.getLogger("orbit_lite.rpc")
 _PAUSE = 0.05
 
 
-class Group(Protocol):
-    """An EndpointGroup, as its members see it."""
-
-    rules: Balancing
-    health_service: str | None
-
-    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]: ...
-    def wake(self) -> None: ...
-    def refresh(self) -> None: ...
-
-
 class Member(Backend):
     """A backend with its connections. It observes all calls of the pool to its endpoint."""
 
-    def __init__(self, group: Group, pooled: PoolEndpoint) -> None:
+    def __init__(self, group: EndpointGroup, pooled: PoolEndpoint) -> None:
         super().__init__(pooled, pooled.admission.config)
         self.pooled = pooled
         self.channel = PooledChannel(pooled)
@@ -120,7 +110,7 @@ class Member(Backend):
     def call_ended(
         self, status: Status | None, stream: Stream | Exchange, error: OrbitError | None, started: float, is_unary: bool
     ) -> None:
-        """Learn from a call that was sent; see `pool_endpoint.Observer`."""
+        """Learn from a call that was sent. status: None = its caller left. started: monotonic seconds."""
         now = monotonic()
         if is_unary:
             self.note_latency(now - started, now, is_complete=status is OK)

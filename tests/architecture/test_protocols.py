@@ -1,0 +1,155 @@
+"""No protocol describes just one class: name the class, or pass the function that is needed.
+
+Each protocol of the library is listed here, as `package.Name`, under the reason why it exists.
+"""
+
+import ast
+import re
+import tomllib
+from collections import defaultdict
+from functools import cache
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+
+#: Released names, which users may implement.
+RELEASED = {
+    "_actors.ActorCaller",
+    "_admin.DrainOutcome",
+    "_admin.NodeAdministration",
+    "_admin.Subject",
+    "_compat.Homes",
+    "_compat.Hosts",
+    "_two_phase.Resource",
+    "_two_phase.TransactionLog",
+    "model.Directory",
+    "model.Homes",
+    "model.InvocationHandler",
+    "model.Invoker",
+    "model.NodeResolver",
+    "model.PassOn",
+    "model.PassingHandler",
+    "model.Records",
+    "model.TransactionHandler",
+    "model.TransactionSender",
+    "raft.LargeStateMachine",
+    "raft.LiteRaftTransport",
+    "raft.LogStore",
+    "raft.RaftTransport",
+    "raft.StateMachine",
+}
+#: What implements these besides a class of the library.
+OPEN = {
+    "_actors._Durable": "users' actors",
+    "_admin.Health": "what a user's `Subject` returns",
+    "directory.Ask": "functions with an optional argument, which `Callable` cannot express",
+    "rpc.CardinalityLike": "grpclib's `Cardinality`",
+    "rpc.Servable": "users' services",
+    "services.AddNode": "functions with a keyword argument, which `Callable` cannot express",
+    "services.ReplyStream": "grpclib's `Stream`",
+}
+#: Two implementations in the library. Those of the simulators count, since they ship; a test's fake does not.
+SEVERAL = {
+    "_actors.Finder": ("Dispatcher", "OrbitClient"),
+    "_actors.Joined": ("LocalRun", "RemoteRun"),
+    "_actors.Run": ("LocalRun", "ClientRun"),
+    "_part.Drained": ("ActorsDrained", "DrainResult"),
+    "_store.Log": ("LoneLog", "PostgresStore"),
+    "_store.Snapshot": ("_SqliteSnapshot", "_PostgresSnapshot"),
+    "_store.Store": ("RecordsMachine", "PostgresStore"),
+    "_store.Tables": ("SqliteTables", "Excerpt"),
+    "directory.Peer": ("Partitions", "DirectoryPeerClient"),
+    "directory.ReplicatedLog": ("RaftConsensus", "Replica"),
+    "directory.Store": ("EtcdStore", "MemoryEtcd"),
+    "model.ActorResolver": ("EtcdDirectory", "ReplicatedDirectory"),
+    "node.Carrier": ("_Process", "_Thread"),
+    "node.Membership": ("EtcdMembership", "ReplicatedMembership"),
+    "node.Peers": ("PeerStreams", "Calls"),
+    "node.Storage": ("RaftStorage", "PostgresStorage"),
+    "rpc.Caller": ("Channel", "_PooledCaller"),
+    "rpc.Expiring": ("Exchange", "ServerCall"),
+    "rpc.InterceptedCall": ("ClientCall", "ServerCall"),
+    "rpc.Scope": ("CallContext", "ServerCall"),
+    "rpc.Sender": ("Channel", "PooledChannel"),
+    "rpc.TlsCredentials": ("FixedCredentials", "ClusterCredentials"),
+    "security.CertificateSource": ("Certificates", "_Certificates"),
+    "services.Located": ("EtcdDirectory", "RemoteDirectory"),
+    "telemetry.Source": ("OrbitNode", "ConnectionPool"),
+}
+#: The one implementation, which the layers in pyproject.toml forbid the protocol's package to import.
+UPWARD = {
+    "_actors.OtherCoordinators": "TransactionPeers",
+    "_actors.OtherNodes": "PeerStreams",
+    "_admin.Node": "OrbitNode",
+    "_admin.Settings": "NodeConfig",
+    "_values.MessageCodec": "ProtobufCodec",
+    "directory.Host": "EtcdMembership",
+    "raft.AskingTransport": "GrpcRaftTransport",
+    "raft.BoundTransport": "GrpcRaftTransport",
+    "raft.Said": "Metadata",
+    "raft.StreamingTransport": "GrpcRaftTransport",
+    "raft._InheritedStore": "SqliteLogStore",
+    "rpc.Answering": "ServerCall",
+    "rpc.Caller": "Identity",
+}
+
+
+@cache
+def classes():
+    """Return the protocols as (`package.Name`, module), and the modules of the other classes by their names."""
+    protocols, others = [], defaultdict(list)
+    for path in (ROOT / "orbit_lite").rglob("*.py"):
+        parts = path.relative_to(ROOT).with_suffix("").parts
+        for node in ast.walk(ast.parse(path.read_bytes())):
+            if not isinstance(node, ast.ClassDef):
+                continue
+            if not any(re.match(r"(typing\.)?Protocol\b", ast.unparse(base)) for base in node.bases):
+                others[node.name].append(".".join(parts))
+            elif parts[1] != "testing":
+                protocols.append((f"{parts[1]}.{node.name}", ".".join(parts)))
+    return protocols, dict(others)
+
+
+def is_forbidden(importer, imported):
+    """Return whether an import contract forbids the import."""
+
+    def is_in(module, packages):
+        return any(f"{module}.".startswith(f"{package}.") for package in packages)
+
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    for contract in settings["tool"]["importlinter"]["contracts"]:
+        if is_in(importer, contract.get("source_modules", ())) and is_in(imported, contract["forbidden_modules"]):
+            return True
+        above = []
+        for layer in contract.get("layers", ()):
+            row = [f"{contract['containers'][0]}.{name}" for name in re.findall(r"\w+", layer)]
+            if is_in(importer, row) and is_in(imported, above):
+                return True
+            above += row
+    return False
+
+
+def test_every_protocol_has_a_reason():
+    protocols, _ = classes()
+    assert sorted(name for name, _ in protocols) == sorted([*RELEASED, *OPEN, *SEVERAL, *UPWARD])
+
+
+def test_the_released_protocols_are_in_a_recorded_surface():
+    surface = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "tests/release/surface").glob("*.txt"))
+    released = set(re.findall(r"\.([A-Z]\w+)", surface))
+    assert {name.partition(".")[2] for name in RELEASED} <= released
+
+
+def test_both_implementations_exist():
+    _, others = classes()
+    assert [name for name, both in SEVERAL.items() if len(others.keys() & both) < 2] == []
+
+
+def test_a_protocol_with_one_implementation_may_not_import_it():
+    protocols, others = classes()
+    justified = {
+        name
+        for name, module in protocols
+        if name in UPWARD and any(is_forbidden(module, home) for home in others[UPWARD[name]])
+    }
+    assert justified == set(UPWARD)
