@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from orbit_lite._compat import old_calls
 from orbit_lite.config import Config, flag, seconds, size, whole
 
 __all__ = ["ActorConfig"]
@@ -11,6 +12,7 @@ __all__ = ["ActorConfig"]
 MIB = 1 << 20
 
 
+@old_calls.actor_config
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActorConfig(Config):
     """How actors are hosted.

@@ -20,6 +20,7 @@ from orbit_lite._actors.queries.indexes import Indexes, check_marks
 from orbit_lite._actors.state import StateType, Upgrade, state_type
 from orbit_lite._actors.transactions.operations import prepare_method
 from orbit_lite._actors.workflows.declaring import is_workflow, workflow_calls
+from orbit_lite._compat import old_calls
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite._values.methods import Method, refusal
 from orbit_lite.config import Duration
@@ -274,6 +275,7 @@ class ActorRegistry:
         #: Called after each new type.
         self._watchers: dict[Callable[[], None], None] = {}
 
+    @old_calls.register
     def register(self, cls: type, /, **given: Any) -> ActorType:
         """Add a class that `@actor` decorates. given: constructor arguments. A second call has no effect.
 

@@ -15,6 +15,7 @@ from itertools import islice
 from types import TracebackType
 from typing import Self
 
+from orbit_lite import _compat
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.call import Stage
 from orbit_lite._actors.calls.cell import Cell, Surroundings
@@ -37,6 +38,7 @@ from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.views import ActorsDrained, ActorView
 from orbit_lite._actors.workflows.service import Workflows
+from orbit_lite._compat import old_calls
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import FAILOVER, Backoff
 from orbit_lite.errors import LeaseExpired
@@ -69,6 +71,7 @@ class ActorSystem(Dispatcher):
     end the system; or use `async with`.
     """
 
+    @old_calls.actor_system
     def __init__(
         self,
         node_id: NodeId,
@@ -379,6 +382,8 @@ class ActorSystem(Dispatcher):
         return (
             f"<ActorSystem {self.node_id} {state}, {len(self._cells)} actors, {len(self._in_flight)} calls in flight>"
         )
+
+    circles = _compat.Moved("deadlocks")
 
 
 def _is_elsewhere(cell: Cell) -> bool:

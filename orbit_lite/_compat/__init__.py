@@ -9,20 +9,17 @@ from __future__ import annotations
 
 import functools
 import importlib
-import inspect
 import sys
 import warnings
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from importlib.machinery import ModuleSpec
-from inspect import Parameter, Signature
-from operator import attrgetter
 from types import FrameType, ModuleType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from orbit_lite._compat import table
 from orbit_lite._compat.relocated import RELOCATED
 
-_Entry = TypeVar("_Entry")
+_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 #: The packages whose frames may lie between a user's line and a warning.
 _BETWEEN = frozenset({"orbit_lite", "asyncio", "click", "contextlib", "dataclasses", "importlib", "logging"})
@@ -53,6 +50,41 @@ def warn_about(function: object, old: str, advice: str) -> None:
     warnings.warn_explicit(f"{old} is deprecated: {advice}", DeprecationWarning, *place)
 
 
+def deprecated(advice: str) -> Callable[[_Function], _Function]:
+    """Return a decorator that lets a function warn at each call. Put it below `@property`."""
+
+    def decorate(function: _Function) -> _Function:
+        @functools.wraps(function)
+        def warning(*arguments: Any, **named: Any) -> Any:
+            warn(function.__qualname__.removesuffix(".__init__"), advice)
+            return function(*arguments, **named)
+
+        return cast(_Function, warning)
+
+    return decorate
+
+
+class Moved:
+    """A deprecated attribute that reads and writes another one. place: such as `config.max_message_size`."""
+
+    def __init__(self, place: str) -> None:
+        self._place = place
+        *self._holders, self._name = place.split(".")
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._old = f"{owner.__name__}.{name}"
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        return self if instance is None else getattr(self._holder(instance), self._name)
+
+    def __set__(self, instance: object, value: object) -> None:
+        setattr(self._holder(instance), self._name, value)
+
+    def _holder(self, instance: object) -> object:
+        warn(self._old, f"use .{self._place}")
+        return functools.reduce(getattr, self._holders, instance)
+
+
 def load(package: str) -> Any:
     """Return the module with the old forms of a package, such as `rpc`."""
     return importlib.import_module(f"{__name__}.{package}")
@@ -66,28 +98,6 @@ def restore(name: str) -> None:
         vars(module)["__getattr__"] = functools.partial(_old_name, name, names)
     for old in table.MODULES.get(package, "").split():
         _MODULES.add(f"{name}.{old}")
-    restore_members(name, package)
-
-
-def restore_members(name: str, package: str) -> None:
-    """Give the old members that are listed for a package to those of its classes that this module has loaded."""
-    module = sys.modules[name]
-
-    def entries(rows: Mapping[str, Mapping[str, _Entry]]) -> Iterator[tuple[Any, str, str, _Entry]]:
-        for path, entry in rows.get(package, {}).items():
-            owner, _, member = path.rpartition(".")
-            if path.partition(".")[0] in vars(module):
-                yield attrgetter(owner)(module) if owner else module, member, path, entry
-
-    for owner, member, path, place in entries(table.MOVED):
-        setattr(owner, member, _moved(path, place))
-    for owner, member, path, advice in entries(table.PROPERTIES):
-        setattr(owner, member, _property(package, path, advice))
-    for owner, member, path, advice in entries(table.METHODS):
-        method = _method(_Code(package, member), path, advice)
-        setattr(owner, member, staticmethod(method) if path in table.STATIC else method)
-    for owner, member, _, (adapter, is_old) in entries(table.CALLS):
-        setattr(owner, member, _with_old_calls(getattr(owner, member), _Code(package, adapter), is_old))
 
 
 def _old_name(module: str, names: Mapping[str, str], name: str) -> object:
@@ -161,101 +171,3 @@ def _new_path(name: str) -> str | None:
 
 _MODULES = _Modules()
 sys.meta_path.append(_MODULES)
-
-
-def _moved(old: str, place: str) -> property:
-    """Return an attribute that reads and writes another one."""
-    holder, _, name = place.rpartition(".")
-
-    def find(instance: object) -> object:
-        warn(old, f"use .{place}")
-        return attrgetter(holder)(instance) if holder else instance
-
-    return _Alias(lambda self: getattr(find(self), name), lambda self, value: setattr(find(self), name, value))
-
-
-def _property(package: str, old: str, advice: str) -> property:
-    """Return an attribute that the function NAME reads, and set_NAME writes if there is one."""
-    name = old.rpartition(".")[2]
-
-    def use(function: str, *arguments: object) -> Any:
-        warn(old, advice)
-        if not hasattr(load(package), function):
-            raise AttributeError(f"{old} cannot be set")
-        return getattr(load(package), function)(*arguments)
-
-    return _Alias(functools.partial(use, name), functools.partial(use, f"set_{name}"))
-
-
-class _Alias(property):
-    """An old attribute."""
-
-
-class _Code:
-    """A function of this package that loads on first use. `inspect` follows `__wrapped__` to it."""
-
-    def __init__(self, package: str, name: str) -> None:
-        self._package = package
-        self._name = name
-
-    @functools.cached_property
-    def __wrapped__(self) -> Any:
-        return getattr(load(self._package), self._name)
-
-    def __call__(self, *arguments: Any, **named: Any) -> Any:
-        return self.__wrapped__(*arguments, **named)
-
-
-def _method(code: _Code, old: str, advice: str) -> Callable[..., Any]:
-    def method(*arguments: Any, **named: Any) -> Any:
-        warn(f"{old}()", advice)
-        return code(*arguments, **named)
-
-    vars(method)["__wrapped__"] = code
-    return method
-
-
-def _with_old_calls(new: Any, adapter: _Code, is_old: table.IsOld) -> Callable[..., Any]:
-    """Return the function `new`, which gives the calls that `is_old` picks to `adapter(new, …)`."""
-
-    def call(*arguments: Any, **named: Any) -> Any:
-        return adapter(new, *arguments, **named) if is_old(arguments, named) else new(*arguments, **named)
-
-    async def call_async(*arguments: Any, **named: Any) -> Any:
-        return await call(*arguments, **named)
-
-    both = functools.wraps(new)(call_async if inspect.iscoroutinefunction(new) else call)
-    both.__kwdefaults__ = new.__kwdefaults__  # type: ignore[attr-defined]
-    both.__wrapped__ = _Both(new, adapter)
-    return both
-
-
-class _Both:
-    """A function and its adapter, as `inspect` sees them."""
-
-    def __init__(self, new: Callable[..., Any], adapter: _Code) -> None:
-        self.__wrapped__ = new
-        self._adapter = adapter
-
-    def __call__(self, *arguments: Any, **named: Any) -> Any:
-        return self.__wrapped__(*arguments, **named)
-
-    @property
-    def __signature__(self) -> Signature:
-        """The parameters of both. One is required only if both require it."""
-        signature = inspect.signature(self.__wrapped__)
-        new = dict(signature.parameters)
-        old = {p.name: p for p in list(inspect.signature(self._adapter).parameters.values())[1:]}
-        places = [[name for name, p in each.items() if p.kind < p.VAR_POSITIONAL] for each in (new, old)]
-        order = places[1] if places[1][: len(places[0])] == places[0] else places[0]
-        merged = []
-        for name in dict.fromkeys([*order, *new, *(name for name, p in old.items() if p.kind != p.VAR_KEYWORD)]):
-            p = new.get(name) or old[name]
-            if p.kind == p.VAR_POSITIONAL:
-                continue
-            if p.kind != p.VAR_KEYWORD:
-                kind = min(p.kind, p.POSITIONAL_OR_KEYWORD) if name in order else Parameter.KEYWORD_ONLY
-                is_required = name in new and name in old and old[name].default is p.empty
-                p = p.replace(kind=kind, default=None if p.default is p.empty and not is_required else p.default)
-            merged.append(p)
-        return signature.replace(parameters=sorted(merged, key=attrgetter("kind")))

@@ -227,8 +227,3 @@ class _Cache:
     def _end(self, key: object, task: object) -> bool:
         """Let no more callers join a look-up. Return whether they could until now."""
         return self.running.get(key) is task and bool(self.running.pop(key))
-
-
-def restore(new: Callable[..., None], self: object, data: Iterable[bytes]) -> None:
-    """Take what `snapshot` returns, which used to be bytes."""
-    new(self, b"".join(data))

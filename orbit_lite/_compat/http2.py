@@ -48,35 +48,17 @@ class _Receiving(Connection):
         return super().release(getattr(stream, "id", stream))
 
 
-def _reader(self: Connection) -> FrameReader:
+def reader(self: Connection) -> FrameReader:
     if not isinstance(self, _Receiving):
         self.__class__ = _Receiving
         self._reader = FrameReader(self)  # type: ignore[attr-defined]
     return self._reader  # type: ignore[attr-defined, no-any-return]
 
 
-def has_more(self: Connection) -> bool:
-    return _reader(self).has_more
-
-
-def is_waiting(self: Connection) -> bool:
-    return _reader(self).is_waiting
-
-
-def next_timer(self: Connection) -> float | None:
-    """See `FrameReader.next_timer`."""
-    return _reader(self).next_timer()
-
-
-def handle_timer(self: Connection, now: float) -> list[Event]:
-    """See `FrameReader.handle_timer`."""
-    return _reader(self).handle_timer(now)
-
-
 def receive(self: Connection, data: bytes | memoryview, now: float) -> list[Event]:
     """See `FrameReader.receive`. Each header block and each piece of DATA is an event of its own."""
     before = dict(self.streams)
-    return [single for event in _reader(self).receive(data, now) for single in _singly(self, event, before)]
+    return [single for event in reader(self).receive(data, now) for single in _singly(self, event, before)]
 
 
 def _singly(connection: Connection, event: Event, before: Mapping[int, Stream | None]) -> Iterator[Event]:

@@ -8,49 +8,14 @@ from dataclasses import fields, replace
 from typing import Any
 
 from orbit_lite._compat import warn
-from orbit_lite._compat.actors import register
 from orbit_lite._compat.directory import MemberView, member_view
+from orbit_lite._compat.old_calls import NODE_FIELDS
 from orbit_lite._compat.raft import named
-from orbit_lite._compat.reports import MethodReport, calls_of
-from orbit_lite._compat.settings import node_config
-from orbit_lite._compat.table import NODE_FIELDS
 from orbit_lite.actors import ActorConfig
 from orbit_lite.model import NodeInfo
 from orbit_lite.node import NodeConfig, OrbitNode, StepResult
 from orbit_lite.node.cluster.announced import AnnouncedMembership
-from orbit_lite.raft import RaftConfig, StateMachine
-
-__all__ = ["DrainStep", "node_config", "register"]
-
-# ---------------------------------------------------------------- NodeConfig
-
-
-def raft_config(self: NodeConfig) -> RaftConfig:
-    """Return the settings of Raft."""
-    return self.consensus
-
-
-def _timing(name: str) -> Callable[[NodeConfig], float | None]:
-    """Return the function that reads a timing. None: it is the profile's."""
-
-    def read(self: NodeConfig) -> float | None:
-        profile = RaftConfig.orbit_rs() if self.raft_profile == "orbit-rs" else RaftConfig()
-        value: float = getattr(self.consensus, name)
-        return None if value == getattr(profile, name) else value
-
-    return read
-
-
-raft_election_timeout_min = _timing("election_timeout_min")
-raft_election_timeout_max = _timing("election_timeout_max")
-raft_heartbeat_interval = _timing("heartbeat_interval")
-
-
-def raft_join(self: NodeConfig) -> bool:
-    return bool(self.join)
-
-
-# ---------------------------------------------------------------- OrbitNode
+from orbit_lite.raft import StateMachine
 
 
 def orbit_node(
@@ -72,7 +37,7 @@ def orbit_node(
     new(self, config, **others)
 
 
-class _Members:
+class Members:
     """The node's directory as a Membership. Without Raft or etcd, it has a table that programs can change."""
 
     def __init__(self, node: OrbitNode) -> None:
@@ -88,21 +53,10 @@ class _Members:
         return getattr(self._table if hasattr(self._table, name) else self._directory, name)
 
 
-membership = _Members
-
-
-def method_reports(self: OrbitNode) -> tuple[MethodReport, ...]:
-    """Return what the node has served, by method."""
-    return calls_of(self.samples())
-
-
 def peer_joined(self: OrbitNode, info: NodeInfo) -> None:
     """Announce this node to another one from now on. With Raft or etcd, all members know each other already."""
     if isinstance(cluster := self._wiring.membership, AnnouncedMembership):
         cluster._announcer.add(info.url)
-
-
-# ---------------------------------------------------------------- drain
 
 
 class DrainStep(enum.Enum):

@@ -8,11 +8,10 @@ from types import SimpleNamespace
 from typing import Any, NoReturn
 
 from orbit_lite._compat import warn, warn_about
-from orbit_lite._compat.table import is_old_store
+from orbit_lite._compat.old_calls import is_old_store
 from orbit_lite.errors import ClusterError, ConfigurationError
 from orbit_lite.model import LiteKind, NodeId
-from orbit_lite.raft import RaftConfig, RaftConsensus, RaftCore, RaftMetrics, SnapshotMeta, StateMachine
-from orbit_lite.raft.core import leader
+from orbit_lite.raft import RaftConfig, RaftConsensus, RaftMetrics, SnapshotMeta, StateMachine
 from orbit_lite.telemetry import Sample
 
 __all__ = ["Sample"]
@@ -116,7 +115,3 @@ def remember_peer(new: Callable[..., Any], self: RaftConsensus, node_id: NodeId,
 def raft_metrics(new: Callable[..., None], self: RaftMetrics, *given: Any, **others: Any) -> None:
     warn("RaftMetrics with histograms by position", "pass them by name")
     new(self, *given[:4], **dict(zip(("wal_fsync", "snapshot_save", "round_trips"), given[4:], strict=False)), **others)
-
-
-def is_sending_snapshot(self: RaftCore) -> bool:
-    return self.leadership is not None and leader.is_sending_snapshot(self)

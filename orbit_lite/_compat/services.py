@@ -8,15 +8,13 @@ from typing import Any
 
 from orbit_lite._admin.status.reports import NodeReport
 from orbit_lite._compat import warn
-from orbit_lite._compat.reports import EndpointReport, Given, MethodReport, TransportReport, calls_of, transport_of
+from orbit_lite._compat.reports import EndpointReport, Given, MethodReport, TransportReport
 from orbit_lite._compat.results import AsText, give_values
 from orbit_lite.actors import ActorConfig, parse_result
 from orbit_lite.config import Config, number, seconds, whole
-from orbit_lite.converters import ConnectionInfoResponseConverter
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import InvocationRequest, Json, NodeId
 from orbit_lite.services import InvocationStream
-from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
 
 __all__ = ["EndpointReport", "MethodReport", "StreamConfig", "TransportReport"]
 
@@ -74,28 +72,6 @@ def config(self: InvocationStream) -> StreamConfig:
     return vars(self).get("_config") or StreamConfig(max_in_flight=self._max_in_flight, max_waiting=self._max_waiting)
 
 
-def late_answers(self: InvocationStream) -> int:
-    return self._dropped[True]
-
-
-def stray_answers(self: InvocationStream) -> int:
-    return self._dropped[False]
-
-
-def abort(self: InvocationStream) -> None:
-    """Reset the stream. Waiting calls fail with ConnectionLost."""
-    self._refuse_calls()
-    if self._runner is not None:
-        self._runner.cancel()
-
-
-async def info(self: InvocationStream, *, timeout: float | None = None) -> NodeId:
-    """Return who the peer says that it is."""
-    stub = ConnectionServiceStub(self._channel)
-    answer = await stub.get_connection_info(ConnectionInfoRequestProto(), timeout=timeout)
-    return ConnectionInfoResponseConverter.from_proto(answer).node_id
-
-
 # ---------------------------------------------------------------- others
 
 
@@ -125,11 +101,3 @@ def node_report(
     warn("NodeReport(transport=, calls=)", "pass samples=")
     samples = Given.of(others.pop("samples", ()), transport or TransportReport(), calls)
     new(self, node=node, samples=samples, **others)
-
-
-def transport(self: NodeReport) -> TransportReport:
-    return transport_of(self.samples)
-
-
-def calls(self: NodeReport) -> tuple[MethodReport, ...]:
-    return calls_of(self.samples)

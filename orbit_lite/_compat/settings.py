@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from orbit_lite._compat import warn
-from orbit_lite._compat.table import RAFT_TIMINGS
+from orbit_lite._compat.old_calls import RAFT_TIMINGS
 from orbit_lite.config import FLAG, YEAR
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.node.settings.naming import kept_name
@@ -67,6 +67,13 @@ def node_config(
         warn("raft_join", 'write join=["HOST:PORT"]')
         others["join"] = _contacts(self.seed_nodes, self.data_dir, "raft_join=True") if raft_join else ()
     new(self, **others)
+
+
+def own_timing(config: NodeConfig, name: str) -> float | None:
+    """Return one of Raft's timings, or None if it is the profile's."""
+    profile = RaftConfig.orbit_rs() if config.raft_profile == "orbit-rs" else RaftConfig()
+    value: float = getattr(config.consensus, name)
+    return None if value == getattr(profile, name) else value
 
 
 def founding_alone(config: NodeConfig) -> NodeConfig:

@@ -3,19 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 from orbit_lite._compat import warn
-from orbit_lite.telemetry import CallStats, Histogram, MethodStats, TextFormatter
-
-
-def _percentile(percent: float, self: MethodStats) -> float:
-    """Return a percentile of all calls, also the failed ones."""
-    return sum(self.failures.values(), self.latency).percentile(percent)
-
-
-p50, p90, p99, largest = (partial(_percentile, percent) for percent in (50, 90, 99, 100))
+from orbit_lite.telemetry import Histogram, MethodStats, TextFormatter
 
 
 def method_stats(
@@ -31,14 +22,6 @@ def method_stats(
         return property(lambda _: counts[name], lambda _, value: counts.update({name: value}))
 
     self.__class__ = type("MethodStats", (MethodStats,), {"__slots__": (), **{name: variable(name) for name in counts}})
-
-
-def record(self: CallStats, method: str, seconds: float, *, error: bool = False) -> None:
-    """Count a call that has ended."""
-    if error:
-        self.method(method).failed("UNKNOWN", max(0.0, seconds))
-    else:
-        self.method(method).latency.record(max(0.0, seconds))
 
 
 def duration(seconds: float | None) -> float:

@@ -10,6 +10,9 @@ reset before. So a peer gains nothing by opening and resetting streams (CVE-2023
 
 from __future__ import annotations
 
+from typing import Any
+
+from orbit_lite import _compat
 from orbit_lite.fast import FAST
 from orbit_lite.http2 import frames as wire
 from orbit_lite.http2 import settings as names
@@ -505,3 +508,25 @@ class Connection:
             self.out += wire.window_update_frame(0, whole - self.connection_window)
             self.receive_window += whole - self.connection_window
             self.connection_window = whole
+
+    @property
+    @_compat.deprecated("use FrameReader(connection).has_more")
+    def has_more(self) -> Any:
+        return _compat.load("http2").reader(self).has_more
+
+    @property
+    @_compat.deprecated("use FrameReader(connection).is_waiting")
+    def is_waiting(self) -> Any:
+        return _compat.load("http2").reader(self).is_waiting
+
+    @_compat.deprecated("use FrameReader(connection).next_timer")
+    def next_timer(self) -> Any:
+        return _compat.load("http2").reader(self).next_timer()
+
+    @_compat.deprecated("use FrameReader(connection).handle_timer")
+    def handle_timer(self, now: float) -> Any:
+        return _compat.load("http2").reader(self).handle_timer(now)
+
+    @_compat.deprecated("use FrameReader(connection).receive")
+    def receive(self, data: bytes | memoryview, now: float) -> Any:
+        return _compat.load("http2").receive(self, data, now)

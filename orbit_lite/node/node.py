@@ -21,6 +21,7 @@ from itertools import chain, filterfalse
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
+from orbit_lite import _compat
 from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.scope import scope_of
 from orbit_lite._admin.data.repair import RepairService
@@ -36,11 +37,12 @@ from orbit_lite._admin.status.readiness import Facts, Verdict
 from orbit_lite._admin.status.reports import Announcement
 from orbit_lite._admin.status.service import NodeAdminService
 from orbit_lite._admin.visibility import Visibility
+from orbit_lite._compat import old_calls
 from orbit_lite._two_phase.driver import TwoPhaseCommit
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
 from orbit_lite.config import Duration, limit_of, seconds_of, suggestion
 from orbit_lite.errors import ConfigurationError, TimeoutError
-from orbit_lite.model import AddressableReference, Directory, Json, NodeId
+from orbit_lite.model import AddressableReference, Directory, Json, NodeId, NodeInfo
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node._once import OneStart
 from orbit_lite.node._setup import Setup, names_function
@@ -118,6 +120,7 @@ class OrbitNode(LocalNode, ActorAccess):
     #: Whether this machine remembers the node's folder; see `check_folder`.
     _is_remembered = True
 
+    @old_calls.orbit_node
     def __init__(
         self,
         config: NodeConfig | None = None,
@@ -258,6 +261,7 @@ class OrbitNode(LocalNode, ActorAccess):
 
     # ------------------------------------------------------------ its actors and its address
 
+    @old_calls.register
     def register(self, cls: _ActorClass, /, **given: Any) -> _ActorClass:
         """Host an actor class that `@actor` decorates; usable as a decorator itself. Peers learn of it at once.
 
@@ -564,6 +568,19 @@ class OrbitNode(LocalNode, ActorAccess):
 
     def __repr__(self) -> str:
         return f"<OrbitNode {self.node_id} {self.state.value} at {self._url or 'no address'}, {self.actors!r}>"
+
+    @property
+    @_compat.deprecated("use .directory.members()")
+    def membership(self) -> Any:
+        return _compat.load("node").Members(self)
+
+    @_compat.deprecated("use .samples()")
+    def method_reports(self) -> Any:
+        return _compat.load("reports").calls_of(self.samples())
+
+    @_compat.deprecated("use .take_in(announcement)")
+    def peer_joined(self, info: NodeInfo) -> None:
+        _compat.load("node").peer_joined(self, info)
 
 
 def _complete(config: NodeConfig, overrides: dict[str, Any], *, has_machines: bool) -> NodeConfig:

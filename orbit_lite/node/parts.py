@@ -14,6 +14,8 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from typing import Any
 
+from orbit_lite import _compat
+from orbit_lite._compat import old_calls
 from orbit_lite._part import Drained, Part
 from orbit_lite.errors import OrbitError
 from orbit_lite.telemetry import Sample
@@ -23,6 +25,7 @@ __all__ = ["DrainReport", "Drained", "Part", "Parts", "StepResult"]
 _log = logging.getLogger(__name__)
 
 
+@old_calls.step_result
 @dataclass(frozen=True, slots=True)
 class StepResult:
     """How one part drained: seconds taken, and whether it ended by itself."""
@@ -31,6 +34,11 @@ class StepResult:
     seconds: float
     completed: bool
     problem: str = ""
+
+    @property
+    @_compat.deprecated("use .part")
+    def step(self) -> Any:
+        return _compat.load("node").step(self)
 
 
 @dataclass(frozen=True, slots=True)

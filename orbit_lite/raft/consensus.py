@@ -13,6 +13,7 @@ from functools import partial
 from typing import TypeVar, cast
 
 from orbit_lite import _compat
+from orbit_lite._compat import old_calls
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
 from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand
@@ -55,6 +56,7 @@ class RaftConsensus:
     by name. join: this node is not a founder, and waits until `add_node` on the leader adds it.
     """
 
+    @old_calls.raft_consensus
     def __init__(
         self,
         node_id: NodeId,
@@ -90,6 +92,7 @@ class RaftConsensus:
 
     # ------------------------------------------------------------ life
 
+    @old_calls.start
     async def start(self, transport: RaftTransport) -> None:
         """Open the log and take part. Raises StoreCorrupt, ClusterMismatch; ConfigurationError for a second start."""
         if self._thread is not None:
@@ -472,6 +475,7 @@ class RaftConsensus:
         """Remember the store of a member that calls for the first time; see `Peers.meet`."""
         await self.peers.meet(node_id, store)
 
+    @old_calls.remember_peer
     async def remember_peer(self, node_id: NodeId, store: str) -> None:
         """Note durably which store a member has; until the member is removed, no other store is accepted.
 
@@ -483,6 +487,10 @@ class RaftConsensus:
         except OrbitError as error:
             self.fail(error)
             raise
+
+    entries_written = _compat.Moved("metrics.entries_written")
+    write_seconds = _compat.Moved("metrics.wal_fsync.total")
+    writes = _compat.Moved("metrics.wal_fsync.count")
 
 
 def _deadline(timeout: float | None) -> float:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from orbit_lite._compat import old_calls
 from orbit_lite.model import NodeId
 from orbit_lite.raft.core.messages import Role
 from orbit_lite.raft.core.status import RaftStatus
@@ -13,6 +14,7 @@ from orbit_lite.telemetry.metrics import Histogram, Sample
 __all__ = ["RaftMetrics"]
 
 
+@old_calls.raft_metrics
 @dataclass(slots=True)
 class RaftMetrics:
     """Counts since the start of the node; durations in seconds.

@@ -6,8 +6,10 @@ import enum
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
 from functools import lru_cache
+from operator import attrgetter
 from typing import Any, NamedTuple, Protocol
 
+from orbit_lite import _compat
 from orbit_lite.rpc.wire.serialization import encoder
 
 __all__ = ["UNARY", "Cardinality", "CardinalityLike", "Method", "wrapped_method"]
@@ -39,6 +41,9 @@ class CardinalityLike(Hashable, Protocol):
 UNARY = Cardinality.UNARY_UNARY
 
 
+_FIELDS = attrgetter("path", "client_streaming", "server_streaming", "request_type", "reply_type")
+
+
 @dataclass(frozen=True, slots=True)
 class Method:
     """A method's name, shape and messages. path: `/package.Service/Method`, compared byte by byte."""
@@ -55,9 +60,6 @@ class Method:
     def __post_init__(self) -> None:
         object.__setattr__(self, "is_unary", not (self.client_streaming or self.server_streaming))
 
-    def __hash__(self) -> int:
-        return hash(self.path)  # guards of earlier releases look a method up among paths
-
     @classmethod
     def of(cls, path: str, cardinality: CardinalityLike, request_type: type, reply_type: type) -> Method:
         """Return the method for the arguments that grpclib's and betterproto's stubs and services pass."""
@@ -70,6 +72,28 @@ class Method:
     def encode_reply(self, message: object) -> bytes:
         """Return the reply's bytes. Raises SerializationError like `encode_request`."""
         return encoder(self.reply_type)(message)
+
+    # Guards of earlier releases take `call.method` for the path. Without these members they would let every call pass.
+    endswith = _compat.Moved("path.endswith")
+    partition = _compat.Moved("path.partition")
+    removeprefix = _compat.Moved("path.removeprefix")
+    rpartition = _compat.Moved("path.rpartition")
+    rsplit = _compat.Moved("path.rsplit")
+    split = _compat.Moved("path.split")
+    startswith = _compat.Moved("path.startswith")
+
+    @_compat.deprecated("look in .path")
+    def __contains__(self, text: str) -> bool:
+        return text in self.path
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, str):
+            _compat.warn("Comparing a Method with a text", "compare its .path")
+            return self.path == other
+        return _FIELDS(self) == _FIELDS(other) if isinstance(other, Method) else NotImplemented
+
+    def __hash__(self) -> int:
+        return hash(self.path)
 
 
 @lru_cache(maxsize=4096)

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Self
 from uuid import uuid4
 
+from orbit_lite._compat import old_calls
 from orbit_lite.errors import ConfigurationError, InternalError
 from orbit_lite.model import LogEntry, NodeId
 from orbit_lite.raft import HardState, SnapshotChunk, SnapshotMeta, Stored
@@ -209,6 +210,7 @@ class SqliteLogStore:
             transaction.state = transaction.state._replace(next_number=number + 1)
         self._draft = _Draft(number)
 
+    @old_calls.write_snapshot
     def write_snapshot(self, meta: SnapshotMeta, *, first_index: int) -> None:
         """Replace the older snapshot with the draft, and drop the log before first_index.
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 
-from orbit_lite import _compat
 from orbit_lite.telemetry.exposition import Exposition, expose
 from orbit_lite.telemetry.logs import (
     JsonFormatter,
@@ -34,5 +33,3 @@ __all__ = [
 
 logging.getLogger("orbit_lite").addHandler(LastResort())
 logging.getLogger("hpack").setLevel(logging.INFO)  # DEBUG logs all metadata, including tokens
-
-_compat.restore(__name__)

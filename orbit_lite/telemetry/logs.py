@@ -27,6 +27,7 @@ from datetime import UTC, datetime
 from pathlib import PurePath
 from typing import TYPE_CHECKING, TextIO
 
+from orbit_lite._compat import old_calls
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.telemetry.tracing import present
 
@@ -141,6 +142,7 @@ class TextFormatter(logging.Formatter):
     follows below the line instead.
     """
 
+    @old_calls.text_formatter
     def __init__(self, *, for_people: bool = False) -> None:
         super().__init__()
         self._for_people = for_people

@@ -16,6 +16,7 @@ from operator import add
 from types import MappingProxyType
 
 from orbit_lite import _compat
+from orbit_lite._compat import old_calls
 
 __all__ = [
     "BATCH",
@@ -224,6 +225,7 @@ class MethodStats:
 
     __slots__ = ("failures", "latency", "replies", "requests")
 
+    @old_calls.method_stats
     def __init__(self) -> None:
         self.latency = Histogram(CALLS)
         self.failures: dict[str, Histogram] = {}
@@ -256,6 +258,15 @@ class MethodStats:
     def errors(self) -> int:
         """The number of calls that failed."""
         return sum(durations.count for durations in self.failures.values())
+
+    def _percentile(self, old: str, percent: int) -> float:
+        _compat.warn(f"MethodStats.{old}", f"use .latency.percentile({percent})")
+        return sum(self.failures.values(), self.latency).percentile(percent)
+
+    p50 = property(lambda self: self._percentile("p50", 50))
+    p90 = property(lambda self: self._percentile("p90", 90))
+    p99 = property(lambda self: self._percentile("p99", 99))
+    largest = property(lambda self: self._percentile("largest", 100))
 
 
 class CallStats:
@@ -307,3 +318,10 @@ class CallStats:
     def errors(self) -> int:
         """The number of failed calls to all methods."""
         return sum(stats.errors for stats in self._methods.values())
+
+    @_compat.deprecated("use .method(name).latency.record(seconds), or .method(name).failed")
+    def record(self, method: str, seconds: float, *, error: bool = False) -> None:
+        if error:
+            self.method(method).failed("UNKNOWN", max(0.0, seconds))
+        else:
+            self.method(method).latency.record(max(0.0, seconds))

@@ -41,7 +41,7 @@ def test_a_new_program_gets_no_warning_and_loads_no_old_code(tmp_path):
     command = [sys.executable, "-W", "error::DeprecationWarning:__main__", "-c", NEW_PROGRAM]
     outcome = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert (outcome.stdout, outcome.stderr) == (
-        "orbit_lite._compat orbit_lite._compat.relocated orbit_lite._compat.table\n",
+        "orbit_lite._compat orbit_lite._compat.old_calls orbit_lite._compat.relocated orbit_lite._compat.table\n",
         "",
     )
 
@@ -83,8 +83,11 @@ def test_modules_that_have_moved_give_the_names_of_their_package(deprecated):
 
 
 def test_each_old_name_is_in_a_test():
-    tables = (table.NAMES, table.MOVED, table.PROPERTIES, table.METHODS, table.CALLS)
-    words = {path.rpartition(".")[2] for rows in tables for row in rows.values() for path in row}
+    source = "".join(file.read_text(encoding="utf-8") for file in Path(orbit_lite.__file__).parent.rglob("*.py"))
+    words = re.findall(r"@(?:_compat.deprecated|old_calls).*\n(?:@.*\n)? *(?:async def|def|class) (\w+)", source)
+    words += re.findall(r"(\w+) = _compat.Moved", source)
+    words += [name for names in table.NAMES.values() for name in names]
+    assert {"bound", "remember_peer", "peer_name", "StreamConfig"} <= set(words)
     assert {word for word in words if not word.startswith("__") and not re.search(rf"\b{word}\b", TESTS)} == set()
 
 

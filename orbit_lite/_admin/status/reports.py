@@ -6,8 +6,10 @@ Times are seconds here and milliseconds on the wire.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any
 
 from orbit_lite import _compat
+from orbit_lite._compat import old_calls
 from orbit_lite.actors import ActorView
 from orbit_lite.converters import AddressableReferenceConverter, NodeInfoConverter
 from orbit_lite.converters.presence import build, each, fields, optional, required, texts
@@ -39,6 +41,7 @@ class Announcement:
     incarnation: int
 
 
+@old_calls.node_report
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeReport:
     """A node's state.
@@ -63,6 +66,16 @@ class NodeReport:
     def metrics(self) -> dict[str, float]:
         """The samples as Prometheus writes them, name and labels → value."""
         return {number.series: number.value for sample in self.samples for number in sample.numbers()}  # type: ignore[misc]
+
+    @property
+    @_compat.deprecated("use .samples")
+    def calls(self) -> Any:
+        return _compat.load("reports").calls_of(self.samples)
+
+    @property
+    @_compat.deprecated("use .samples")
+    def transport(self) -> Any:
+        return _compat.load("reports").transport_of(self.samples)
 
 
 @dataclass(frozen=True, slots=True)
@@ -247,6 +260,3 @@ def transaction_from_proto(proto: lite.TransactionView) -> TransactionView:
         proto.in_doubt,
         optional(state, "resolution", resolution),
     )
-
-
-_compat.restore_members(__name__, "services")

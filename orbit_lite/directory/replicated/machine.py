@@ -308,8 +308,10 @@ class DirectoryMachine:
             rest |= {"epoch_offset": self._epoch_offset, "is_restored": self._is_restored}
         return _written(self._actors.copy(), rest)
 
-    def restore(self, data: bytes) -> None:
+    def restore(self, data: bytes | Iterator[bytes]) -> None:
         """Replace the directory with the snapshot's. Raises ParseError, and changes nothing then."""
+        if isinstance(data, Iterator):  # as `snapshot` returns it
+            data = b"".join(data)
         fresh = DirectoryMachine(max_nodes=self._max_nodes, max_actors=self._max_actors)
         try:
             fresh._load(parse_json(data))

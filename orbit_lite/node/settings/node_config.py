@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+from orbit_lite import _compat
+from orbit_lite._compat import old_calls
 from orbit_lite.actors import ActorConfig
 from orbit_lite.config import FLAG, NAMES, PATH, TEXT, Config, choice, flag, number, seconds, section, setting, whole
 from orbit_lite.errors import ConfigurationError, quote
@@ -55,6 +57,7 @@ class _Unset(float):
 _FAILOVER, _FAILOVER_ON_ETCD = 2.0, 4.0
 
 
+@old_calls.node_config
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig(Config):
     """Settings of a node. Durations are seconds.
@@ -261,6 +264,32 @@ class NodeConfig(Config):
         port: the port that is bound; hostname: the machine's own name.
         """
         return advertised_url(self.advertise, bind=self.bind, port=port, hostname=hostname)
+
+    actors = _compat.Moved("actor_system")
+
+    @property
+    @_compat.deprecated("use .consensus.election_timeout_min")
+    def raft_election_timeout_min(self) -> Any:
+        return _compat.load("settings").own_timing(self, "election_timeout_min")
+
+    @property
+    @_compat.deprecated("use .consensus.election_timeout_max")
+    def raft_election_timeout_max(self) -> Any:
+        return _compat.load("settings").own_timing(self, "election_timeout_max")
+
+    @property
+    @_compat.deprecated("use .consensus.heartbeat_interval")
+    def raft_heartbeat_interval(self) -> Any:
+        return _compat.load("settings").own_timing(self, "heartbeat_interval")
+
+    @property
+    @_compat.deprecated("use .join")
+    def raft_join(self) -> bool:
+        return bool(self.join)
+
+    @_compat.deprecated("use .consensus")
+    def raft_config(self) -> RaftConfig:
+        return self.consensus
 
 
 #: The file in `data_dir` with the certificates of a node.

@@ -18,6 +18,7 @@ from time import monotonic
 from types import TracebackType
 from typing import Generic, NoReturn, Protocol, TypeVar, cast
 
+from orbit_lite import _compat
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConnectError, Executed, InternalError, OrbitError, Status
 from orbit_lite.fast import FAST
@@ -682,3 +683,14 @@ class ClientCall(Generic[Q, R]):
             self._end_with(failure)
         elif not isinstance(error, OrbitError):
             log.error("sending requests of %s failed after the call had ended", self.method.path, exc_info=error)
+
+    @property
+    @_compat.deprecated("use Channel(wait_for_ready=True)")
+    def wait_for_ready(self) -> bool:
+        return self._caller.target.wait_for_ready
+
+    @wait_for_ready.setter
+    @_compat.deprecated("use Channel(wait_for_ready=True)")
+    def wait_for_ready(self, value: bool) -> None:
+        self._caller = _compat.load("rpc").WithOwnTarget(self._caller)
+        self._caller.target.wait_for_ready = value

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Self, TypeVar, cast
 from weakref import WeakSet
 
 from orbit_lite import _compat
+from orbit_lite._compat import old_calls
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc.client.channel import Channel
@@ -65,6 +66,7 @@ class ConnectionPool:
     call. tracing: makes spans for the calls; None = there are none. zone: the caller's, for balanced channels.
     """
 
+    @old_calls.connection_pool
     def __init__(
         self,
         config: TransportConfig | None = None,
@@ -341,5 +343,4 @@ class ConnectionPool:
             f"{stats.total_requests} requests, {stats.total_errors} errors>"
         )
 
-
-_compat.restore(__name__)
+    metadata = _compat.Moved("credentials.metadata")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, replace
 
+from orbit_lite import _compat
 from orbit_lite.backoff import FAILOVER, Backoff
 from orbit_lite.errors import Executed, OrbitError, TimeoutError
 from orbit_lite.rpc.rpc_config import RetryConfig, TransportConfig
@@ -124,6 +125,10 @@ class RetryPolicy:
         if wait < 0.0 or (remaining is not None and wait >= remaining):
             return None
         return wait
+
+    @_compat.deprecated("use .backoff.after(failures, 1.0)")
+    def bound(self, failures: int) -> float:
+        return self.backoff.after(failures, 1.0)
 
 
 def pushback_of(error: OrbitError) -> float | None:

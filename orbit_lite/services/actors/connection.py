@@ -20,6 +20,7 @@ import logging
 from dataclasses import replace
 from typing import Any
 
+from orbit_lite._compat import old_calls
 from orbit_lite.converters import ConnectionInfoResponseConverter, MessageConverter
 from orbit_lite.converters.presence import fields, int64
 from orbit_lite.errors import (
@@ -76,6 +77,7 @@ class OrbitConnectionService(ConnectionServiceBase):
     slots meanwhile. allow: raises AuthenticationError if the caller may not call a method of a type.
     """
 
+    @old_calls.connection_service
     def __init__(
         self,
         node_id: NodeId,

@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from time import monotonic
 
+from orbit_lite._compat import old_calls
 from orbit_lite.actors import ActorConfig
 from orbit_lite.converters.actors import home_field, read_result, with_attempt, with_forwards, write_call
 from orbit_lite.errors import ConnectionLost, Executed
@@ -36,6 +37,7 @@ class PeerStreams:
     config: the node's settings. name_home: returns the home that a reply names, given who answered and where.
     """
 
+    @old_calls.peer_streams
     def __init__(
         self,
         node_id: NodeId,

@@ -24,7 +24,8 @@ from collections import Counter, OrderedDict
 from typing import Any, cast
 
 from orbit_lite import _compat
-from orbit_lite.converters import MessageContentConverter, MessageConverter
+from orbit_lite._compat import old_calls
+from orbit_lite.converters import ConnectionInfoResponseConverter, MessageContentConverter, MessageConverter
 from orbit_lite.converters.presence import fields, int64, required
 from orbit_lite.errors import (
     ConnectError,
@@ -51,7 +52,7 @@ from orbit_lite.model import (
 )
 from orbit_lite.rpc import Channel, Method, PooledChannel, ResourceExhausted, current_deadline, rpc_error
 from orbit_lite.services.actors.invocation_errors import read_error
-from orbit_proto.orbit.shared import MessageProto
+from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub, MessageProto
 
 __all__ = ["InvocationStream"]
 
@@ -98,6 +99,7 @@ class InvocationStream:
     stream; further calls wait. max_waiting: calls that may wait, as in Orbit-RS. Call `close` at the end.
     """
 
+    @old_calls.invocation_stream
     def __init__(
         self,
         channel: Channel | PooledChannel,
@@ -345,6 +347,33 @@ class InvocationStream:
     def __repr__(self) -> str:
         state = "closed" if self._is_closed else "open" if self._is_open else "not open"
         return f"<InvocationStream {self.peer} {state}, {self.in_flight} in flight, {self.waiting} waiting>"
+
+    @property
+    @_compat.deprecated("pass max_in_flight and max_waiting to InvocationStream")
+    def config(self) -> Any:
+        return _compat.load("services").config(self)
+
+    @property
+    @_compat.deprecated("the logger orbit_lite.services has such answers at level DEBUG")
+    def late_answers(self) -> int:
+        return self._dropped[True]
+
+    @property
+    @_compat.deprecated("the logger orbit_lite.services has such answers at level DEBUG")
+    def stray_answers(self) -> int:
+        return self._dropped[False]
+
+    @_compat.deprecated("await .close()")
+    def abort(self) -> None:
+        self._refuse_calls()
+        if self._runner is not None:
+            self._runner.cancel()
+
+    @_compat.deprecated("call GetConnectionInfo with ConnectionServiceStub")
+    async def info(self, *, timeout: float | None = None) -> NodeId:
+        stub = ConnectionServiceStub(self._channel)
+        answer = await stub.get_connection_info(ConnectionInfoRequestProto(), timeout=timeout)
+        return ConnectionInfoResponseConverter.from_proto(answer).node_id
 
 
 async def _end(stream: Any) -> OrbitError:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeAlias
 
+from orbit_lite._compat import old_calls
 from orbit_lite.raft import StateMachine
 from orbit_lite.testing.simulation.adversary import ATTACKS
 from orbit_lite.testing.simulation.machine import KeyValueMachine, Workload
@@ -76,6 +77,7 @@ def run_seed(
     ).run()
 
 
+@old_calls.explain
 def explain(report: Report, *, attempts: int = 300, run: Run = run_seed, **options: Any) -> Report:
     """Return the shortest run found that breaks the same rule, with its trace. run, options: as for `run_seeds`."""
     run = partial(run, report.seed, report.nodes, **options)
@@ -83,6 +85,7 @@ def explain(report: Report, *, attempts: int = 300, run: Run = run_seed, **optio
     return run(plan=shortest.plan, traced=True)
 
 
+@old_calls.summary
 @dataclass(slots=True)
 class Summary:
     """The sums over a batch. expected: faults and effects that should occur. coverage: how often each did."""
