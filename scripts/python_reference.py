@@ -51,18 +51,24 @@ def described(module: str) -> list[str]:
 
 def page(module: str) -> str:
     """Return a module's page."""
-    text = f"# {TITLES[module]}\n\n`import {module}`\n\n" + "".join(entry(path, level=2) for path in described(module))
+    text = f"# {TITLES[module]}\n\n`import {module}`\n\n" + "".join(entry(path) for path in described(module))
     if returned := RETURNED.get(module):
         text += "## What methods return\n\nYou get these from the methods above, and do not import them.\n\n"
-        text += "".join(entry(path, level=3) for path in returned)
+        text += "".join(entry(path, is_returned=True) for path in returned)
     return text
 
 
-def entry(path: str, *, level: int) -> str:
-    """Return the directive that lets mkdocstrings describe a name, under a heading of this level."""
+def entry(path: str, *, is_returned: bool = False) -> str:
+    """Return the directive that lets mkdocstrings describe a name. A returned class shows no constructor."""
     name, item = path.rpartition(".")[2], pkgutil.resolve_name(path)
     if (inspect.isclass(item) or inspect.isfunction(item)) and item.__module__.startswith("orbit_lite."):
         path = f"{item.__module__}.{item.__qualname__}"  # mkdocstrings cannot follow a lazy import
     has_private_base = any(re.match(r"orbit_lite.*\._", base.__module__) for base in getattr(item, "__bases__", ()))
-    options = {"heading": name, "toc_label": name, "heading_level": level, "inherited_members": has_private_base}
+    options = {
+        "heading": name,
+        "toc_label": name,
+        "heading_level": 3 if is_returned else 2,
+        "inherited_members": has_private_base,
+        "merge_init_into_class": not is_returned,
+    }
     return f"::: {path}\n    options:\n" + "".join(f"      {key}: {value}\n" for key, value in options.items()) + "\n"

@@ -209,6 +209,13 @@ def test_the_first_page_of_the_manual_links_to_all_others():
     assert set(first.parent.rglob("*.md")) - linked == {first}
 
 
+def test_files_and_folders_that_the_pages_name_exist():
+    text = "\n".join(page.read_text(encoding="utf-8") for page in PAGES)
+    named = re.findall(r"`(?:\./)?((?:orbit_lite|tests|scripts|schema|docs)/[a-z0-9_./-]*)[` ]", text)
+    assert named
+    assert {path for path in named if not (ROOT / path).exists()} == set()
+
+
 def test_the_readme_shows_the_bank_of_the_demo() -> None:
     shown = [code for _, name, code in _BLOCK.findall(PAGES[0].read_text(encoding="utf-8")) if name == "bank.py"]
     assert shown == [(ROOT / "orbit_lite/cli/demo/bank.py").read_text(encoding="utf-8")]
