@@ -6,6 +6,9 @@ task: one that waits for a coroutine. If the coroutine ends in its first step, t
 If the coroutine waits for a `Wakeup`, its next step runs in the same way. If it waits for anything else, or is
 cancelled, the task wakes up and runs the rest of it. After that the task can be parked again.
 
+The price: successive handlers can see the same `asyncio.current_task()`, and it does not end when a handler does. So
+user code cannot tell calls apart by their task, nor clean up in its done callback.
+
 Python 3.12 does the same with `eager_start`, but creates a task for each coroutine.
 """
 

@@ -125,7 +125,7 @@ def restore(
     The keys are those in the backup, or in FILE.keys. Other nodes then join with empty data directories; those of the
     old cluster are refused. An existing store is never changed.
 
-    FILE may be the folder of `backup --follow`. Without a zone, --until is in this machine's. With --actor or --type,
+    FILE may be the folder of `backup --follow`. Without a zone, --until is in local time. With --actor or --type,
     those actors replace the ones in the running cluster instead, and no directory is created.
     """
     context, wishes, names = click.get_current_context(), Wishes(**options), chosen_actors(types, actors, key_kind)

@@ -445,7 +445,7 @@ CODES: dict[str, Explanation] = {
     "ORB-3007": Explanation(
         "WipedNode",
         "A node came back under its old id without its data, so it has forgotten what it had confirmed.",
-        "Is `--data-dir` the folder of before, and is its disk mounted?",
+        "Is `--data-dir` the same folder as before, and is its disk mounted?",
         "Start it with its old data. If that is lost, run `orbit-lite raft remove NODE` at the leader; then the node "
         "can join again.",
     ),
@@ -477,7 +477,7 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-3012": Explanation(
         "FoundedApart",
-        "Two clusters have the same name, because `--new-cluster` was said on two nodes. They cannot be merged.",
+        "Two clusters have the same name, because `--new-cluster` was given to two nodes. They cannot be merged.",
         "`orbit-lite nodes` of both shows who belongs to which.",
         "Keep one of them. Start the nodes of the other with an empty `--data-dir` and `--join`.",
     ),
