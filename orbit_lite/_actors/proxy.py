@@ -175,7 +175,7 @@ def _by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) 
     return bound.args[1:]
 
 
-def _raise_original(failed: InvocationFailed, errors: Sequence[type[Exception]]) -> None:
+def raise_original(failed: InvocationFailed, errors: Sequence[type[Exception]]) -> None:
     """Raise the exception that the method raised, if its class registers it."""
     if (raised := read_exception(failed.raised, errors)) is not None:
         object.__setattr__(raised, "__cause__", failed)  # PyPy's `raise … from` cannot set it in a frozen dataclass
@@ -186,7 +186,7 @@ async def _read(method: Method, work: Coroutine[Any, Any, Json], errors: Sequenc
     try:
         return method.read_result(await work)
     except InvocationFailed as failed:
-        _raise_original(failed, errors)
+        raise_original(failed, errors)
         raise
 
 
@@ -198,5 +198,5 @@ async def _read_each(
             async for value in values:
                 yield method.read_result(value)
     except InvocationFailed as failed:
-        _raise_original(failed, errors)
+        raise_original(failed, errors)
         raise

@@ -8,12 +8,11 @@ from typing import Any, NoReturn, Protocol, TypeVar, TypeVarTuple, Unpack, cast,
 from uuid import UUID
 
 from orbit_lite import _compat
-from orbit_lite._actors.calls.routing import check_names
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.proxy import Proxy, invoke_once, proxy_to, target_of
 from orbit_lite._actors.queries.indexes import Indexes
 from orbit_lite._actors.queries.query import IndexStatus, ListIndexes, Query, Search
-from orbit_lite._actors.registry import ActorRegistry, ActorType, actor_type_of
+from orbit_lite._actors.registry import ActorRegistry, ActorType, actor_type_of, check_names
 from orbit_lite._actors.scheduled.schedule import arguments_for, check_name, first_time, rule_of
 from orbit_lite._actors.subscriptions.events import check_cursor
 from orbit_lite._actors.subscriptions.publishing import draft, publish
@@ -53,7 +52,7 @@ def _actor_type(cls: type) -> ActorType:
     return actor_type
 
 
-def _indexes_of(cls: type) -> Indexes:
+def indexes_of(cls: type) -> Indexes:
     """Return the fields of an actor class's state. The class need not be registered where it is only queried."""
     if (indexes := vars(cls).get(_INDEXES)) is None:
         if (states := _actor_type(cls)._state_type({})) is None:
@@ -243,7 +242,7 @@ class ActorAccess:
         if isinstance(actor, str):
             return Query(self._way(), Search(actor))._where(conditions)
         actor_type = _actor_type(actor)
-        return Query(self._way(), Search(actor_type.name), _indexes_of(actor), actor_type.key)._where(conditions)
+        return Query(self._way(), Search(actor_type.name), indexes_of(actor), actor_type.key)._where(conditions)
 
     async def indexes(
         self, actor: type | str, *, duplicates: bool = False, timeout: Duration | None = None

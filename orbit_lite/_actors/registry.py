@@ -26,10 +26,10 @@ from orbit_lite._values.methods import Method, refusal
 from orbit_lite.config import Duration
 from orbit_lite.errors import ConfigurationError, ParseError, Status, quote
 from orbit_lite.model import AddressableReference, Int32Key, Int64Key, KeyKind
-from orbit_lite.model._limits import EVENTS_KEPT
+from orbit_lite.model._limits import EVENTS_KEPT, LONGEST_KEY, LONGEST_NAME
 from orbit_lite.model.messages import PREPARE
 
-__all__ = ["ActorOptions", "ActorRegistry", "ActorType", "Method", "actor", "actor_type_of", "refusal"]
+__all__ = ["ActorOptions", "ActorRegistry", "ActorType", "Method", "actor", "actor_type_of", "check_names", "refusal"]
 
 _Class = TypeVar("_Class", bound=type)
 
@@ -333,3 +333,16 @@ class ActorRegistry:
 
 def _home(cls: type) -> str:
     return f"{cls.__module__}.{cls.__qualname__}"
+
+
+def check_names(reference: AddressableReference, method: str) -> None:
+    """Raise InvocationFailed (INVALID_ARGUMENT, not executed) for names that are too long."""
+    key = reference.key.value
+    for what, text, limit in (
+        ("actor types", reference.addressable_type, LONGEST_NAME),
+        ("methods", method, LONGEST_NAME),
+        ("keys", key if isinstance(key, str) else "", LONGEST_KEY),
+    ):
+        if len(text) > limit:
+            reason = f"{what} have at most {limit} characters, got {len(text)}"
+            raise refusal(method, reference.addressable_type, reason, Status.INVALID_ARGUMENT)

@@ -33,12 +33,12 @@ _GROWTH = 8
 #: The job to which the running code belongs, also in the calls that its thread makes.
 current_job: ContextVar[Job | None] = ContextVar("orbit_lite.job", default=None)
 #: The event loops for which a thread works now, with one entry for each pool.
-_busy: WeakKeyDictionary[Threads, asyncio.AbstractEventLoop] = WeakKeyDictionary()
+busy_loops: WeakKeyDictionary[Threads, asyncio.AbstractEventLoop] = WeakKeyDictionary()
 
 
 def has_working_threads(loop: asyncio.AbstractEventLoop) -> bool:
     """Return whether a thread works for this loop now, so that virtual time must not jump."""
-    return loop in _busy.values()
+    return loop in busy_loops.values()
 
 
 class Job:
@@ -166,9 +166,9 @@ class Threads:
             del queue[job := next(iter(queue))]
             self._start(job)
         if self._working:
-            _busy[self] = next(iter(self._working)).loop
+            busy_loops[self] = next(iter(self._working)).loop
         else:
-            _busy.pop(self, None)
+            busy_loops.pop(self, None)
         share_gil(self, is_needed=bool(self._working))
 
     def _start(self, job: Job) -> None:
@@ -220,7 +220,7 @@ class Threads:
         """End each thread as soon as it is idle."""
         self._is_closed = True
         self._shrink()
-        _busy.pop(self, None)
+        busy_loops.pop(self, None)
         share_gil(self, is_needed=False)
         for job in self._started:
             _log.error("the thread of %s does not end", job.call)

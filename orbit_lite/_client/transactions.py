@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from time import monotonic
 from typing import Any, TypeVar
 
-from orbit_lite._actors.transactions.coordinator import CANCELLED, _is_abandoned
+from orbit_lite._actors.transactions.coordinator import CANCELLED, is_abandoned
 from orbit_lite._values.arguments import parse_result, render_arguments
 from orbit_lite.background import Tasks
 from orbit_lite.converters.actors import write_call
@@ -229,7 +229,7 @@ class ClientRun:
         try:
             reply = await node.stub.invoke(call, timeout=timeout)
         except BaseException as error:
-            self._has_abandoned |= _is_abandoned(error)
+            self._has_abandoned |= is_abandoned(error)
             raise
         if learn_home is not None and is_present(reply, "home"):
             learn_home(reply.home.node_id, reply.home.url)

@@ -227,15 +227,15 @@ _SCALARS: dict[type, tuple[tuple[bytes, ...], Any, Callable[[Any], bytes]]] = {
 }
 
 
-def _key(value: Any) -> bytes:
+def untyped_key(value: Any) -> bytes:
     """Return the key of a value that has no annotation of its own: that of an enum's member, or of a literal."""
     if isinstance(value, Enum):
         try:
-            return _key(value.value)
+            return untyped_key(value.value)
         except Misfit:
             return _text(value.name)
     if isinstance(value, tuple):
-        return _TUPLE + b"".join(map(_key, value)) + _END
+        return _TUPLE + b"".join(map(untyped_key, value)) + _END
     for cls, (_, _, write) in _SCALARS.items():
         if isinstance(value, cls):
             return write(value)
@@ -322,12 +322,12 @@ def _of_choices(annotation: Any, choices: Iterable[Any]) -> Keys:
     """Return the keys of an enum or of literals. The value of an enum's member passes for the member."""
     known: dict[bytes, Any] = {}
     for choice in choices:
-        if known.setdefault(_key(choice), choice) != choice:
+        if known.setdefault(untyped_key(choice), choice) != choice:
             raise ConfigurationError(f"two members of {name_of(annotation)} would have the same key")
 
     def encode(value: Any) -> bytes:
         with suppress(Misfit, KeyError):
-            if known[key := _key(value)] == value or not isinstance(value, Enum):
+            if known[key := untyped_key(value)] == value or not isinstance(value, Enum):
                 return key
         raise misfit(annotation, value)
 

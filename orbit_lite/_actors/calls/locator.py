@@ -14,8 +14,8 @@ from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.claims import Claims
 from orbit_lite._actors.calls.population import Population
-from orbit_lite._actors.calls.routing import Forward, check_names, route
-from orbit_lite._actors.registry import ActorType
+from orbit_lite._actors.calls.routing import Forward, route
+from orbit_lite._actors.registry import ActorType, check_names
 from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.messages import EVENTS_METHOD

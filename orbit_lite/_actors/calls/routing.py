@@ -11,26 +11,12 @@ from typing import NamedTuple
 from orbit_lite._actors.registry import refusal
 from orbit_lite.errors import AddressableNotFound, CommitRefused, InvocationFailed, Status
 from orbit_lite.model import AddressableReference, NodeId
-from orbit_lite.model._limits import LONGEST_KEY, LONGEST_NAME
 from orbit_lite.model.shards import node_of
 
-__all__ = ["MAX_FORWARDS", "Forward", "Moved", "check_names", "refuse_key", "refuse_repeat", "route"]
+__all__ = ["MAX_FORWARDS", "Forward", "Moved", "refuse_key", "refuse_repeat", "route"]
 
 #: How often a request may be forwarded, not counting a last hop between two shards of a node.
 MAX_FORWARDS = 3
-
-
-def check_names(reference: AddressableReference, method: str) -> None:
-    """Raise InvocationFailed (INVALID_ARGUMENT, not executed) for names that are too long."""
-    key = reference.key.value
-    for what, text, limit in (
-        ("actor types", reference.addressable_type, LONGEST_NAME),
-        ("methods", method, LONGEST_NAME),
-        ("keys", key if isinstance(key, str) else "", LONGEST_KEY),
-    ):
-        if len(text) > limit:
-            reason = f"{what} have at most {limit} characters, got {len(text)}"
-            raise refusal(method, reference.addressable_type, reason, Status.INVALID_ARGUMENT)
 
 
 def refuse_repeat(reference: AddressableReference, method: str) -> InvocationFailed:

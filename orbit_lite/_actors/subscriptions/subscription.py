@@ -16,7 +16,7 @@ from dataclasses import replace
 from typing import Any, Generic, Self, TypeAlias, TypeVar, cast
 
 from orbit_lite._actors.ports import ActorCaller
-from orbit_lite._actors.proxy import _raise_original
+from orbit_lite._actors.proxy import raise_original
 from orbit_lite._actors.subscriptions.feed import Batch, Outlet
 from orbit_lite._values.arguments import parse_result
 from orbit_lite._values.forms import Form
@@ -217,7 +217,7 @@ class Subscription(Generic[_Item]):
         try:
             return await reader.wait()
         except InvocationFailed as failed:
-            _raise_original(failed, self._errors)
+            raise_original(failed, self._errors)
             raise
 
     async def aclose(self) -> None:

@@ -23,7 +23,7 @@ __all__ = ["CANCELLED", "Coordinator", "Signal", "State"]
 CANCELLED = "a call of it was cancelled"
 
 
-def _is_abandoned(error: BaseException) -> bool:
+def is_abandoned(error: BaseException) -> bool:
     """Return whether a call through the coordinator has ended on the caller's side, so that the attempt is CANCELLED.
 
     The caller must say so, because the coordinator may have seen the call succeed. Its own errors come with metadata.

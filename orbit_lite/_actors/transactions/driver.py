@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from orbit_lite._actors.call import ActorCall, current_call
-from orbit_lite._actors.transactions.coordinator import CANCELLED, Coordinator, State, _is_abandoned
+from orbit_lite._actors.transactions.coordinator import CANCELLED, Coordinator, State, is_abandoned
 from orbit_lite._actors.transactions.locks import Locks
 from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.transactions.running import Run, run_transaction
@@ -563,7 +563,7 @@ class RemoteRun:
         try:
             result = await self._others.join(request, timeout=timeout)
         except BaseException as error:
-            if _is_abandoned(error):
+            if is_abandoned(error):
                 self.flaw = self.flaw or CANCELLED
             raise
         return parse_result(result, method=method)

@@ -78,7 +78,7 @@ async def run_transaction(
     that the last `begin` has waited for its turn, which do not count.
     """
     is_named = settle is not None
-    form = _result_form(function) if is_named else None
+    form = result_form(function) if is_named else None
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout
     since: int | None = None
@@ -126,7 +126,7 @@ async def run_nested(
         async with limit:
             if id is None or outer.is_within(id):
                 return await _run_in(Scope(run, None, outer), function, args)
-            form = _result_form(function)
+            form = result_form(function)
             if (known := await outer.in_loop(run.nest(id, None))).is_committed:
                 return cast(_Result, _read(known.result, form))
             result = await _run_in(Scope(run, id, outer), function, args)
@@ -223,7 +223,7 @@ async def _end(work: Awaitable[_Value]) -> _Value:
         raise
 
 
-def _result_form(function: Callable[..., object]) -> Form | None:
+def result_form(function: Callable[..., object]) -> Form | None:
     """Return how the function's result travels as JSON, by its annotation; None: as it is."""
     try:
         return _form_in(function.__module__, function.__annotations__.get("return", Any))

@@ -8,8 +8,7 @@ from typing import Any
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.frozen import refuse_change
 from orbit_lite._actors.turns.scope import current_scope
-from orbit_lite._actors.turns.writers import Turns, current_turn
-from orbit_lite._actors.workflows.runs import open_runs
+from orbit_lite._actors.turns.writers import Turns, current_turn, open_runs
 
 __all__ = ["StateAttribute", "turns_of"]
 

@@ -38,9 +38,12 @@ if TYPE_CHECKING:
     from orbit_lite._actors.calls.cell import Cell
     from orbit_lite._actors.transactions.enlistment import Enlistment
 
-__all__ = ["Turn", "Turns", "current_turn", "current_workflow"]
+__all__ = ["Turn", "Turns", "current_turn", "current_workflow", "open_runs"]
 
 _log = logging.getLogger("orbit_lite.actors")
+
+#: The space with the runs of the actor's workflows. Its header counts the open ones.
+RUNS = "workflow runs"
 
 #: Seconds between two comparisons of the state, at first and at most, and in addition for each byte of it.
 _FIRST_PAUSE, _LONGEST_PAUSE, _PER_BYTE = 0.05, 1.0, 1e-5
@@ -468,3 +471,8 @@ class Turns:
 
 def _takes_unique_key(change: Change) -> bool:
     return any(key.is_unique or key.is_reserved for key in change.index_keys)
+
+
+def open_runs(turns: Turns) -> int:
+    """Return how many runs of the actor have not ended."""
+    return int(turns.activation.buffer.header(RUNS) or 0)

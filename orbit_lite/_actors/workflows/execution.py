@@ -193,8 +193,8 @@ class Execution:
             await self._pause(error.message)
             return
         try:
-            await _catch_up(replay)
-            if replay.unasked() is not None and not await _has_only_new_steps(self._new_replay(history)):
+            await catch_up(replay)
+            if replay.unasked() is not None and not await has_only_new_steps(self._new_replay(history)):
                 replay.note_unasked()
             if not self._is_new and self.run.status == "running":
                 self.doubtful = {*replay.pending}
@@ -544,7 +544,7 @@ class Execution:
         self.observer.run_changed(activation.cell.reference, run)
 
 
-async def _catch_up(replay: Replay, *, may_guess: bool = False) -> None:
+async def catch_up(replay: Replay, *, may_guess: bool = False) -> None:
     count = 0
     while replay.advance() or (may_guess and replay.unasked() is not None and replay.guess()):
         count += 1
@@ -552,13 +552,13 @@ async def _catch_up(replay: Replay, *, may_guess: bool = False) -> None:
             await asyncio.sleep(0)
 
 
-async def _has_only_new_steps(trial: Replay) -> bool:
+async def has_only_new_steps(trial: Replay) -> bool:
     """Return whether the code goes on to ask for all saved steps, once its unsaved ones have returned None.
 
     That tells an added step from a renamed one, which must not run, before either has any effect.
     """
     try:
-        await _catch_up(trial, may_guess=True)
+        await catch_up(trial, may_guess=True)
         return not trial.misfit and trial.unasked() is None
     finally:
         trial.close()

@@ -19,7 +19,7 @@ from uuid import UUID
 from orbit_lite._actors.collections.pending import Pending
 from orbit_lite._actors.proxy import Proxy, target_of
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
-from orbit_lite._actors.transactions.running import _result_form
+from orbit_lite._actors.transactions.running import result_form
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.handle import Target
@@ -223,7 +223,7 @@ def _is_plain_function(function: object) -> bool:
 
 def _form_of_step(name: str, function: Any) -> Form | None:
     try:
-        return None if getattr(function, "__qualname__", "") == "ActorRef.invoke" else _result_form(function)
+        return None if getattr(function, "__qualname__", "") == "ActorRef.invoke" else result_form(function)
     except ConfigurationError as error:
         raise Misuse(f"the result of the step {name!r} cannot be saved: {error.message}") from error
 

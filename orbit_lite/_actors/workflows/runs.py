@@ -26,7 +26,7 @@ from typing import Any, ClassVar, Final, Self, cast
 from orbit_lite._actors.collections.access import Access
 from orbit_lite._actors.turns.declared import Declared, key_of_position, list_header, positions_in
 from orbit_lite._actors.turns.working_rows import WorkingRows
-from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._actors.turns.writers import RUNS, Turns, open_runs
 from orbit_lite._store.keys import after
 from orbit_lite.errors import ClusterError, InvocationFailed
 from orbit_lite.model._rows import PAGE_ITEMS, SpaceChange
@@ -42,11 +42,9 @@ __all__ = [
     "RunRows",
     "Signal",
     "StepRow",
-    "open_runs",
     "steps_range",
 ]
 
-RUNS: Final = "workflow runs"
 OPEN: Final = "workflow open"
 STEPS: Final = "workflow steps"
 INBOX: Final = "workflow inbox"
@@ -194,11 +192,6 @@ def _step_key(uid: str, number: int) -> bytes:
 
 def _signals_prefix(uid: str, name: str) -> bytes:
     return bytes.fromhex(uid) + bytes([not name.startswith(CHILD)]) + sha256(name.encode()).digest()[:16]
-
-
-def open_runs(turns: Turns) -> int:
-    """Return how many runs of the actor have not ended."""
-    return int(turns.activation.buffer.header(RUNS) or 0)
 
 
 @dataclass(frozen=True)

@@ -15,13 +15,13 @@ from orbit_lite._actors.call import RUNNING, ActorCall, current_call
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
-from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._actors.turns.writers import Turns, open_runs
 from orbit_lite._actors.workflows.activation import CANCEL, Observer, RunHost
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution import Execution
 from orbit_lite._actors.workflows.handle import Target, failure_of, run_id
 from orbit_lite._actors.workflows.requests import check_size
-from orbit_lite._actors.workflows.runs import ENDED, MOST_WAITS, RunRow, Signal, open_runs
+from orbit_lite._actors.workflows.runs import ENDED, MOST_WAITS, RunRow, Signal
 from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments
 from orbit_lite._values.methods import refusal
 from orbit_lite.background import Tasks

@@ -18,7 +18,7 @@ from orbit_lite._actors.registry import ActorRegistry, ActorType
 from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.turns.declared import Declared
 from orbit_lite._actors.workflows.declaring import is_workflow
-from orbit_lite._actors.workflows.execution import _catch_up, _has_only_new_steps
+from orbit_lite._actors.workflows.execution import catch_up, has_only_new_steps
 from orbit_lite._actors.workflows.loop import workflow_context
 from orbit_lite._actors.workflows.replay import Replay
 from orbit_lite._actors.workflows.runs import ENDED, RUNS, STEPS, RunRow, StepRow
@@ -185,8 +185,8 @@ class Check:
             self._note(subject, error.message)
             return
         try:
-            await _catch_up(replay)
-            if replay.unasked() is not None and not await _has_only_new_steps(new_replay()):
+            await catch_up(replay)
+            if replay.unasked() is not None and not await has_only_new_steps(new_replay()):
                 replay.note_unasked()
             raised = replay.main.exception() if replay.main.done() and not replay.main.cancelled() else None
             raised = replay.flaw or (raised if replay.next_arguments is None else None)

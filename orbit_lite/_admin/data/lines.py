@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 from orbit_lite._actors.scheduled.schedule import check_time, next_time
 from orbit_lite._actors.turns.declared import key_of_position, position_of_key
 from orbit_lite._store.dump import Part
-from orbit_lite._store.keys import _key, value_of
+from orbit_lite._store.keys import untyped_key, value_of
 from orbit_lite._values.plain import Misfit
 from orbit_lite.config import suggestion
 from orbit_lite.errors import ParseError, quote
@@ -114,7 +114,7 @@ def _key_field(key: bytes) -> dict[str, Any]:
         value = value_of(key)
         if isinstance(value, Decimal) and value.is_finite() and value.adjusted() < 19:
             value = int(value)
-        if isinstance(value, str | int) and _key(value) == key:
+        if isinstance(value, str | int) and untyped_key(value) == key:
             return {"key": value}
     return {"key_hex": key.hex()}
 
@@ -241,7 +241,7 @@ def _row(fields: Any) -> tuple[bytes, bytes]:
     if "key" not in fields:
         key = _hex(fields, "key_hex") if "key_hex" in fields else key_of_position(_get(fields, "position", int))
     elif type(fields["key"]) in (str, int):
-        key = _key(fields["key"])
+        key = untyped_key(fields["key"])
     else:
         raise ParseError('the "key" of a row must be text or a whole number')
     return key, write_json({"value": fields["value"]}).encode() if "value" in fields else _bytes(fields, "data", dict)

@@ -7,7 +7,7 @@ from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 
-from orbit_lite._actors.calls.routing import check_names
+from orbit_lite._actors.registry import check_names
 from orbit_lite._actors.state import StateType, show_state
 from orbit_lite._admin.data.audit import operator_of_call
 from orbit_lite._admin.data.editor import Edit, Editor

@@ -78,7 +78,7 @@ class RowTables:
     def _packed(self, table: str, actor: str) -> bytes:
         query = f"SELECT packed, checksum FROM {table} WHERE actor = ?"
         row = first(self._reader, query, actor) if self._has_rows() else None
-        return b"" if row is None else _checked(actor.encode(), *row)
+        return b"" if row is None else checked(actor.encode(), *row)
 
     def spaces(self, actor: str) -> Mapping[str, StoredSpace]:
         packed = self._packed("spaces", actor)
@@ -90,7 +90,7 @@ class RowTables:
     def row(self, space: bytes, key: bytes) -> bytes | None:
         query = "SELECT value, checksum FROM rows WHERE space = ? AND key = ?"
         row = first(self._reader, query, space, key) if self._has_rows() else None
-        return None if row is None else _checked(space + key, *row)
+        return None if row is None else checked(space + key, *row)
 
     def count_rows(self, space: bytes, keys: Collection[bytes]) -> int:
         if not keys or not self._has_rows():
@@ -106,7 +106,7 @@ class RowTables:
             values = space, start, _ALL if end is None else end
             with closing(self._reader.execute(f"{query} DESC" if is_reversed else query, values)) as rows:
                 for key, value, checksum in rows:
-                    yield key, _checked(space + key, value, checksum)
+                    yield key, checked(space + key, value, checksum)
 
     def scan_index(self, index: str, start: Position, end: Position | None, is_reversed: bool) -> Iterator[Position]:
         limit = 16  # in growing pieces, so that no statement stays open
@@ -138,13 +138,13 @@ class RowTables:
             return
         execute = self._reader.execute
         for rows in batches(execute("SELECT actor, checksum, packed FROM spaces")):
-            yield Recent(spaces={one: unpack_spaces(_checked(one.encode(), data, crc)) for one, crc, data in rows})
+            yield Recent(spaces={one: unpack_spaces(checked(one.encode(), data, crc)) for one, crc, data in rows})
         for rows in batches(execute("SELECT actor, checksum, packed FROM index_keys")):
-            yield Recent(index_keys={one: _checked(one.encode(), data, crc) for one, crc, data in rows})
+            yield Recent(index_keys={one: checked(one.encode(), data, crc) for one, crc, data in rows})
         for rows in batches(execute(f"SELECT space, key, checksum, value FROM rows WHERE {_IS_LIVE}")):
             batch = Recent()
             for space, key, checksum, value in rows:
-                batch.rows.setdefault(space, {})[key] = _checked(space + key, value, checksum)
+                batch.rows.setdefault(space, {})[key] = checked(space + key, value, checksum)
             yield batch
 
     # ------------------------------------------------------------ writing
@@ -182,9 +182,7 @@ class RowTables:
 
     def _write_entries(self, index_keys: Mapping[str, bytes | None]) -> None:
         query = "SELECT actor, packed, checksum FROM index_keys WHERE actor IN"
-        stored = {
-            one: _checked(one.encode(), data, crc) for one, data, crc in for_keys(self._writer, query, index_keys)
-        }
+        stored = {one: checked(one.encode(), data, crc) for one, data, crc in for_keys(self._writer, query, index_keys)}
         changed: dict[str, bytes | None] = {}
         added, removed = [], []
         for actor, packed in index_keys.items():
@@ -216,7 +214,7 @@ class RowTables:
                 budget -= OVERHEAD // 2
 
 
-def _checked(name: bytes, value: object, checksum: int) -> bytes:
+def checked(name: bytes, value: object, checksum: int) -> bytes:
     """Return a stored value. name: what it is stored under. Raises Damaged."""
     if not isinstance(value, bytes) or checksum != crc32(value, crc32(name)):
         raise Damaged("a row of an actor is not what was written")

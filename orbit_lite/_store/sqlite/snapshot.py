@@ -9,9 +9,9 @@ from contextlib import closing, contextmanager
 from orbit_lite._store.dump import Choice, Snapshot, StoredActor
 from orbit_lite._store.layers import StoredCall, StoredSpace
 from orbit_lite._store.rows import unpack_spaces
-from orbit_lite._store.sqlite.rows import _checked
+from orbit_lite._store.sqlite.rows import checked
 from orbit_lite._store.sqlite.sql import Damaged
-from orbit_lite._store.sqlite.tables import SqliteTables, _checksum
+from orbit_lite._store.sqlite.tables import SqliteTables, checksum_of
 from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_proto.orbit import lite
 
@@ -50,10 +50,10 @@ class _SqliteSnapshot:
         condition, values = _condition(choice)
         query = f"{_WITH_ROWS if self._tables._has_rows() else _WITHOUT_ROWS} WHERE {condition} ORDER BY actor"
         for actor, epoch, version, state, checksum, packed, packed_checksum in self._execute(query, values):
-            if checksum != _checksum(epoch, version, state):
+            if checksum != checksum_of(epoch, version, state):
                 raise Damaged(f"the record of {actor} is not what was written")
             if version:
-                spaces = unpack_spaces(_checked(actor.encode(), packed, packed_checksum)) if packed else {}
+                spaces = unpack_spaces(checked(actor.encode(), packed, packed_checksum)) if packed else {}
                 yield StoredActor(actor, version, state, spaces)
 
     def scheduled(self, choice: Choice) -> Iterator[StoredCall]:

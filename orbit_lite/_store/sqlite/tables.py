@@ -131,7 +131,7 @@ class SqliteTables(RowTables):
         if row is None:
             return None
         epoch, version, state, checksum = row
-        if checksum != _checksum(epoch, version, state):
+        if checksum != checksum_of(epoch, version, state):
             raise Damaged(f"the record of {actor} is not what was written")
         return epoch, version, state
 
@@ -225,7 +225,7 @@ class SqliteTables(RowTables):
         put(
             self._writer,
             "INSERT INTO records (actor, epoch, version, state, checksum) VALUES",
-            [(actor, *record, _checksum(*record)) for actor, record in records if record is not None],
+            [(actor, *record, checksum_of(*record)) for actor, record in records if record is not None],
             " ON CONFLICT (actor) DO UPDATE SET epoch = excluded.epoch, version = excluded.version,"
             " state = excluded.state, checksum = excluded.checksum",
         )
@@ -407,7 +407,7 @@ def _check(connection: sqlite3.Connection, schema: str) -> None:
         raise Damaged(f"its pages do not fit together: {finding}")
 
 
-def _checksum(epoch: int, version: int, state: bytes | None) -> int:
+def checksum_of(epoch: int, version: int, state: bytes | None) -> int:
     return crc32(state or b"", (epoch * 31 + version) & 0xFFFFFFFF)
 
 

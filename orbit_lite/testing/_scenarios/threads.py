@@ -6,7 +6,7 @@ import threading
 import time
 from typing import Any
 
-from orbit_lite._actors.threads import Job, Threads, _busy, current_job
+from orbit_lite._actors.threads import Job, Threads, busy_loops, current_job
 from orbit_lite.testing.simulation.process import Process
 
 __all__ = ["SteppedThreads", "sleep"]
@@ -44,7 +44,7 @@ class SteppedThreads(Threads):
 
     def _dispatch(self) -> None:
         super()._dispatch()
-        _busy.pop(self, None)  # else the loop would wait in real time for threads that sleep
+        busy_loops.pop(self, None)  # else the loop would wait in real time for threads that sleep
 
     def _start(self, job: Job) -> None:
         gate, work = self._plan(job, _START), job._work

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._actors.transactions.coordinator import Coordinator, State, _is_abandoned
+from orbit_lite._actors.transactions.coordinator import Coordinator, State, is_abandoned
 from orbit_lite.errors import Executed, InternalError, Status, TransactionAborted
 from orbit_lite.model import AddressableReference, Change, Held, NodeId, TransactionContext
 from orbit_lite.rpc import DeadlineExceeded, rpc_error
@@ -123,7 +123,7 @@ def test_any_order_of_events_ends_in_one_way_only(events: list[str]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("error", "is_abandoned"),
+    ("error", "expected"),
     [
         (DeadlineExceeded("the call's deadline passed"), True),
         (DeadlineExceeded("no connection in time", executed=Executed.NO), False),
@@ -131,5 +131,5 @@ def test_any_order_of_events_ends_in_one_way_only(events: list[str]) -> None:
         (TransactionAborted("it was wounded"), False),
     ],
 )
-def test_a_call_is_abandoned_if_it_may_have_run_and_its_caller_has_no_answer(error, is_abandoned) -> None:
-    assert _is_abandoned(error) is is_abandoned
+def test_a_call_is_abandoned_if_it_may_have_run_and_its_caller_has_no_answer(error, expected) -> None:
+    assert is_abandoned(error) is expected

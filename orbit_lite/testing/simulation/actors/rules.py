@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from math import inf
 
-from orbit_lite._actors.reference import _indexes_of
+from orbit_lite._actors.reference import indexes_of
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._store.prepared import prepared_state
 from orbit_lite.model import AddressableReference
@@ -75,7 +75,7 @@ class Witness:
         seats = [book.seat for book in books.values() if book.seat is not None]
         if len(set(seats)) < len(seats):
             self._fail("uniqueness", f"the accounts have the seats {seats}")
-        for field in _indexes_of(IndexedAccount).fields:
+        for field in indexes_of(IndexedAccount).fields:
             entries = entries_in(state, ScanIndex(BOOK, field.index, with_records=False))
             if [entry for entry in entries if entry[0] in books] != [
                 (name, field.key_in(books[name])) for name in books

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from random import Random
 
-from orbit_lite._actors.reference import _indexes_of
+from orbit_lite._actors.reference import indexes_of
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry
 from orbit_lite.model import NodeId
@@ -130,7 +130,7 @@ class _ProgramSimulation(ClusterSimulation):
         self._callers = self._clients = Clients(self._network)
         self._weights = draw_weights(self.world.stream("weights"))
         self._history.erasable = KEYS[-1:] if "erase" in self._weights else ()
-        self._saved = Saved(self.world, self._history, _indexes_of(Performer).fields)
+        self._saved = Saved(self.world, self._history, indexes_of(Performer).fields)
         self._stage.moments = self._saved.moments
         self._is_upgrade = not plan.calm and self.world.stream("upgrade").random() < _UPGRADES
         self._is_earlier: dict[NodeId, bool] = {}
