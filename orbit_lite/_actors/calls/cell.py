@@ -583,7 +583,7 @@ class Cell:
         around = self.around
         self.instance = self.actor_type.make()
         self.instance.context = ActorContext(
-            self.reference, around.node_id, around.caller, self._request_retirement, epoch=self.epoch or None
+            self.reference, around.node_id, around.caller, self.reactivate, epoch=self.epoch or None
         )
 
     async def _activate(self, opener: ActorCall | None) -> None:
@@ -692,20 +692,17 @@ class Cell:
         if self._gone is not None and not self._gone.done():
             self._gone.set_result(None)
 
-    def _request_retirement(self) -> None:
+    def reactivate(self) -> None:
+        """Deactivate the actor after its running call or transaction. Waiting calls get a new activation."""
         self._retire_requested = True
         if self.mailbox.is_idle:
             self._rest()
-
-    def reactivate(self) -> None:
-        """Deactivate the actor after its running call or transaction. Waiting calls get a new activation."""
-        self._request_retirement()
 
     def step_aside(self) -> None:
         """Deactivate the actor after its running call, however many wait: an operator is about to change it."""
         self._is_outdated = True
         if self.mailbox.is_idle:
-            self._request_retirement()
+            self.reactivate()
 
     def supersede(self, epoch: int | None) -> None:
         """End an activation from before an operator's claim with this epoch; None: any activation."""
@@ -717,7 +714,7 @@ class Cell:
     def move(self) -> None:
         """Deactivate the actor after its running call or transaction. Waiting calls then raise `Moved`."""
         self.mailbox.is_moving = self.mailbox.holds_readers = True
-        self._request_retirement()
+        self.reactivate()
 
     def give_up_activation(self) -> None:
         """Cancel an activation that no call waits for."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import suppress
 from typing import Any
 
 from orbit_lite._actors.call import ActorCall
@@ -30,7 +30,7 @@ from orbit_lite.model import AddressableReference, Json, LaterCall
 from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model.messages import WORKFLOW
 
-__all__ = ["CANCEL", "Observer", "RunHost"]
+__all__ = ["CANCEL", "RunHost"]
 
 #: The name of the signal that cancels a run. Users' names have no NUL.
 CANCEL = "\0cancel"
@@ -39,17 +39,6 @@ CANCEL = "\0cancel"
 _FIRST_LOOK, _LONGEST_LOOK = 2_000, 15_000
 #: Seconds before a turn asks again for a place in a full mailbox.
 _PAUSE = 0.05
-
-
-class Observer:
-    """Learns what the runs of a node do."""
-
-    def run_changed(self, reference: AddressableReference, run: RunRow) -> None:
-        """Note that a run has started, paused or ended."""
-
-    def attempt(self, reference: AddressableReference, run: RunRow, name: str) -> AbstractContextManager[object]:
-        """Return a context for one attempt of a step."""
-        return nullcontext()
 
 
 class RunHost:

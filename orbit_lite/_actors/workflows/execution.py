@@ -22,7 +22,7 @@ from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.calls.failures import method_failed
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.scheduled.schedule import first_time
-from orbit_lite._actors.workflows.activation import CANCEL, Observer, RunHost
+from orbit_lite._actors.workflows.activation import CANCEL, RunHost
 from orbit_lite._actors.workflows.attempts import StepAttempt, texts_of
 from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
 from orbit_lite._actors.workflows.handle import failure_of
@@ -30,6 +30,7 @@ from orbit_lite._actors.workflows.loop import workflow_context
 from orbit_lite._actors.workflows.replay import Replay, Request
 from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import CHILD, ENDED, MOST_WAITS, RunRow, Signal, StepRow
+from orbit_lite._actors.workflows.telemetry import Telemetry
 from orbit_lite._values.arguments import render_json
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 from orbit_lite.model import Json
@@ -75,7 +76,7 @@ class Execution:
     _replay: Replay
 
     def __init__(
-        self, activation: RunHost, siblings: Runs, observer: Observer, id: str, *, is_new: bool, was_lost: bool
+        self, activation: RunHost, siblings: Runs, observer: Telemetry, id: str, *, is_new: bool, was_lost: bool
     ) -> None:
         self.activation = activation
         self.observer = observer

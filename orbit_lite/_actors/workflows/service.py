@@ -16,12 +16,13 @@ from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.turns.writers import Turns, open_runs
-from orbit_lite._actors.workflows.activation import CANCEL, Observer, RunHost
+from orbit_lite._actors.workflows.activation import CANCEL, RunHost
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution import Execution
 from orbit_lite._actors.workflows.handle import Target, failure_of, run_id
 from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import ENDED, MOST_WAITS, RunRow, Signal
+from orbit_lite._actors.workflows.telemetry import Telemetry
 from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments
 from orbit_lite._values.methods import refusal
 from orbit_lite.background import Tasks
@@ -49,7 +50,7 @@ class Workflows:
     """The workflows of one actor system. observer: may be replaced."""
 
     def __init__(self, system: Any) -> None:
-        self.observer = Observer()
+        self.observer = Telemetry(None)
         self.is_draining = False
         #: By call: the future for which it will wait once its turn has ended.
         self.waits: dict[object, asyncio.Future[_View | None]] = {}

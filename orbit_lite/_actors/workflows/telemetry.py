@@ -13,7 +13,6 @@ from contextlib import AbstractContextManager, contextmanager
 from hashlib import sha256
 from typing import Any
 
-from orbit_lite._actors.workflows.activation import Observer
 from orbit_lite._actors.workflows.runs import ENDED, RunRow
 from orbit_lite.model import AddressableReference
 from orbit_lite.telemetry import tracing
@@ -46,7 +45,7 @@ def _both(outer: AbstractContextManager[object], inner: AbstractContextManager[o
         yield
 
 
-class Telemetry(Observer):
+class Telemetry:
     """ratio: the fraction of runs that are traced; None: tracing is off."""
 
     def __init__(self, ratio: float | None) -> None:
@@ -55,6 +54,7 @@ class Telemetry(Observer):
         self._attempts = CallStats()  # by workflow: the names of steps may hold data
 
     def run_changed(self, reference: AddressableReference, run: RunRow) -> None:
+        """Note that a run has started, paused or ended."""
         name = f"{reference.addressable_type}.{run.method}"
         self._changes[name, run.status] += 1
         if run.status != "running" and (trace := self._trace_of(run)) is not None:
@@ -65,6 +65,7 @@ class Telemetry(Observer):
                     tracing.fail(span, run.status)
 
     def attempt(self, reference: AddressableReference, run: RunRow, name: str) -> AbstractContextManager[object]:
+        """Return a context for one attempt of a step."""
         timer = _Timer(self._attempts, f"{reference.addressable_type}.{run.method}")
         if (trace := self._trace_of(run)) is None:
             return timer

@@ -510,7 +510,7 @@ class ClientCall(Generic[Q, R]):
                 return None
             self._reader.feed(data)
         if self._reader.is_packed:
-            return await stream.unpack(message, self._caller.target.largest_reply(self.method.path))
+            return await stream.connection.unpacker.unpack(message, self._caller.target.largest_reply(self.method.path))
         return message
 
     def __aiter__(self) -> AsyncIterator[R]:

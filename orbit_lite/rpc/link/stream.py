@@ -48,11 +48,11 @@ class Stream:
 
     __slots__ = (
         "_aborted",
-        "_connection",
         "_data",
         "_has_body",
         "_send_ended",
         "_waiters",
+        "connection",
         "failure",
         "h2",
         "head",
@@ -63,7 +63,7 @@ class Stream:
     )
 
     def __init__(self, connection: Connection, h2: Http2Stream) -> None:
-        self._connection = connection
+        self.connection = connection
         # A unary call's stream has one piece of data and at most one waiter, so lists are only created when needed.
         self._data: list[tuple[bytes, int]] | tuple[()] = ()
         self._waiters: list[Wakeup] | tuple[()] = ()
@@ -127,7 +127,7 @@ class Stream:
         self._data = [(data, 0)]
         self.receive_ended = True
         if self._waiters:
-            self._connection.inbox.wake(self._waiters)
+            self.connection.inbox.wake(self._waiters)
             self._waiters = ()
 
     def on_progress(self) -> None:
@@ -141,7 +141,7 @@ class Stream:
         fault: the rule that the peer broke, if this side has reset the stream.
         """
         self._send_ended = True
-        if self.receive_ended and self._connection.settings.client:
+        if self.receive_ended and self.connection.settings.client:
             self._wake()
         else:
             self.fail(StreamReset(code, by_peer=fault is None, reason=fault))
@@ -155,7 +155,7 @@ class Stream:
                 self.on_failure()
 
     def _wake(self) -> None:
-        self._connection.inbox.wake(self._waiters)
+        self.connection.inbox.wake(self._waiters)
         self._waiters = ()
 
     # ---------------------------------------------------------------- used by the owner
@@ -168,17 +168,12 @@ class Stream:
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
         """The event loop of the connection."""
-        return self._connection.loop
+        return self.connection.loop
 
     @property
     def peer(self) -> Peer:
         """The other end of the connection."""
-        return self._connection.peer
-
-    @property
-    def received_at(self) -> float:
-        """The loop's time at which the connection last read from its socket."""
-        return self._connection.last_received
+        return self.connection.peer
 
     @property
     def is_head_only(self) -> bool:
@@ -205,7 +200,7 @@ class Stream:
                 return b""
             await self.wait()
         data, size = taken
-        self._connection.give_back(self.h2, size)
+        self.connection.give_back(self.h2, size)
         return data
 
     def _take(self) -> tuple[bytes, int] | None:
@@ -232,12 +227,12 @@ class Stream:
         """
         taken = self._take()
         if taken is not None:
-            self._connection.h2.took(taken[1])
+            self.connection.h2.took(taken[1])
         return taken
 
     def reopen(self, size: int) -> None:
         """Let the peer send `size` more bytes, as many as `take` returned."""
-        connection = self._connection
+        connection = self.connection
         if connection.ended is None:
             connection.h2.reopen(self.h2, size)
             if connection.h2.out:
@@ -245,7 +240,7 @@ class Stream:
 
     def expect(self, size: int) -> None:
         """Let the peer send the `size` bytes that a message lacks, now or when its turn comes."""
-        connection = self._connection
+        connection = self.connection
         if connection.ended is None:
             connection.h2.expect(self.h2, size)
             if connection.h2.out:
@@ -254,17 +249,17 @@ class Stream:
     @property
     def unfinished(self) -> Backlog:
         """Messages that the connection's peer has begun and not completed."""
-        return self._connection.unfinished
+        return self.connection.unfinished
 
     @property
     def is_held_up(self) -> bool:
         """Whether the peer has to wait until other messages are complete."""
-        return self._connection.h2.is_held_up(self.h2)
+        return self.connection.h2.is_held_up(self.h2)
 
     @property
     def receive_timeout(self) -> float | None:
         """Seconds that the peer has to complete a message."""
-        return self._connection.settings.receive_timeout
+        return self.connection.settings.receive_timeout
 
     def take_whole(self, max_size: int) -> bytes | None:
         """Take and return the peer's only message, if its side has ended and the message came in one piece.
@@ -282,12 +277,8 @@ class Stream:
             return None
         self._data = ()
         if size:
-            self._connection.give_back(self.h2, size)
+            self.connection.give_back(self.h2, size)
         return message
-
-    async def unpack(self, packed: bytes, max_size: int) -> bytes:
-        """Return the content of a compressed message. Raises ResourceExhausted and Internal like `decompress`."""
-        return await self._connection.unpacker.unpack(packed, max_size)
 
     async def share(self) -> None:
         """Let other tasks run from time to time. Call this for each message of a loop that may never have to wait.
@@ -303,7 +294,7 @@ class Stream:
         """Send a header block. end: nothing follows. Raises the error that ended the stream."""
         self._raise_if_closed()
         self._send_ended = end
-        connection = self._connection
+        connection = self.connection
         connection.h2.send_headers(self.h2, headers, end=end)
         connection.outbox.sent()
 
@@ -311,7 +302,7 @@ class Stream:
         """Send a whole response and return True, or False if it would have to wait. Raises what ended the stream."""
         if self.failure is not None or self._send_ended or not self.h2.can_send:
             self._raise_if_closed()
-        connection = self._connection
+        connection = self.connection
         if not FAST or connection.outbox.is_paused or not connection.h2.reply(self.h2.id, head, data, tail):
             return False
         self._send_ended = True
@@ -330,7 +321,7 @@ class Stream:
 
         After False, call `share` and `send_data`, which also raise any error.
         """
-        h2, connection = self.h2, self._connection
+        h2, connection = self.h2, self.connection
         size, engine = len(data), connection.h2
         if (
             not FAST
@@ -359,7 +350,7 @@ class Stream:
         Only one caller at a time. A cancellation between two frames resets the stream, since the rest cannot be sent
         later. Raises the error that ended the stream.
         """
-        connection, h2 = self._connection, self.h2
+        connection, h2 = self.connection, self.h2
         self._raise_if_closed()
         size = len(data)
         if size <= SLICE and (not size or connection.outbox.room(h2) >= size):
@@ -399,21 +390,13 @@ class Stream:
         finally:
             backlog.remove(size)
 
-    def is_congested(self) -> bool:
-        """Return whether so much output waits on this connection that callers must `wait_until_clear` first."""
-        return self._connection.backlog.is_full
-
-    def is_too_much(self, size: int) -> bool:
-        """Return whether `size` more bytes would exceed the limit for all connections together."""
-        return self._connection.backlog.is_too_much(size)
-
     async def wait_until_clear(self, code: ErrorCode = ErrorCode.CANCEL, size: int = 0) -> None:
         """Wait until this connection's backlog drops. size: the waiting message's bytes. Raises what ended the stream.
 
         If the peer reads nothing for too long, this resets the stream with `code`. All callers on one connection wait
         for the same peer, so they all end together, not a few at a time.
         """
-        connection = self._connection
+        connection = self.connection
         backlog, limit = connection.backlog, connection.settings.stall_timeout
         backlog.keep(size)
         try:
@@ -436,7 +419,7 @@ class Stream:
         taken_at: when the peer last took something of this stream. While it keeps this stream's window open, progress
         on other streams counts as well.
         """
-        limit, backlog = self._connection.settings.stall_timeout, self._connection.backlog
+        limit, backlog = self.connection.settings.stall_timeout, self.connection.backlog
         if limit is None:
             await self.wait()
             return
@@ -446,7 +429,7 @@ class Stream:
             async with asyncio.timeout_at(taken_at + limit):
                 await self.wait()
         except TimeoutError:
-            if self.h2.send_window <= 0 or self._connection.loop.time() >= backlog.taken_at + limit:
+            if self.h2.send_window <= 0 or self.connection.loop.time() >= backlog.taken_at + limit:
                 self._give_up(ErrorCode.CANCEL, limit)
 
     def _give_up(self, code: ErrorCode, limit: float) -> None:
@@ -460,7 +443,7 @@ class Stream:
         """
         self._send_ended = self._aborted = True
         self._drop()
-        self._connection.reset(self.h2, code)
+        self.connection.reset(self.h2, code)
         if self.failure is None:
             self.fail(failure or StreamReset(code, by_peer=False))
 
@@ -469,18 +452,18 @@ class Stream:
         self.on_failure = None
         if self._data:
             self._drop()
-        self._connection.release(self)
+        self.connection.release(self)
 
     def _drop(self) -> None:
         size = sum(size for _, size in self._data)
         self._data = ()
         if size:
-            self._connection.give_back(self.h2, size)
+            self.connection.give_back(self.h2, size)
 
     def _raise_if_closed(self) -> None:
         if self.failure is not None:
             raise self.failure.again()
-        if self._send_ended or (self.receive_ended and self._connection.settings.client):
+        if self._send_ended or (self.receive_ended and self.connection.settings.client):
             # Once the response is complete, the server needs no more of the request.
             raise StreamReset(ErrorCode.NO_ERROR, by_peer=True)
         if not self.h2.can_send:  # the peer reset it, and the event has not been handled yet
@@ -490,7 +473,7 @@ class Stream:
         """Wait until something changes. Raises the error that ended the stream."""
         if self.failure is not None:
             raise self.failure.again()
-        waiter = Wakeup(self._connection.loop)
+        waiter = Wakeup(self.connection.loop)
         self._waiters = [*self._waiters, waiter]
         try:
             await waiter

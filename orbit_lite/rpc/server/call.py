@@ -307,7 +307,7 @@ class ServerCall(Generic[Q, R]):
         try:
             message = await self._intake.next()
             if message is not None and self._reader.is_packed:
-                return await self.stream.unpack(message, self._served.max_size)
+                return await self.stream.connection.unpacker.unpack(message, self._served.max_size)
         except _BROKEN as error:
             raise self._over() from error
         except ResourceExhausted as error:
@@ -490,8 +490,8 @@ class ServerCall(Generic[Q, R]):
     async def _take_turn(self, framed: bytes) -> None:
         """Wait like `wait_for_room` with a finished message. Raises ResourceExhausted if too much waits already."""
         stream = self.stream
-        if stream.is_congested():
-            if stream.is_too_much(len(framed)):
+        if stream.connection.backlog.is_full:
+            if stream.connection.backlog.is_too_much(len(framed)):
                 raise ResourceExhausted("the answer was dropped: callers leave too many answers waiting here")
             await self.wait_for_room(size=len(framed))
 

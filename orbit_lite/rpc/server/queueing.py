@@ -47,7 +47,7 @@ class QueueWatch:
     def inspect(self, stream: Stream, head: HeaderBlock) -> StatusReply | None:
         """Return the status with which to shed a new call, or None if it may start."""
         now = stream.loop.time()
-        arrived = min(stream.received_at, self._tick_at)
+        arrived = min(stream.connection.last_received, self._tick_at)
         self.is_due = self._is_alert(now - arrived, now)
         if self._timer is None:
             self._arm(stream.loop, now)

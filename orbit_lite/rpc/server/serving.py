@@ -385,7 +385,9 @@ class Server:
             enter_call(call)
             for guard in route.guards:
                 guard(call)
-            if stream.is_congested():  # this answer would have to wait, too; the client may retry a refused stream
+            if (
+                stream.connection.backlog.is_full
+            ):  # this answer would have to wait, too; the client may retry a refused stream
                 await call.wait_for_room(ErrorCode.REFUSED_STREAM)
             if self._interceptors:
                 await self._intercepted(call, route)
