@@ -1,6 +1,6 @@
 """Convert wire messages (orbit_proto) to domain values (orbit_lite.model) and back.
 
-Each converter is a pair of static methods, `to_proto(value)` and `from_proto(proto)`. `from_proto` returns a valid
+Each converter is a class with two methods, `to_proto(value)` and `from_proto(proto)`. `from_proto` returns a valid
 domain value or raises ConversionError with the dotted path of the invalid field (`vote.vote`, `lease.expires_at`); it
 never fills in a missing value. `to_proto` raises ConversionError for the few values that the wire cannot carry. Neither
 changes which fields of the message are present.

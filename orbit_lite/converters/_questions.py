@@ -6,42 +6,55 @@ One message has the fields of all questions under their own names. So a new ques
 from __future__ import annotations
 
 from dataclasses import fields
-from typing import Any, Final, get_args
+from functools import cache
+from typing import Final, get_args
 
+from orbit_lite.converters._derived import Custom, Field, Pairing
+from orbit_lite.converters._forms import Form
+from orbit_lite.converters.presence import Fields, octets, text
 from orbit_lite.converters.records import actor_from_text, actor_to_text, pack_index_keys, unpack_index_keys
 from orbit_lite.errors import ParseError, quote
+from orbit_lite.model import AddressableReference
 from orbit_lite.model._rows import ActorPage, Page, Question, RowPage, SavedActor
 from orbit_proto.orbit import lite
 
 _KINDS: Final[dict[str, type[Question]]] = {kind.__name__: kind for kind in get_args(Question)}
 
 
+def _key_and_actor(state: Fields) -> tuple[bytes, AddressableReference] | None:
+    if state["after_key"] is None and not text(state, "after"):
+        return None
+    return octets(state, "after_key"), actor_from_text(text(state, "after"))
+
+
+_ACTOR: Final = Field(form=Form(actor_to_text, actor_from_text))
+#: A scan of actors continues after an actor, and a scan of an index after a key with its actor.
+_AFTER_ACTOR: Final = Field(form=Form(actor_to_text, lambda after: actor_from_text(after) if after else None))
+_AFTER_KEY: Final = Custom(["after_key", "after"], lambda after: [after[0], actor_to_text(after[1])], _key_and_actor)
+
+
+@cache
+def _pairing(kind: str) -> Pairing:
+    after = _AFTER_KEY if kind == "ScanIndex" else _AFTER_ACTOR
+    known: dict[str, Field | Custom] = {"actor": _ACTOR, "actors": _ACTOR, "after": after}
+    rules = {field.name: known.get(field.name, Field()) for field in fields(_KINDS[kind])}
+    return Pairing(_KINDS[kind], lite.StoreQuestion, rules, unused=[field.name for field in fields(lite.StoreQuestion)])
+
+
 def question_to_proto(question: Question) -> lite.StoreQuestion:
     """Return the message for any question."""
-    values: dict[str, Any] = {field.name: getattr(question, field.name) for field in fields(question)}
-    if isinstance(values.get("after"), tuple):
-        values["after_key"], values["after"] = values["after"]
-    for name, value in values.items():
-        if name in ("actor", "after"):
-            values[name] = "" if value is None else actor_to_text(value)
-        elif isinstance(value, list | tuple):
-            values[name] = list(map(actor_to_text, value) if name == "actors" else value)
-    return lite.StoreQuestion(type(question).__name__, **values)
+    kind = type(question).__name__
+    proto: lite.StoreQuestion = _pairing(kind).write(question)
+    proto.kind = kind
+    return proto
 
 
 def question_from_proto(proto: lite.StoreQuestion) -> Question:
     """Raises ParseError, also for a question of a newer release."""
-    if (kind := _KINDS.get(proto.kind)) is None or vars(proto).get("_unknown_fields"):
+    if proto.kind not in _KINDS or vars(proto).get("_unknown_fields"):
         raise ParseError(f"this node does not know the question {quote(proto.kind)!r} in this form: upgrade it")
-    values = {field.name: getattr(proto, field.name) for field in fields(kind)}
-    if "actor" in values:
-        values["actor"] = actor_from_text(proto.actor)
-    if "actors" in values:
-        values["actors"] = list(map(actor_from_text, proto.actors))
-    if "after" in values:
-        after = actor_from_text(proto.after) if proto.after else None
-        values["after"] = after if proto.after_key is None else (proto.after_key, after)
-    return kind(**values)
+    question: Question = _pairing(proto.kind).read(proto)
+    return question
 
 
 def page_to_proto(page: Page) -> lite.StorePage:

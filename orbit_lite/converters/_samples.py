@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from orbit_lite.converters.presence import Fields, each
 from orbit_lite.telemetry.metrics import Sample
 from orbit_proto.orbit import lite
 
-__all__ = ["sample_from_proto", "samples_to_proto"]
+__all__ = ["samples_in", "samples_to_proto"]
 
 
 def samples_to_proto(samples: Iterable[Sample]) -> list[lite.Sample]:
@@ -18,5 +19,5 @@ def samples_to_proto(samples: Iterable[Sample]) -> list[lite.Sample]:
     ]
 
 
-def sample_from_proto(proto: lite.Sample) -> Sample:
-    return Sample(proto.name, proto.value, proto.labels)
+def samples_in(state: Fields) -> tuple[Sample, ...]:
+    return each(state, "samples", lambda proto: Sample(proto.name, proto.value, proto.labels))

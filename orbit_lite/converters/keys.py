@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeAlias
 
-from orbit_lite.converters.presence import build, domain, fields, one_of, required, text
+from orbit_lite.converters._derived import Converter, Field
+from orbit_lite.converters.presence import build, domain, fields, one_of
 from orbit_lite.errors import ConversionError
 from orbit_lite.model import (
     AddressableReference,
@@ -42,7 +43,7 @@ def always_string(addressable_type: str) -> KeyKind:
     return KeyKind.STRING
 
 
-class KeyConverter:
+class KeyConverter(Converter[Key, KeyProto]):
     """Key ⇄ KeyProto. An unset oneof is an error, not NoKey."""
 
     @staticmethod
@@ -76,40 +77,18 @@ _KEYS: dict[str, Callable[..., Key]] = {
 }
 
 
-class AddressableReferenceConverter:
+class AddressableReferenceConverter(
+    Converter[AddressableReference, AddressableReferenceProto], checked="addressable_type"
+):
     """AddressableReference ⇄ AddressableReferenceProto."""
 
-    @staticmethod
-    def to_proto(value: AddressableReference) -> AddressableReferenceProto:
-        return build(
-            AddressableReferenceProto,
-            addressable_type=value.addressable_type,
-            key=KeyConverter.to_proto(value.key),
-        )
 
-    @staticmethod
-    def from_proto(proto: AddressableReferenceProto) -> AddressableReference:
-        state = fields(proto)
-        key = required(state, "key", KeyConverter.from_proto)
-        return domain("addressable_type", AddressableReference, text(state, "addressable_type"), key)
-
-
-class NamespacedAddressableReferenceConverter:
+class NamespacedAddressableReferenceConverter(
+    Converter[NamespacedAddressableReference, NamespacedAddressableReferenceProto]
+):
     """NamespacedAddressableReference ⇄ NamespacedAddressableReferenceProto."""
 
-    @staticmethod
-    def to_proto(value: NamespacedAddressableReference) -> NamespacedAddressableReferenceProto:
-        return build(
-            NamespacedAddressableReferenceProto,
-            namespace=value.namespace,
-            addressable_reference=AddressableReferenceConverter.to_proto(value.reference),
-        )
-
-    @staticmethod
-    def from_proto(proto: NamespacedAddressableReferenceProto) -> NamespacedAddressableReference:
-        state = fields(proto)
-        reference = required(state, "addressable_reference", AddressableReferenceConverter.from_proto)
-        return NamespacedAddressableReference(text(state, "namespace"), reference)
+    reference = Field("addressable_reference")
 
 
 class ReferenceTextConverter:

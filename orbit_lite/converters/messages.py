@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from orbit_lite.converters._derived import Converter
 from orbit_lite.converters.keys import AddressableReferenceConverter
 from orbit_lite.converters.nodes import NodeIdConverter
 from orbit_lite.converters.presence import build, each, fields, int32, int64, one_of, optional, required, text
@@ -128,16 +129,8 @@ class InvocationRequestConverter:
         )
 
 
-class ConnectionInfoResponseConverter:
+class ConnectionInfoResponseConverter(Converter[InfoResponse, ConnectionInfoResponseProto]):
     """InfoResponse ⇄ ConnectionInfoResponseProto, which GetConnectionInfo returns as well."""
-
-    @staticmethod
-    def to_proto(value: InfoResponse) -> ConnectionInfoResponseProto:
-        return build(ConnectionInfoResponseProto, node_id=NodeIdConverter.to_proto(value.node_id))
-
-    @staticmethod
-    def from_proto(proto: ConnectionInfoResponseProto) -> InfoResponse:
-        return InfoResponse(required(fields(proto), "node_id", NodeIdConverter.from_proto))
 
 
 class MessageContentConverter:

@@ -2,27 +2,9 @@
 
 from __future__ import annotations
 
-from datetime import datetime
-
-from orbit_lite.converters.keys import AddressableReferenceConverter
-from orbit_lite.converters.presence import (
-    Fields,
-    build,
-    domain,
-    enum_number,
-    fields,
-    inside,
-    optional,
-    optional_text,
-    optional_uint32,
-    pairs,
-    required,
-    text,
-    texts,
-    timestamp,
-    uint32,
-)
-from orbit_lite.converters.timestamps import TimestampConverter
+from orbit_lite.converters._derived import Converter, Field
+from orbit_lite.converters._forms import node_id_from_text
+from orbit_lite.converters.presence import Fields, build, domain, enum_number, fields, text
 from orbit_lite.errors import ConversionError, quote
 from orbit_lite.model import AddressableLease, NodeCapabilities, NodeId, NodeInfo, NodeLease, NodeStatus
 from orbit_lite.model.identifiers import LONGEST_NODE_ID
@@ -52,7 +34,7 @@ _MOST_TAGS, _LONGEST_TAG = 100, 1000
 _LONGEST_URL = 500
 
 
-class NodeIdConverter:
+class NodeIdConverter(Converter[NodeId, NodeIdProto]):
     """NodeId ⇄ NodeIdProto, and NodeId ⇄ the text in Raft and transaction messages."""
 
     @staticmethod
@@ -75,9 +57,7 @@ class NodeIdConverter:
     @staticmethod
     def from_text(value: str, field: str = "node_id") -> NodeId:
         """Read any form that peers send, see `NodeId.parse`; errors name `field`."""
-        if not value:
-            raise ConversionError(field, "missing")
-        return domain(field, NodeId.parse, value)
+        return node_id_from_text(value, field)
 
 
 _STATUSES = {status.value: status for status in NodeStatus}
@@ -95,106 +75,36 @@ class NodeStatusConverter:
         return enum_number({"": proto}, "", _STATUSES)
 
 
-class NodeCapabilitiesConverter:
+class NodeCapabilitiesConverter(Converter[NodeCapabilities, NodeCapabilitiesProto]):
     """NodeCapabilities ⇄ NodeCapabilitiesProto."""
 
-    @staticmethod
-    def to_proto(value: NodeCapabilities) -> NodeCapabilitiesProto:
-        return build(
-            NodeCapabilitiesProto,
-            addressable_types=list(value.addressable_types),
-            max_addressables=value.max_addressables,
-            tags=dict(value.tags),
-        )
-
-    @staticmethod
-    def from_proto(proto: NodeCapabilitiesProto) -> NodeCapabilities:
-        state = fields(proto)
-        return NodeCapabilities(
-            texts(state, "addressable_types", most=_MOST_TYPES, longest=_LONGEST_TYPE),
-            optional_uint32(state, "max_addressables"),
-            pairs(state, "tags", most=_MOST_TAGS, longest=_LONGEST_TAG),
-        )
+    addressable_types = Field(most=_MOST_TYPES, longest=_LONGEST_TYPE)
+    tags = Field(most=_MOST_TAGS, longest=_LONGEST_TAG)
 
 
-def _moment(state: Fields, name: str) -> datetime:
-    return inside(name, TimestampConverter.from_proto, timestamp(state, name))
-
-
-class NodeLeaseConverter:
+class NodeLeaseConverter(Converter[NodeLease, NodeLeaseProto]):
     """NodeLease ⇄ NodeLeaseProto. Both timestamps are required."""
 
-    @staticmethod
-    def to_proto(value: NodeLease) -> NodeLeaseProto:
-        return build(
-            NodeLeaseProto,
-            node_id=NodeIdConverter.to_proto(value.node_id),
-            expires_at=inside("expires_at", TimestampConverter.to_proto, value.expires_at),
-            renew_at=inside("renew_at", TimestampConverter.to_proto, value.renew_at),
-            challenge_token=value.challenge_token,
-        )
 
-    @staticmethod
-    def from_proto(proto: NodeLeaseProto) -> NodeLease:
-        state = fields(proto)
-        return NodeLease(
-            required(state, "node_id", NodeIdConverter.from_proto),
-            _moment(state, "expires_at"),
-            _moment(state, "renew_at"),
-            optional_text(state, "challenge_token"),
-        )
-
-
-class AddressableLeaseConverter:
+class AddressableLeaseConverter(Converter[AddressableLease, AddressableLeaseProto]):
     """AddressableLease ⇄ AddressableLeaseProto. Both timestamps are required."""
 
-    @staticmethod
-    def to_proto(value: AddressableLease) -> AddressableLeaseProto:
-        return build(
-            AddressableLeaseProto,
-            reference=AddressableReferenceConverter.to_proto(value.reference),
-            node_id=NodeIdConverter.to_proto(value.node_id),
-            expires_at=inside("expires_at", TimestampConverter.to_proto, value.expires_at),
-            renew_at=inside("renew_at", TimestampConverter.to_proto, value.renew_at),
-        )
 
-    @staticmethod
-    def from_proto(proto: AddressableLeaseProto) -> AddressableLease:
-        state = fields(proto)
-        return AddressableLease(
-            required(state, "reference", AddressableReferenceConverter.from_proto),
-            required(state, "node_id", NodeIdConverter.from_proto),
-            _moment(state, "expires_at"),
-            _moment(state, "renew_at"),
-        )
-
-
-class NodeInfoConverter:
+class NodeInfoConverter(Converter[NodeInfo, NodeInfoProto], checked="port"):
     """NodeInfo ⇄ NodeInfoProto. Id and capabilities are required; another node's lease is an error."""
 
-    @staticmethod
-    def to_proto(value: NodeInfo) -> NodeInfoProto:
-        _check_lease(value.id, value.lease)
-        return build(
-            NodeInfoProto,
-            id=NodeIdConverter.to_proto(value.id),
-            url=value.url,
-            port=value.port,
-            capabilities=NodeCapabilitiesConverter.to_proto(value.capabilities),
-            status=NodeStatusConverter.to_proto(value.status),
-            lease=None if value.lease is None else inside("lease", NodeLeaseConverter.to_proto, value.lease),
-        )
+    url = Field(longest=_LONGEST_URL)
 
-    @staticmethod
-    def from_proto(proto: NodeInfoProto) -> NodeInfo:
-        state = fields(proto)
-        node_id = required(state, "id", NodeIdConverter.from_proto)
-        capabilities = required(state, "capabilities", NodeCapabilitiesConverter.from_proto)
-        status = enum_number(state, "status", _STATUSES)
-        lease = optional(state, "lease", NodeLeaseConverter.from_proto)
-        _check_lease(node_id, lease)
-        url, port = text(state, "url", _LONGEST_URL), uint32(state, "port")
-        return domain("port", NodeInfo, node_id, url, port, capabilities, status, lease)
+    @classmethod
+    def to_proto(cls, value: NodeInfo) -> NodeInfoProto:
+        _check_lease(value.id, value.lease)
+        return super().to_proto(value)
+
+    @classmethod
+    def from_proto(cls, proto: NodeInfoProto) -> NodeInfo:
+        value = super().from_proto(proto)
+        _check_lease(value.id, value.lease)
+        return value
 
 
 def _check_lease(node_id: NodeId, lease: NodeLease | None) -> None:

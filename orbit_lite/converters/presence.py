@@ -189,6 +189,16 @@ def optional_uint32(state: Fields, name: str) -> int | None:
     return None if state[name] is None else uint32(state, name)
 
 
+def double(state: Fields, name: str) -> float:
+    """Return a double field."""
+    value = state[name]
+    if value is _PLACEHOLDER:
+        return 0.0
+    if not isinstance(value, float | int):
+        raise _mismatch(name, "a number", value)
+    return value
+
+
 def flag(state: Fields, name: str) -> bool:
     """Return a bool field."""
     value = state[name]

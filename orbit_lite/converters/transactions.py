@@ -11,11 +11,10 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from datetime import datetime
 
+from orbit_lite.converters._derived import Converter, Field
 from orbit_lite.converters.json_text import dump_json, load_json
 from orbit_lite.converters.keys import KeyKinds, ReferenceTextConverter, always_string
-from orbit_lite.converters.nodes import NodeIdConverter
 from orbit_lite.converters.presence import (
     Fields,
     build,
@@ -31,7 +30,6 @@ from orbit_lite.converters.presence import (
     required,
     text,
 )
-from orbit_lite.converters.timestamps import TimestampConverter
 from orbit_lite.errors import ConversionError
 from orbit_lite.model import (
     Abort,
@@ -40,7 +38,6 @@ from orbit_lite.model import (
     Commit,
     Prepare,
     QueryStatus,
-    StateType,
     StatusResponse,
     TransactionId,
     TransactionMessage,
@@ -62,7 +59,6 @@ from orbit_proto.orbit.transactions import (
     TransactionMessageProto,
     TransactionOperationProto,
     TransactionStateProto,
-    TransactionStateProtoStateType,
     TransactionVoteProto,
     TransactionVoteProtoVoteType,
     VoteMessage,
@@ -78,24 +74,10 @@ __all__ = [
 ]
 
 
-class TransactionIdConverter:
+class TransactionIdConverter(Converter[TransactionId, TransactionIdProto], checked="id"):
     """TransactionId ⇄ TransactionIdProto; created_at is in Unix milliseconds; 0 is the epoch, not "unset"."""
 
-    @staticmethod
-    def to_proto(value: TransactionId) -> TransactionIdProto:
-        return build(
-            TransactionIdProto,
-            id=value.id,
-            coordinator_node=NodeIdConverter.to_text(value.coordinator),
-            created_at=inside("created_at", TimestampConverter.to_unix_ms, value.created_at),
-        )
-
-    @staticmethod
-    def from_proto(proto: TransactionIdProto) -> TransactionId:
-        state = fields(proto)
-        coordinator = NodeIdConverter.from_text(text(state, "coordinator_node"), "coordinator_node")
-        created_at: datetime = inside("created_at", TimestampConverter.from_unix_ms, int64(state, "created_at"))
-        return domain("id", TransactionId, text(state, "id"), coordinator, created_at)
+    coordinator = Field("coordinator_node")
 
 
 class TransactionTargetConverter:
@@ -153,7 +135,6 @@ class TransactionOperationConverter:
 
 
 _VOTE_TYPES = {vote_type.value: vote_type for vote_type in VoteType}
-_STATE_TYPES = {state_type.value: state_type for state_type in StateType}
 
 
 class TransactionVoteConverter:
@@ -178,18 +159,10 @@ def _check_vote(vote: TransactionVote) -> None:
         raise ConversionError("vote_type", "contradictory: YES with a reason, or NO without its type")
 
 
-class TransactionStateConverter:
+class TransactionStateConverter(Converter[TransactionState, TransactionStateProto]):
     """TransactionState ⇄ TransactionStateProto."""
 
-    @staticmethod
-    def to_proto(value: TransactionState) -> TransactionStateProto:
-        state_type = TransactionStateProtoStateType(value.type.value)
-        return build(TransactionStateProto, state_type=state_type, details=value.details)
-
-    @staticmethod
-    def from_proto(proto: TransactionStateProto) -> TransactionState:
-        state = fields(proto)
-        return TransactionState(enum_number(state, "state_type", _STATE_TYPES), optional_text(state, "details"))
+    type = Field("state_type")
 
 
 class TransactionMessageConverter:

@@ -7,6 +7,8 @@ from time import monotonic
 from typing import Any
 
 from orbit_lite._actors.queries.query import Condition, Finder, Found, IndexStatus, ListIndexes, Match, Search
+from orbit_lite.converters._derived import Converter, Field
+from orbit_lite.converters._forms import Form
 from orbit_lite.errors import (
     AddressableNotFound,
     ClusterError,
@@ -29,6 +31,14 @@ _FORWARDED = "orbit-forwarded"
 _ID_FIELDS: Mapping[Any, str] = {StringKey: "key", Int64Key: "number", Int32Key: "short_number"}
 
 
+class _ConditionConverter(Converter[Condition, lite.FindCondition]):
+    comparison = Field(form=Form(str, lambda comparison: comparison or "eq"))
+
+
+class _SearchConverter(Converter[Search, lite.FindRequest]):
+    actor_type = Field("type")
+
+
 class QueriesService(lite.QueriesBase):
     """allow: raises AuthenticationError if the caller may not query a type."""
 
@@ -37,15 +47,8 @@ class QueriesService(lite.QueriesBase):
         self._allow = allow
 
     async def find(self, find_request: lite.FindRequest) -> lite.FindResponse:
-        asked = find_request
-        conditions = [
-            Condition(
-                one.field, one.comparison or "eq", *(getattr(one, form, None) for form in ("key", "json", "text"))
-            )
-            for one in asked.conditions
-        ]
-        options = asked.order_by, asked.is_descending, asked.limit, asked.after, asked.may_scan, asked.only_counts
-        found: Found = await self._answer(Search(asked.type, conditions, *options, asked.as_saved))
+        asked = _SearchConverter.from_proto(find_request)
+        found: Found = await self._answer(asked)
         matches = [
             _match(actor, record=state) if asked.as_saved else _match(actor, state=state.decode(), problem=problem)
             for actor, state, problem in found.matches
@@ -87,7 +90,7 @@ async def ask_node(channel: Any, question: Search | ListIndexes, timeout: float,
 
     try:
         if isinstance(question, Search):
-            page = await stub.find(_request(question), timeout=timeout, **options)
+            page = await stub.find(_SearchConverter.to_proto(question), timeout=timeout, **options)
             matches = [Match(actor(one), one.record or one.state.encode(), one.problem) for one in page.matches]
             return Found(matches, page.count, page.cursor)
         request = lite.ListIndexesRequest(name, question.with_duplicates)
@@ -103,16 +106,6 @@ async def ask_node(channel: Any, question: Search | ListIndexes, timeout: float,
         IndexStatus(one.field, one.is_unique, one.is_ready, one.problem, [*zip(flat[::2], flat[1::2], strict=False)])
         for one, flat in pairs
     ]
-
-
-def _request(search: Search) -> lite.FindRequest:
-    conditions = []
-    for one in search.conditions:
-        forms: dict[str, Any] = {"key": one.key, "json": one.json, "text": one.text}
-        given = {name: value for name, value in forms.items() if value is not None}
-        conditions.append(lite.FindCondition(one.field, one.comparison, **given))
-    options = search.order_by, search.is_descending, search.limit, search.after, search.may_scan, search.only_counts
-    return lite.FindRequest(search.actor_type, conditions, *options, search.as_saved)
 
 
 async def ask_host(

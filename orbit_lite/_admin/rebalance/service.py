@@ -7,6 +7,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any
 
+from orbit_lite.converters._derived import Converter
 from orbit_lite.services.callers import refuse_remote
 from orbit_lite.services.streaming import ClosingService
 from orbit_proto.orbit import lite
@@ -28,6 +29,10 @@ class Progress:
     moved: int = 0
 
 
+class _ProgressConverter(Converter[Progress, lite.RebalanceProgress]):
+    """Each answer to Rebalance."""
+
+
 class RebalancingService(ClosingService, lite.RebalancingBase):
     """rebalance: `Rebalancer.rebalance`. allow_remote: let other machines move actors that then lose their state."""
 
@@ -44,7 +49,7 @@ class RebalancingService(ClosingService, lite.RebalancingBase):
             refuse_remote("move actors that are not movable", allow=self._allow_remote)
         async with aclosing(self._rebalance(rate, include)) as steps:
             async for step in steps:
-                yield lite.RebalanceProgress(step.active, dict(step.planned), dict(step.kept), step.moved)
+                yield _ProgressConverter.to_proto(step)
 
 
 async def request_rebalance(channel: Any, rate: int, include: Collection[str] = ()) -> AsyncGenerator[Progress, None]:
@@ -52,4 +57,4 @@ async def request_rebalance(channel: Any, rate: int, include: Collection[str] = 
     replies: Any = lite.RebalancingStub(channel).rebalance(lite.RebalanceRequest(rate, list(include)))
     async with aclosing(replies):
         async for reply in replies:
-            yield Progress(reply.active, reply.planned, reply.kept, reply.moved)
+            yield _ProgressConverter.from_proto(reply)

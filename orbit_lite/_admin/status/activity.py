@@ -9,7 +9,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from orbit_lite.converters.presence import counts, each, fields, text, texts, uint32, uint64
+from orbit_lite.converters._derived import Converter, Field
+from orbit_lite.converters._forms import MILLISECONDS, Form, to_ms
+from orbit_lite.converters.presence import fields, text, uint64
 from orbit_lite.telemetry.activity import ActiveMethod, ActiveSecond
 from orbit_proto.orbit import lite
 
@@ -54,7 +56,7 @@ class ActivityService(lite.ActivityBase):
 
     async def get_activity(self, get_activity_request: lite.GetActivityRequest) -> lite.GetActivityResponse:
         """Return what the node did in the last seconds."""
-        return _to_proto(self._activity(get_activity_request.after))
+        return _ActivityConverter.to_proto(self._activity(get_activity_request.after))
 
     async def get_overview(self, get_overview_request: lite.GetOverviewRequest) -> lite.GetOverviewResponse:
         """Return the state of the whole cluster."""
@@ -69,7 +71,8 @@ class ActivityClient:
 
     async def activity(self, after: int = 0, *, timeout: float | None = None) -> NodeActivity:
         """Return what the node did since this second of its Unix time."""
-        return _from_proto(await self._stub.get_activity(lite.GetActivityRequest(after), timeout=timeout))
+        answer = await self._stub.get_activity(lite.GetActivityRequest(after), timeout=timeout)
+        return _ActivityConverter.from_proto(answer)
 
     async def look(self, after: int = 0, *, timeout: float | None = None) -> tuple[int, str]:
         """Return the state of the cluster as JSON, with its number, once there is a newer one than `after`."""
@@ -77,54 +80,26 @@ class ActivityClient:
         return answer.number, answer.state
 
 
-def _to_proto(activity: NodeActivity) -> lite.GetActivityResponse:
-    return lite.GetActivityResponse(
-        now_ms=round(activity.now * 1000),
-        seconds=[lite.ActiveSecond(one.at, one.errors, dict(one.latencies)) for one in activity.seconds],
-        methods=[lite.ActiveMethod(one.name, one.errors, dict(one.latencies), one.problem) for one in activity.methods],
-        actors=dict(activity.actors),
-        problems=list(activity.problems),
-        uptime_ms=round(activity.uptime * 1000),
-        version=activity.version,
-        page_port=activity.page_port,
-        lag_ms=round(activity.lag * 1000),
-        in_flight_calls=activity.in_flight_calls,
-        certificate_expires=activity.certificate_expires,
-        errors=[lite.LoggedError(round(at * 1000), words) for at, words in activity.errors],
-    )
-
-
-def _from_proto(proto: lite.GetActivityResponse) -> NodeActivity:
-    state = fields(proto)
-    return NodeActivity(
-        now=uint64(state, "now_ms") / 1000,
-        seconds=each(state, "seconds", _second),
-        methods=each(state, "methods", _method),
-        actors=counts(state, "actors", str, most=_MOST_TYPES),
-        problems=texts(state, "problems", most=100),
-        uptime=uint64(state, "uptime_ms") / 1000,
-        version=text(state, "version", _LONGEST_TEXT),
-        page_port=uint32(state, "page_port"),
-        lag=uint32(state, "lag_ms") / 1000,
-        in_flight_calls=uint32(state, "in_flight_calls"),
-        certificate_expires=uint64(state, "certificate_expires"),
-        errors=each(state, "errors", _error),
-    )
-
-
 def _error(proto: lite.LoggedError) -> tuple[float, str]:
     state = fields(proto)
     return uint64(state, "at_ms") / 1000, text(state, "text", _LONGEST_TEXT)
 
 
-def _second(proto: lite.ActiveSecond) -> ActiveSecond:
-    state = fields(proto)
-    latencies = counts(state, "latencies", int, most=_MOST_DURATIONS)
-    return ActiveSecond(uint64(state, "at"), uint32(state, "errors"), latencies)
+class _ActivityConverter(Converter[NodeActivity, lite.GetActivityResponse]):
+    now = Field("now_ms", MILLISECONDS)
+    actors = Field(most=_MOST_TYPES)
+    problems = Field(most=100)
+    uptime = Field("uptime_ms", MILLISECONDS)
+    version = Field(longest=_LONGEST_TEXT)
+    lag = Field("lag_ms", MILLISECONDS)
+    errors = Field(form=Form(lambda error: lite.LoggedError(to_ms(error[0]), error[1]), _error))
 
 
-def _method(proto: lite.ActiveMethod) -> ActiveMethod:
-    state = fields(proto)
-    latencies = counts(state, "latencies", int, most=_MOST_DURATIONS)
-    problem = text(state, "problem", _LONGEST_TEXT)
-    return ActiveMethod(text(state, "name", _LONGEST_TEXT), uint32(state, "errors"), latencies, problem)
+class _SecondConverter(Converter[ActiveSecond, lite.ActiveSecond]):
+    latencies = Field(most=_MOST_DURATIONS)
+
+
+class _MethodConverter(Converter[ActiveMethod, lite.ActiveMethod]):
+    name = Field(longest=_LONGEST_TEXT)
+    latencies = Field(most=_MOST_DURATIONS)
+    problem = Field(longest=_LONGEST_TEXT)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
-from orbit_lite.converters.presence import build, each, fields, texts
+from orbit_lite.converters._derived import Converter, Custom, Field
+from orbit_lite.converters._forms import quoted
+from orbit_lite.converters.presence import Fields, each, fields, pairs
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import NodeId
 from orbit_lite.model.shards import node_of
@@ -100,9 +102,6 @@ class Examination:
     code: Mapping[str, str] = field(default_factory=dict, hash=False)
 
 
-_Value = TypeVar("_Value", Contact, Examination, Stall)
-
-
 class DiagnosisService(lite.DiagnosisBase):
     """The service over one node. note: takes the reports of stalls. judge: see `Probation.verdict`."""
 
@@ -123,20 +122,13 @@ class DiagnosisService(lite.DiagnosisBase):
 
     async def examine(self, examine_request: lite.ExamineRequest) -> lite.ExamineResponse:
         """Return the node's description and measurements."""
-        found = await self._examine(examine_request.thoroughly)
-        values = _values(found) | {
-            "problems": list(found.problems),
-            "contacts": [lite.Contact(**_values(one)) for one in found.contacts],
-            "etcd": [lite.Contact(**_values(one)) for one in found.etcd],
-            "stalls": [lite.Stall(**_values(one)) for one in found.stalls],
-        }
-        return build(lite.ExamineResponse, **values)
+        return _ExaminationConverter.to_proto(await self._examine(examine_request.thoroughly))
 
     async def note_stall(self, stall: lite.Stall) -> lite.NoteStallResponse:
         """Take another event loop's report."""
         check_node(current_call())
         check_name(node_of(NodeId.parse(stall.node_id)))
-        self._note(_stall(stall))
+        self._note(_StallConverter.from_proto(stall))
         return lite.NoteStallResponse()
 
     async def judge_attempt(self, judge_attempt_request: lite.JudgeAttemptRequest) -> lite.JudgeAttemptResponse:
@@ -147,7 +139,7 @@ class DiagnosisService(lite.DiagnosisBase):
 
     async def list_events(self, list_events_request: lite.ListEventsRequest) -> lite.ListEventsResponse:
         """Return the last events."""
-        events = [lite.Event(event.at, event.term, event.index, event.text) for event in self._recorder.events]
+        events = [_EventConverter.to_proto(event) for event in self._recorder.events]
         return lite.ListEventsResponse(self._node_id, events)
 
 
@@ -160,26 +152,17 @@ class DiagnosisClient:
     async def examine(self, *, thoroughly: bool = True, timeout: float | None = None) -> Examination:
         """Return what the node says about itself. Text is safe for a terminal."""
         answer = await self._stub.examine(lite.ExamineRequest(thoroughly), timeout=timeout)
-        state = fields(answer)
-        return _read(
-            Examination,
-            answer,
-            problems=tuple(quote(problem, 500) for problem in texts(state, "problems")),
-            contacts=each(state, "contacts", _contact),
-            etcd=each(state, "etcd", _contact),
-            stalls=each(state, "stalls", _stall),
-            code={quote(name): quote(digest) for name, digest in answer.code.items()},
-        )
+        return _ExaminationConverter.from_proto(answer)
 
     async def events(self, *, timeout: float | None = None) -> tuple[str, tuple[Event, ...]]:
         """Return the node's id, and its last events, the oldest first."""
         answer = await self._stub.list_events(lite.ListEventsRequest(), timeout=timeout)
-        return quote(answer.node_id), each(fields(answer), "events", _event)
+        return quote(answer.node_id), each(fields(answer), "events", _EventConverter.from_proto)
 
 
 async def send_stall(channel: Any, stall: Stall) -> None:
     """Report a stall to the node behind `channel`. Raises OrbitError."""
-    await lite.DiagnosisStub(channel).note_stall(lite.Stall(**_values(stall)))
+    await lite.DiagnosisStub(channel).note_stall(_StallConverter.to_proto(stall))
 
 
 async def judge_attempt(channel: Any, life: str, mark: str, *, timeout: float) -> bool | None:
@@ -188,26 +171,28 @@ async def judge_attempt(channel: Any, life: str, mark: str, *, timeout: float) -
     return answer.is_guilty
 
 
-def _values(value: Any) -> dict[str, Any]:
-    return {name: getattr(value, name) for name in value.__slots__}
+def _code_in(state: Fields) -> dict[str, str]:
+    return {quote(name): quote(digest) for name, digest in pairs(state, "code").items()}
 
 
-def _read(kind: type[_Value], proto: object, **given: Any) -> _Value:
-    """Return the value with the message's fields, besides those that are given. Its text is safe for a terminal."""
-    found: dict[str, Any] = {name: getattr(proto, name) for name in kind.__slots__}
-    found |= {name: quote(text) for name, text in found.items() if isinstance(text, str)}
-    return kind(**found | given)
+class _ExaminationConverter(Converter[Examination, lite.ExamineResponse], text=quoted()):
+    problems = Field(form=quoted(500))
+    code = Custom(["code"], lambda code: [dict(code)], _code_in)
 
 
-def _stall(proto: lite.Stall) -> Stall:
-    if not (math.isfinite(proto.at) and math.isfinite(proto.seconds)):
-        raise ParseError("the times of a stall must be finite")
-    return _read(Stall, proto, stack=quote(proto.stack, 1000))
+class _StallConverter(Converter[Stall, lite.Stall], text=quoted()):
+    stack = Field(form=quoted(1000))
+
+    @classmethod
+    def from_proto(cls, proto: lite.Stall) -> Stall:
+        if not (math.isfinite(proto.at) and math.isfinite(proto.seconds)):
+            raise ParseError("the times of a stall must be finite")
+        return super().from_proto(proto)
 
 
-def _contact(proto: lite.Contact) -> Contact:
-    return _read(Contact, proto, error=quote(proto.error, 500))
+class _ContactConverter(Converter[Contact, lite.Contact], text=quoted()):
+    error = Field(form=quoted(500))
 
 
-def _event(proto: lite.Event) -> Event:
-    return Event(proto.at, proto.term, proto.index, quote(proto.text, 500))
+class _EventConverter(Converter[Event, lite.Event]):
+    text = Field(form=quoted(500))

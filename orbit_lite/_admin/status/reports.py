@@ -5,14 +5,16 @@ Times are seconds here and milliseconds on the wire.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
 from orbit_lite.actors import ActorView
-from orbit_lite.converters import AddressableReferenceConverter, NodeInfoConverter
-from orbit_lite.converters.presence import build, each, fields, optional, required, texts
+from orbit_lite.converters._derived import Converter, Custom, Field
+from orbit_lite.converters._forms import MILLISECONDS, Form
+from orbit_lite.converters._samples import samples_in, samples_to_proto
+from orbit_lite.converters.presence import Fields, optional, text
 from orbit_lite.converters.records import call_from_proto, call_to_proto
 from orbit_lite.model import NodeInfo, NodeView, RecordedCall, Resolution, TransactionView
 from orbit_lite.telemetry import Sample
@@ -27,9 +29,6 @@ __all__ = [
     "NodeView",
     "TransactionListing",
 ]
-
-#: Longer durations (in seconds) are capped at this value.
-_LONGEST = 1e15
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,137 +125,69 @@ class DrainSummary:
 # ---------------------------------------------------------------- ⇄ messages
 
 
-def to_ms(seconds: float) -> int:
-    """Return whole milliseconds, within the range of the message's field."""
-    return round(min(max(0.0, seconds), _LONGEST) * 1000)
+class AnnounceRequestConverter(Converter[Announcement, lite.AnnounceRequest]):
+    """The announcement of the node that calls."""
 
 
-def announcement_from_proto(proto: lite.AnnounceRequest | lite.AnnounceResponse) -> Announcement:
-    node = required(fields(proto), "node", NodeInfoConverter.from_proto)
-    return Announcement(node, proto.cluster_id, proto.incarnation)
+class AnnounceResponseConverter(Converter[Announcement, lite.AnnounceResponse]):
+    """The announcement of the node that answers."""
 
 
-def announcement_to_proto(announcement: Announcement) -> lite.AnnounceResponse:
-    node = NodeInfoConverter.to_proto(announcement.node)
-    return lite.AnnounceResponse(node, announcement.cluster_id, announcement.incarnation)
+class NodeReportConverter(Converter[NodeReport, lite.GetStatusResponse], unused=["transport", "calls"]):
+    """The first release has no samples, and reads and writes `transport` and `calls` in their place."""
+
+    uptime = Field("uptime_ms", MILLISECONDS)
+    samples = Custom(["samples"], lambda samples: [samples_to_proto(samples)], samples_in)
+
+    @classmethod
+    def to_proto(cls, value: NodeReport) -> lite.GetStatusResponse:
+        return replace(super().to_proto(value), **_compat.load("reports").status_fields(value.samples))
+
+    @classmethod
+    def from_proto(cls, proto: lite.GetStatusResponse) -> NodeReport:
+        report = super().from_proto(proto)
+        return report if report.samples else replace(report, samples=_compat.load("reports").samples_of(proto))
 
 
-def view_to_proto(view: NodeView) -> lite.NodeView:
-    return lite.NodeView(
-        node=NodeInfoConverter.to_proto(view.node),
-        reachable=view.reachable,
-        is_self=view.is_self,
-        last_seen_ms=to_ms(view.last_seen),
-        last_error=view.last_error,
-    )
+class NodeViewConverter(Converter[NodeView, lite.NodeView]):
+    last_seen = Field("last_seen_ms", MILLISECONDS)
 
 
-def view_from_proto(proto: lite.NodeView) -> NodeView:
-    return NodeView(
-        node=required(fields(proto), "node", NodeInfoConverter.from_proto),
-        reachable=proto.reachable,
-        is_self=proto.is_self,
-        last_seen=proto.last_seen_ms / 1000,
-        last_error=proto.last_error,
-    )
+class ActorViewConverter(Converter[ActorView, lite.ActorView]):
+    idle = Field("idle_ms", MILLISECONDS)
+    waited = Field("waited_ms", MILLISECONDS)
 
 
-def actor_to_proto(view: ActorView) -> lite.ActorView:
-    return lite.ActorView(
-        reference=AddressableReferenceConverter.to_proto(view.reference),
-        state=view.state,
-        mailbox_depth=view.mailbox_depth,
-        calls=view.calls,
-        idle_ms=to_ms(view.idle),
-        method=view.method,
-        transaction=view.transaction,
-        waited_ms=to_ms(view.waited),
-    )
+class ActorListingConverter(Converter[ActorListing, lite.ListActorsResponse]):
+    """The answer to ListActors."""
 
 
-def actor_from_proto(proto: lite.ActorView) -> ActorView:
-    reference = required(fields(proto), "reference", AddressableReferenceConverter.from_proto)
-    return ActorView(
-        reference,
-        proto.state,
-        proto.mailbox_depth,
-        proto.calls,
-        proto.idle_ms / 1000,
-        proto.method,
-        proto.transaction,
-        proto.waited_ms / 1000,
-    )
-
-
-def report_to_proto(report: ActorReport) -> lite.GetActorResponse:
-    return build(
-        lite.GetActorResponse,
-        view=None if report.view is None else actor_to_proto(report.view),
-        home=report.home,
-        silent=list(report.silent),
-        version=report.version,
-        epoch=report.epoch,
-        state=report.state,
-        state_bytes=report.state_bytes,
-        in_doubt=report.in_doubt,
-        calls=[recorded_to_proto(recorded) for recorded in report.calls],
-    )
-
-
-def report_from_proto(proto: lite.GetActorResponse) -> ActorReport:
-    state = fields(proto)
-    return ActorReport(
-        view=optional(state, "view", actor_from_proto),
-        home=proto.home,
-        silent=texts(state, "silent"),
-        version=proto.version,
-        epoch=proto.epoch,
-        state=proto.state,
-        state_bytes=proto.state_bytes,
-        in_doubt=proto.in_doubt,
-        calls=each(state, "calls", recorded_from_proto),
-    )
-
-
-def recorded_to_proto(recorded: RecordedCall) -> lite.RecordedCall:
-    proto = call_to_proto(recorded.call)
-    proto.at_ms, proto.attempts, proto.problem = recorded.at or 0, recorded.attempts, recorded.problem
+def _scheduled_to_proto(scheduled: RecordedCall) -> lite.RecordedCall:
+    proto = call_to_proto(scheduled.call)
+    proto.at_ms, proto.attempts, proto.problem = scheduled.at or 0, scheduled.attempts, scheduled.problem
     return proto
 
 
-def recorded_from_proto(proto: lite.RecordedCall) -> RecordedCall:
+def _scheduled_from_proto(proto: lite.RecordedCall) -> RecordedCall:
     return RecordedCall(call_from_proto(proto), proto.at_ms or None, proto.attempts, proto.problem)
 
 
-def transaction_to_proto(view: TransactionView) -> lite.TransactionView:
-    decided = view.resolution
-    return build(
-        lite.TransactionView,
-        id=view.id,
-        state=view.state,
-        coordinator=view.coordinator,
-        since=view.since,
-        actors=[AddressableReferenceConverter.to_proto(actor) for actor in view.actors],
-        waiting=view.waiting,
-        in_doubt=view.is_in_doubt,
-        resolution=None
-        if decided is None
-        else lite.Resolution(decided.is_commit, decided.operator, decided.reason, decided.at),
+class ActorReportConverter(Converter[ActorReport, lite.GetActorResponse]):
+    calls = Field(form=Form(_scheduled_to_proto, _scheduled_from_proto))
+
+
+def _resolution_in(view: Fields) -> Resolution | None:
+    """Return the resolution in a transaction's view. Only the view has the id."""
+    id = text(view, "id")
+    return optional(view, "resolution", lambda said: Resolution(id, said.commit, said.operator, said.reason, said.at))
+
+
+class TransactionViewConverter(Converter[TransactionView, lite.TransactionView]):
+    is_in_doubt = Field("in_doubt")
+    resolution = Custom(
+        ["resolution"], lambda one: [lite.Resolution(one.is_commit, one.operator, one.reason, one.at)], _resolution_in
     )
 
 
-def transaction_from_proto(proto: lite.TransactionView) -> TransactionView:
-    def resolution(said: lite.Resolution) -> Resolution:
-        return Resolution(proto.id, said.commit, said.operator, said.reason, said.at)
-
-    state = fields(proto)
-    return TransactionView(
-        proto.id,
-        proto.state,
-        proto.coordinator,
-        proto.since,
-        each(state, "actors", AddressableReferenceConverter.from_proto),
-        proto.waiting,
-        proto.in_doubt,
-        optional(state, "resolution", resolution),
-    )
+class TransactionListingConverter(Converter[TransactionListing, lite.ListTransactionsResponse]):
+    """The answer to ListTransactions."""

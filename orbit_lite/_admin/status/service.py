@@ -9,33 +9,29 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Protocol
 
-from orbit_lite import _compat
 from orbit_lite._admin.status.reports import (
     ActorListing,
+    ActorListingConverter,
     ActorReport,
+    ActorReportConverter,
     Announcement,
+    AnnounceRequestConverter,
+    AnnounceResponseConverter,
     DrainSummary,
     NodeReport,
+    NodeReportConverter,
     NodeView,
+    NodeViewConverter,
     TransactionListing,
-    actor_from_proto,
-    actor_to_proto,
-    announcement_from_proto,
-    announcement_to_proto,
-    report_from_proto,
-    report_to_proto,
-    to_ms,
-    transaction_from_proto,
-    transaction_to_proto,
-    view_from_proto,
-    view_to_proto,
+    TransactionListingConverter,
+    TransactionViewConverter,
 )
 from orbit_lite.actors import ActorView
 from orbit_lite.codec import encode
-from orbit_lite.converters import AddressableReferenceConverter, NodeInfoConverter
-from orbit_lite.converters._samples import sample_from_proto, samples_to_proto
+from orbit_lite.converters import AddressableReferenceConverter
+from orbit_lite.converters._forms import to_ms
 from orbit_lite.converters.participation import MAX_ID
-from orbit_lite.converters.presence import each, fields, optional, required, text, texts
+from orbit_lite.converters.presence import each, fields, optional, required, text
 from orbit_lite.model import AddressableReference, TransactionView
 from orbit_lite.services.callers import refuse_remote
 from orbit_proto.orbit import lite
@@ -141,26 +137,13 @@ class NodeAdminService(lite.NodeAdminBase):
 
     async def get_status(self, get_status_request: lite.GetStatusRequest) -> lite.GetStatusResponse:
         """Return the node's identity and status."""
-        report = await self._administration.status()
-        return lite.GetStatusResponse(
-            node=NodeInfoConverter.to_proto(report.node),
-            cluster_id=report.cluster_id,
-            version=report.version,
-            uptime_ms=to_ms(report.uptime),
-            active_actors=report.active_actors,
-            in_flight_calls=report.in_flight_calls,
-            python=report.python,
-            problems=list(report.problems),
-            warnings=list(report.warnings),
-            samples=samples_to_proto(report.samples),
-            **_compat.load("reports").status_fields(report.samples),
-        )
+        return NodeReportConverter.to_proto(await self._administration.status())
 
     async def list_nodes(self, list_nodes_request: lite.ListNodesRequest) -> lite.ListNodesResponse:
         """Return the cluster as this node sees it. Encode the same views only once."""
         views = await self._administration.nodes()
         if views is not self._views:
-            answer = lite.ListNodesResponse([view_to_proto(view) for view in views])
+            answer = lite.ListNodesResponse([NodeViewConverter.to_proto(view) for view in views])
             self._views, self._listing = views, lite.ListNodesResponse()
             self._listing._unknown_fields = encode(answer)  # the encoder copies these bytes
         return self._listing
@@ -170,14 +153,15 @@ class NodeAdminService(lite.NodeAdminBase):
         request = list_actors_request
         if (reference := optional(fields(request), "reference", AddressableReferenceConverter.from_proto)) is not None:
             view = await self._administration.view(reference)
-            return lite.ListActorsResponse([] if view is None else [actor_to_proto(view)], int(view is not None))
-        listing = await self._administration.actors(request.addressable_type or None, request.limit or None)
-        return lite.ListActorsResponse([actor_to_proto(view) for view in listing.actors], listing.total)
+            listing = ActorListing((), 0) if view is None else ActorListing((view,), 1)
+        else:
+            listing = await self._administration.actors(request.addressable_type or None, request.limit or None)
+        return ActorListingConverter.to_proto(listing)
 
     async def get_actor(self, get_actor_request: lite.GetActorRequest) -> lite.GetActorResponse:
         """Return what the cluster knows of an actor."""
         self._check_caller("see the state of actors")
-        return report_to_proto(await self._administration.actor(_reference(get_actor_request)))
+        return ActorReportConverter.to_proto(await self._administration.actor(_reference(get_actor_request)))
 
     async def find_actors(self, find_actors_request: lite.FindActorsRequest) -> lite.FindActorsResponse:
         """Return actors whose state the cluster keeps."""
@@ -208,8 +192,7 @@ class NodeAdminService(lite.NodeAdminBase):
             resolved=request.resolved,
             here=request.here,
         )
-        views = [transaction_to_proto(view) for view in listing.transactions]
-        return lite.ListTransactionsResponse(views, list(listing.silent))
+        return TransactionListingConverter.to_proto(listing)
 
     async def resolve_transaction(
         self, resolve_transaction_request: lite.ResolveTransactionRequest
@@ -223,7 +206,7 @@ class NodeAdminService(lite.NodeAdminBase):
             operator=text(state, "operator", _LONGEST_REASON),
             reason=text(state, "reason", _LONGEST_REASON),
         )
-        return transaction_to_proto(view)
+        return TransactionViewConverter.to_proto(view)
 
     def _check_caller(self, what: str) -> None:
         refuse_remote(what, allow=self._allow_remote)
@@ -237,11 +220,12 @@ class NodeAdminService(lite.NodeAdminBase):
 
     async def announce(self, announce_request: lite.AnnounceRequest) -> lite.AnnounceResponse:
         """Introduce two nodes to each other. Another cluster's node is refused with FAILED_PRECONDITION."""
-        return announcement_to_proto(await self._administration.announce(announcement_from_proto(announce_request)))
+        ours = await self._administration.announce(AnnounceRequestConverter.from_proto(announce_request))
+        return AnnounceResponseConverter.to_proto(ours)
 
     async def get_identity(self, get_identity_request: lite.GetIdentityRequest) -> lite.AnnounceResponse:
         """Return this node's identity."""
-        return announcement_to_proto(self._administration.identity())
+        return AnnounceResponseConverter.to_proto(self._administration.identity())
 
 
 def _reference(request: lite.GetActorRequest | lite.ChangeCallRequest) -> AddressableReference:
@@ -260,44 +244,30 @@ class AdminClient:
 
     async def status(self, *, timeout: float | None = None) -> NodeReport:
         """Return the node's identity and status."""
-        answer = await self._stub.get_status(lite.GetStatusRequest(), timeout=timeout)
-        state = fields(answer)
-        return NodeReport(
-            node=required(state, "node", NodeInfoConverter.from_proto),
-            cluster_id=answer.cluster_id,
-            version=answer.version,
-            python=answer.python,
-            uptime=answer.uptime_ms / 1000,
-            active_actors=answer.active_actors,
-            in_flight_calls=answer.in_flight_calls,
-            problems=texts(state, "problems"),
-            warnings=texts(state, "warnings"),
-            samples=each(state, "samples", sample_from_proto) or _compat.load("reports").samples_of(answer),
-        )
+        return NodeReportConverter.from_proto(await self._stub.get_status(lite.GetStatusRequest(), timeout=timeout))
 
     async def nodes(self, *, timeout: float | None = None) -> tuple[NodeView, ...]:
         """Return the cluster as the node sees it, the node itself included."""
         answer = await self._stub.list_nodes(lite.ListNodesRequest(), timeout=timeout)
-        return each(fields(answer), "nodes", view_from_proto)
+        return each(fields(answer), "nodes", NodeViewConverter.from_proto)
 
     async def actors(
         self, addressable_type: str | None = None, *, limit: int | None = None, timeout: float | None = None
     ) -> ActorListing:
         """Return the active actors of one type or of all; limit None: the node's default."""
         request = lite.ListActorsRequest(addressable_type or "", limit or 0)
-        answer = await self._stub.list_actors(request, timeout=timeout)
-        return ActorListing(each(fields(answer), "actors", actor_from_proto), answer.total)
+        return ActorListingConverter.from_proto(await self._stub.list_actors(request, timeout=timeout))
 
     async def view(self, reference: AddressableReference, *, timeout: float | None = None) -> ActorView | None:
         """Return an actor if it is active on the node."""
         request = lite.ListActorsRequest(reference=AddressableReferenceConverter.to_proto(reference))
         answer = await self._stub.list_actors(request, timeout=timeout)
-        return next(iter(each(fields(answer), "actors", actor_from_proto)), None)
+        return next(iter(ActorListingConverter.from_proto(answer).actors), None)
 
     async def actor(self, reference: AddressableReference, *, timeout: float | None = None) -> ActorReport:
         """Return what the cluster knows of an actor. Raises PermissionDenied for remote callers."""
         request = lite.GetActorRequest(AddressableReferenceConverter.to_proto(reference))
-        return report_from_proto(await self._stub.get_actor(request, timeout=timeout))
+        return ActorReportConverter.from_proto(await self._stub.get_actor(request, timeout=timeout))
 
     async def find(
         self,
@@ -335,16 +305,14 @@ class AdminClient:
     ) -> TransactionListing:
         """Return transactions; see ListTransactionsRequest in admin.proto."""
         request = lite.ListTransactionsRequest(id, limit or 0, in_doubt, resolved, here)
-        answer = await self._stub.list_transactions(request, timeout=timeout)
-        state = fields(answer)
-        return TransactionListing(each(state, "transactions", transaction_from_proto), texts(state, "silent"))
+        return TransactionListingConverter.from_proto(await self._stub.list_transactions(request, timeout=timeout))
 
     async def resolve(
         self, id: str, *, is_commit: bool, operator: str, reason: str, timeout: float | None = None
     ) -> TransactionView:
         """Decide how a transaction ends. Raises PermissionDenied for remote callers."""
         request = lite.ResolveTransactionRequest(id, is_commit, operator, reason)
-        return transaction_from_proto(await self._stub.resolve_transaction(request, timeout=timeout))
+        return TransactionViewConverter.from_proto(await self._stub.resolve_transaction(request, timeout=timeout))
 
     async def drain(
         self, limit: float | None = None, *, stop: bool = False, timeout: float | None = None
@@ -361,12 +329,10 @@ class AdminClient:
 
     async def identify(self, *, timeout: float | None = None) -> Announcement:
         """Ask the node who it is. Raises ClusterError when it belongs to another cluster."""
-        return announcement_from_proto(await self._stub.get_identity(lite.GetIdentityRequest(), timeout=timeout))
+        answer = await self._stub.get_identity(lite.GetIdentityRequest(), timeout=timeout)
+        return AnnounceResponseConverter.from_proto(answer)
 
     async def announce(self, announcement: Announcement, *, timeout: float | None = None) -> Announcement:
         """Tell the node who we are, and return who it is. Raises ClusterError when it belongs to another cluster."""
-        request = lite.AnnounceRequest(
-            NodeInfoConverter.to_proto(announcement.node), announcement.cluster_id, announcement.incarnation
-        )
-        answer = await self._stub.announce(request, timeout=timeout)
-        return announcement_from_proto(answer)
+        answer = await self._stub.announce(AnnounceRequestConverter.to_proto(announcement), timeout=timeout)
+        return AnnounceResponseConverter.from_proto(answer)

@@ -7,7 +7,9 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
-from orbit_lite.converters._samples import sample_from_proto, samples_to_proto
+from orbit_lite.converters._derived import Converter, Custom, Field
+from orbit_lite.converters._forms import NODE, NODE_OR_NONE
+from orbit_lite.converters._samples import samples_in, samples_to_proto
 from orbit_lite.errors import quote
 from orbit_lite.model import NodeId
 from orbit_lite.raft import NotLeader, RaftConsensus
@@ -59,6 +61,23 @@ class RaftReport:
     pending_proposals: int
     metrics: Mapping[str, float] = field(default_factory=dict)
     waits: str = ""
+
+
+class _MemberConverter(Converter[RaftMemberReport, lite.RaftMember]):
+    node_id = Field(form=NODE)
+    silence = Field("silence_seconds")
+
+
+class _ReportConverter(Converter[RaftReport, lite.GetRaftStatusResponse]):
+    """Clients read with it. A node writes the message itself, since it sends the labels of its samples apart."""
+
+    node_id = Field(form=NODE)
+    leader = Field("leader_id", NODE_OR_NONE)
+    metrics = Custom(
+        ["samples"],
+        lambda metrics: [[lite.Sample(series, value=value) for series, value in metrics.items()]],
+        lambda state: {sample.series: sample.value for sample in samples_in(state)},
+    )
 
 
 class AddNode(Protocol):
@@ -200,34 +219,7 @@ class RaftAdminClient:
     async def status(self, *, timeout: float | None = None) -> RaftReport:
         """Return the current state of the node's consensus."""
         answer = await self._stub.get_raft_status(lite.GetRaftStatusRequest(), timeout=timeout)
-        return RaftReport(
-            node_id=NodeId.parse(answer.node_id),
-            cluster_id=answer.cluster_id,
-            role=answer.role,
-            term=answer.term,
-            leader=None if not answer.leader_id else NodeId.parse(answer.leader_id),
-            commit=answer.commit,
-            applied=answer.applied,
-            first_index=answer.first_index,
-            last_index=answer.last_index,
-            snapshot_index=answer.snapshot_index,
-            failure=answer.failure,
-            fault=answer.fault,
-            waits=answer.waits,
-            members=tuple(
-                RaftMemberReport(
-                    NodeId.parse(member.node_id),
-                    member.address,
-                    member.voter,
-                    member.state,
-                    member.match_index,
-                    member.silence_seconds,
-                )
-                for member in answer.members
-            ),
-            pending_proposals=answer.pending_proposals,
-            metrics={sample_from_proto(sample).series: sample.value for sample in answer.samples},
-        )
+        return _ReportConverter.from_proto(answer)
 
     async def transfer(self, target: NodeId | None = None, *, timeout: float | None = None) -> NodeId:
         """Transfer leadership to `target` or any node. Return the new leader."""

@@ -13,6 +13,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
+from orbit_lite.converters._derived import Converter, Field
+from orbit_lite.converters._forms import NODE, NODE_OR_NONE, Form, quoted
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model import NodeId
 from orbit_lite.raft import ChangeRefused, ClusterMismatch, Member, NotLeader, RaftConsensus, WipedNode
@@ -60,6 +62,17 @@ class Verdict:
     founding: str = ""
     leader: NodeId | None = None
     leader_address: str = ""
+
+
+class _ClaimConverter(Converter[Claim, lite.JoinRequest]):
+    node_id = Field(form=NODE)
+    store = Field("store_id")
+    address = Field(form=Form(str, lambda address: Endpoint.parse(address).url))
+
+
+class _VerdictConverter(Converter[Verdict, lite.JoinResponse]):
+    waits = Field(form=quoted(1000))
+    leader = Field("leader_id", NODE_OR_NONE)
 
 
 class JoinHandler:
@@ -256,21 +269,11 @@ class AdmissionService(lite.RaftMembershipBase):
         self._admission = admission
 
     async def join(self, join_request: lite.JoinRequest) -> lite.JoinResponse:
-        asked = join_request
-        node_id, address = NodeId.parse(asked.node_id), Endpoint.parse(asked.address).url
-        check_name(node_id)
+        claim = _ClaimConverter.from_proto(join_request)
+        check_name(claim.node_id)
         call = current_call()
-        verdict = await self._admission.join(
-            Claim(asked.cluster_id, node_id, asked.store_id, asked.founding, asked.was_member, address),
-            host=(call.peer.host if call is not None else None) or "",
-        )
-        return lite.JoinResponse(
-            is_settled=verdict.is_settled,
-            waits=verdict.waits,
-            founding=verdict.founding,
-            leader_id="" if verdict.leader is None else str(verdict.leader),
-            leader_address=verdict.leader_address,
-        )
+        verdict = await self._admission.join(claim, host=(call.peer.host if call is not None else None) or "")
+        return _VerdictConverter.to_proto(verdict)
 
 
 async def ask_to_join(pool: ConnectionPool, contact: str, claim: Claim) -> Verdict:
@@ -278,15 +281,7 @@ async def ask_to_join(pool: ConnectionPool, contact: str, claim: Claim) -> Verdi
 
     Raises OrbitError: its code is FAILED_PRECONDITION when the node is refused permanently, and the message says why.
     """
-    request = lite.JoinRequest(
-        cluster_id=claim.cluster_id,
-        node_id=str(claim.node_id),
-        store_id=claim.store,
-        founding=claim.founding,
-        was_member=claim.was_member,
-        address=claim.address,
-    )
+    request = _ClaimConverter.to_proto(claim)
     path = "/orbit.lite.RaftMembership/Join"
     answer = await ask_once(pool, contact, path, request, lite.JoinResponse, timeout=_REQUEST)
-    leader = NodeId.parse(answer.leader_id) if answer.leader_id else None
-    return Verdict(answer.is_settled, quote(answer.waits, 1000), answer.founding, leader, answer.leader_address)
+    return _VerdictConverter.from_proto(answer)

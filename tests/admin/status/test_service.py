@@ -10,14 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import codec
-from orbit_lite._admin.status.reports import (
-    announcement_from_proto,
-    to_ms,
-    view_from_proto,
-    view_to_proto,
-)
+from orbit_lite._admin.status.reports import AnnounceResponseConverter, NodeViewConverter
 from orbit_lite.actors import ActorView
 from orbit_lite.converters import AddressableReferenceConverter
+from orbit_lite.converters._forms import to_ms
 from orbit_lite.errors import ClusterError, ConversionError
 from orbit_lite.model import (
     AddressableReference,
@@ -287,7 +283,7 @@ SECONDS = st.integers(0, 10**12).map(lambda ms: ms / 1000)
     )
 )
 def test_a_view_survives_the_wire(view: NodeView) -> None:
-    back = view_from_proto(codec.decode(lite.NodeView, codec.encode(view_to_proto(view))))
+    back = NodeViewConverter.from_proto(codec.decode(lite.NodeView, codec.encode(NodeViewConverter.to_proto(view))))
     assert back == view
 
 
@@ -298,4 +294,4 @@ def test_any_duration_becomes_milliseconds_that_fit(seconds: float) -> None:
 
 def test_an_announcement_without_a_node_is_refused() -> None:
     with pytest.raises(ConversionError):
-        announcement_from_proto(lite.AnnounceResponse())
+        AnnounceResponseConverter.from_proto(lite.AnnounceResponse())

@@ -1,0 +1,258 @@
+"""Derive a converter from the fields of a dataclass and those of its message.
+
+Fields are paired by name, and their types say how they convert. A converter's class states only what differs:
+
+    class ActorViewConverter(Converter[ActorView, lite.ActorView]):
+        idle = Field("idle_ms", MILLISECONDS)
+
+The pairs are made at the first use, so that imports stay fast. A field of either side without a partner, or with a
+partner of another type, then raises TypeError: a new field is never dropped silently.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import sys
+from collections.abc import Callable, Collection, Mapping, Sequence
+from datetime import datetime
+from functools import cache, partial
+from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeAlias, TypeVar, get_args, get_origin, get_type_hints
+
+from orbit_lite.codec.plan import UNSET, FieldPlan, Label, plan_of, raw_state
+from orbit_lite.converters import presence
+from orbit_lite.converters._forms import FORMS, Form, enum_form
+from orbit_lite.converters.presence import Fields, inside
+from orbit_lite.errors import ConversionError, ParseError
+
+_Value = TypeVar("_Value")
+_Message = TypeVar("_Message")
+_Reader: TypeAlias = Callable[[Fields, str], Any]
+_Writer: TypeAlias = Callable[[Any], Any]
+
+#: The kind of a message's field → its Python type, and the function that reads and checks it.
+_SCALARS: Final[Mapping[str, tuple[type, Callable[..., Any]]]] = {
+    "bool": (bool, presence.flag),
+    "bytes": (bytes, presence.octets),
+    "double": (float, presence.double),
+    "enum": (int, presence.int32),
+    "int64": (int, presence.int64),
+    "sint64": (int, presence.int64),
+    "string": (str, presence.text),
+    "timestamp": (datetime, presence.timestamp),
+    "uint32": (int, presence.uint32),
+    "uint64": (int, presence.uint64),
+}
+
+
+class Field(NamedTuple):
+    """How a field of the dataclass differs from its partner in the message.
+
+    Attributes:
+        name: the partner's name, if it is another one.
+        form: converts the value, or each item of a list. None: the two types decide.
+        longest: the most characters in a text that is read.
+        most: the most items in a map, or in a list of plain texts, that is read.
+    """
+
+    name: str = ""
+    form: Form | None = None
+    longest: int | None = None
+    most: int | None = None
+
+
+class Custom(NamedTuple):
+    """A field of the dataclass that is converted by hand, and may have any number of partners.
+
+    Attributes:
+        names: the partners.
+        write: returns their values, in that order. It is not called for None.
+        read: returns the field's value from the message's raw state.
+    """
+
+    names: Sequence[str]
+    write: Callable[[Any], Sequence[Any]]
+    read: Callable[[Fields], Any]
+
+
+class Pairing:
+    """The paired fields of the dataclass `kind` and a message class. Raises TypeError if they do not fit.
+
+    Args:
+        rules: what differs, by the name of the dataclass's field.
+        unused: the message's fields that need no partner.
+        checked: the message's field that is at fault when the dataclass raises ParseError.
+        text: the form of all texts that have no form of their own.
+    """
+
+    def __init__(
+        self,
+        kind: Any,
+        message: Any,
+        rules: Mapping[str, Field | Custom],
+        *,
+        unused: Collection[str] = (),
+        checked: str = "",
+        text: Form | None = None,
+    ) -> None:
+        plan, hints, own = plan_of(message), get_type_hints(kind), dataclasses.fields(kind)
+        names = [field.name for field in own]
+        free = {partner.name: partner for partner in plan.fields}
+        self._message, self._unset, self._checked = message, {name: plan.unset[name] for name in free}, checked
+        self._make = partial(_by_keywords, kind, names) if any(field.kw_only for field in own) else kind
+        self._readers: list[tuple[str, _Reader]] = []
+        self._writers: list[tuple[str, str, _Writer | None]] = []
+        self._customs: list[tuple[str, Custom]] = []
+        for name in names:
+            rule, place = rules.get(name, Field()), f"{kind.__name__}.{name}"
+            wanted = rule.names if isinstance(rule, Custom) else [rule.name or name]
+            if not free.keys() >= set(wanted):
+                raise TypeError(f"{place} has no partner in the message {message.__name__}")
+            partners = [free.pop(one) for one in wanted]
+            if isinstance(rule, Custom):
+                self._readers.append((name, partial(_read_custom, rule)))
+                self._customs.append((name, rule))
+            else:
+                read, write = _pair(place, hints[name], partners[0], rule, text)
+                self._readers.append((wanted[0], read))
+                self._writers.append((name, wanted[0], write))
+        if left := (free.keys() - unused) | (rules.keys() - names):
+            raise TypeError(f"{message.__name__}.{min(left)} has no partner in the dataclass {kind.__name__}")
+
+    def write(self, value: Any) -> Any:
+        """Return the message. None leaves a field unset. Raises ConversionError."""
+        values = {}
+        for name, partner, write in self._writers:
+            if (part := getattr(value, name)) is not None:
+                values[partner] = part if write is None else write(part)
+        for name, custom in self._customs:
+            if (part := getattr(value, name)) is not None:
+                values.update(zip(custom.names, custom.write(part), strict=True))
+        return self._message(**values)
+
+    def read(self, proto: Any) -> Any:
+        """Return the value. Raises ConversionError with the path of the field, or what a form raises."""
+        state = self._unset | raw_state(proto) if type(proto) is self._message else presence.fields(proto)
+        values = []
+        for name, read in self._readers:
+            values.append(read(state, name))
+        try:
+            return self._make(*values)
+        except ParseError as error:
+            raise ConversionError(self._checked, error.message) from error
+
+
+class Converter(Generic[_Value, _Message]):
+    """Converts a dataclass to its message and back, also wherever the two are fields of others.
+
+    A subclass has the rules of its `Pairing` as attributes, and the options as class keywords. It may extend both
+    methods, or replace them.
+    """
+
+    _pairing: ClassVar[Callable[[], Pairing]]
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__()
+        if Converter in cls.__bases__:
+            kind, message = get_args(vars(cls)["__orig_bases__"][0])
+            rules = {name: rule for name, rule in vars(cls).items() if isinstance(rule, Field | Custom)}
+            cls._pairing = cache(lambda: Pairing(kind, message, rules, **options))
+            FORMS[kind, message] = Form(cls.to_proto, cls.from_proto)
+
+    @classmethod
+    def to_proto(cls, value: _Value) -> _Message:
+        """Return the message. Raises ConversionError for a value that the wire cannot carry."""
+        return cls._pairing().write(value)  # type: ignore[no-any-return]  # a _Message
+
+    @classmethod
+    def from_proto(cls, proto: _Message) -> _Value:
+        """Return the value. Raises ConversionError with the path of the invalid field."""
+        return cls._pairing().read(proto)  # type: ignore[no-any-return]  # a _Value
+
+
+def _by_keywords(kind: Any, names: Sequence[str], *values: object) -> Any:
+    return kind(**dict(zip(names, values, strict=True)))
+
+
+def _read_custom(rule: Custom, state: Fields, name: str) -> Any:
+    return rule.read(state)
+
+
+def _pair(place: str, hint: Any, partner: FieldPlan, rule: Field, text: Form | None) -> tuple[_Reader, _Writer | None]:
+    """Return the reader and the writer of the field at `place`. A value without a writer travels as it is."""
+    if partner.label is Label.MAP:
+        return _map_reader(place, hint, partner, rule), dict
+    is_list, is_optional = partner.label is Label.REPEATED, type(None) in get_args(hint)
+    if is_list != (get_origin(hint) in (tuple, frozenset, Sequence)):
+        raise TypeError(f"only one of {place} and its partner is a list")
+    item = get_args(hint)[0] if is_list or is_optional else hint
+    form = rule.form or _form_for(place, item, partner) or (text if item is str else None)
+    if is_list:
+        return _pair_lists(list if get_origin(hint) is Sequence else get_origin(hint), partner, rule, form)
+    write = None if form is None else partial(inside, partner.name, form.write)
+    if form is not None and partner.kind == "message":
+        read_message = presence.optional if is_optional else presence.required
+        return lambda state, name: read_message(state, name, form.read), write
+    if is_optional == (partner.label is Label.IMPLICIT) and rule.form is None:
+        raise TypeError(f"only one of {place} and its partner is optional")
+    read = _scalar_reader(partner, rule, form)
+    if partner.label is Label.IMPLICIT:
+        return read, write
+    return lambda state, name: None if state[name] is None or state[name] is UNSET else read(state, name), write
+
+
+def _form_for(place: str, hint: Any, partner: FieldPlan) -> Form | None:
+    """Return the form that two types have by default; None if they are the same."""
+    carrier = partner.cls or _SCALARS[partner.kind][0]
+    form = enum_form(hint, carrier) if partner.kind == "enum" else FORMS.get((hint, carrier))
+    if form is None and hint is not carrier:
+        raise TypeError(f"nothing converts {place} to {carrier.__name__}")
+    return form
+
+
+def _scalar_reader(partner: FieldPlan, rule: Field, form: Form | None) -> _Reader:
+    longest = rule.longest
+    read: _Reader = (
+        _SCALARS[partner.kind][1] if longest is None else lambda state, name: presence.text(state, name, longest)
+    )
+    if form is None:
+        return read
+    convert = form.read
+
+    def read_converted(state: Fields, name: str) -> Any:
+        value = read(state, name)
+        try:
+            return convert(value)
+        except ConversionError as error:
+            raise error.inside(name) from error.__cause__
+
+    return read_converted
+
+
+def _pair_lists(collect: Any, partner: FieldPlan, rule: Field, form: Form | None) -> tuple[_Reader, _Writer]:
+    """Return the reader and the writer of a repeated field. collect: the dataclass's kind of collection."""
+    if form is None and partner.kind == "string":
+        return lambda state, name: collect(presence.texts(state, name, most=rule.most, longest=rule.longest)), list
+    if form is not None and partner.kind == "message":
+        read_item = form.read
+    else:
+        read_item = partial(_read_item, _scalar_reader(partner, rule, form))
+    write = list if form is None else partial(_write_items, partner.name, form.write)
+    return lambda state, name: collect(presence.each(state, name, read_item)), write
+
+
+def _read_item(read: _Reader, item: object) -> Any:
+    return read({"": item}, "")
+
+
+def _write_items(name: str, write: _Writer, items: Collection[object]) -> list[Any]:
+    return [inside(f"{name}[{position}]", write, item) for position, item in enumerate(items)]
+
+
+def _map_reader(place: str, hint: Any, partner: FieldPlan, rule: Field) -> _Reader:
+    """Return the reader of a map of texts or of counts."""
+    key, item = _SCALARS[partner.key or ""][0], _SCALARS[partner.kind][0]
+    if get_args(hint) != (key, item):
+        raise TypeError(f"nothing converts {place} to a map from {key.__name__} to {item.__name__}")
+    if item is str:
+        return partial(presence.pairs, most=rule.most, longest=rule.longest)
+    return partial(presence.counts, kind=key, most=rule.most or sys.maxsize)
