@@ -155,6 +155,8 @@ class Converter(Generic[_Value, _Message]):
         if Converter in cls.__bases__:
             kind, message = get_args(vars(cls)["__orig_bases__"][0])
             rules = {name: rule for name, rule in vars(cls).items() if isinstance(rule, Field | Custom)}
+            for name in rules:
+                delattr(cls, name)  # otherwise each rule would be a public name of a released class
             cls._pairing = cache(lambda: Pairing(kind, message, rules, **options))
             FORMS[kind, message] = Form(cls.to_proto, cls.from_proto)
 
