@@ -40,7 +40,7 @@ class ActorCaller(Finder, Protocol):
     ) -> Json:
         """Return the method's result. timeout: seconds; None = the caller's default. Raises OrbitError.
 
-        keyed_id: the call's id if it has an idempotency key; see `model._idempotency`.
+        keyed_id: the call's id if it has an idempotency key; see `_actors.idempotency`.
         """
         ...
 

@@ -12,6 +12,7 @@ from contextlib import aclosing
 from functools import wraps
 from typing import Any, NoReturn
 
+from orbit_lite._actors.idempotency import keyed_id
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.registry import ActorType, actor_type_of
@@ -21,7 +22,6 @@ from orbit_lite._values.arguments import render_arguments
 from orbit_lite._values.methods import Method
 from orbit_lite.errors import ConfigurationError, InvocationFailed, quote
 from orbit_lite.model import AddressableReference, Json, Key
-from orbit_lite.model._idempotency import keyed_id
 
 __all__ = ["Proxy", "invoke_once", "proxy_to", "target_of"]
 

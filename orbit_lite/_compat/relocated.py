@@ -70,6 +70,8 @@ RELOCATED = {
     "node.readiness": "_admin.status.readiness",
     "node.routes": "services.actors._routes",
     "node.tracing": "_actors.tracing",
+    "raft.peers": "raft._members.peers",
+    "raft.vouching": "raft._members.vouching",
     "records.administration": "_admin.data.records",
     "records.deliveries": "_actors.scheduled.deliveries",
     "records.holds": "_two_phase.holds",

@@ -62,7 +62,7 @@ from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.signals import Signals
 from orbit_lite.node.state import NodeState
 from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed
-from orbit_lite.raft._first_release import is_shared_with_first_release
+from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.rpc import DrainResult, Endpoint, Server
 from orbit_lite.rpc.server._binding import listen
 from orbit_lite.security.bearer import Authenticate

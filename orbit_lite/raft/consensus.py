@@ -17,7 +17,8 @@ from orbit_lite._compat import old_calls
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
 from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand
-from orbit_lite.raft._first_release import is_shared_with_first_release
+from orbit_lite.raft._members.first_release import is_shared_with_first_release
+from orbit_lite.raft._members.peers import Peers
 from orbit_lite.raft.core.errors import NotLeader
 from orbit_lite.raft.core.messages import Member, Request, Response, Role, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore
@@ -29,7 +30,6 @@ from orbit_lite.raft.metrics import RaftMetrics
 from orbit_lite.raft.observers import Observers
 from orbit_lite.raft.opening import open_core
 from orbit_lite.raft.operations import Operations
-from orbit_lite.raft.peers import Peers
 from orbit_lite.raft.pieces import StatePiece
 from orbit_lite.raft.ports import BoundTransport, LiteRaftTransport, LogStore, RaftTransport, StateMachines
 from orbit_lite.raft.requests import Requests, check_size

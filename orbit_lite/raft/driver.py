@@ -22,7 +22,8 @@ from typing import Any, TypeVar
 
 from orbit_lite.errors import ClusterError, InternalError, OrbitError, Status
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
-from orbit_lite.raft._first_release import await_upgrade, is_shared_with_first_release
+from orbit_lite.raft._members.first_release import await_upgrade, is_shared_with_first_release
+from orbit_lite.raft._members.peers import Peers
 from orbit_lite.raft.core.errors import FoundedApart, NotLeader, ProposalLost, StoreFailed, WipedNode
 from orbit_lite.raft.core.messages import Outgoing, Ready, Response, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore
@@ -30,7 +31,6 @@ from orbit_lite.raft.exchange import Exchange
 from orbit_lite.raft.machines import Machines
 from orbit_lite.raft.metrics import RaftMetrics
 from orbit_lite.raft.observers import Changes, Observers
-from orbit_lite.raft.peers import Peers
 from orbit_lite.raft.ports import LogStore, RaftTransport
 from orbit_lite.raft.proposals import Proposals
 from orbit_lite.raft.replica import Replica

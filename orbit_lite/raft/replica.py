@@ -14,7 +14,7 @@ from typing import Any
 
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import LogEntry
-from orbit_lite.raft._first_release import is_shared_with_first_release
+from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.raft.core.errors import ProposalDropped, StoreCorrupt
 from orbit_lite.raft.core.messages import Ready, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore

@@ -112,7 +112,7 @@ class SqliteLogStore:
 
     @property
     def _is_of_first_release(self) -> bool:
-        """Whether release f0ac31c wrote the store, and may still run on other members: see raft/_first_release.py."""
+        """Whether release f0ac31c wrote the store, and may still run on other members: see `first_release`."""
         return self._database.state.lives is None
 
     def _leave_first_release(self) -> None:

@@ -30,10 +30,10 @@ from typing import Any, NamedTuple, TypeVar
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.mailbox import MailboxState
+from orbit_lite._actors.idempotency import is_from_key
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.errors import CommitRefused, Executed, InvocationFailed, OrbitError, quote
 from orbit_lite.model import Attempt, ChangeSet, NodeId, Records
-from orbit_lite.model._idempotency import is_from_key
 from orbit_lite.model._retries import GIVEN_UP
 from orbit_lite.model.records import is_scheduled
 

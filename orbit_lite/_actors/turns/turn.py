@@ -17,6 +17,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.idempotency import is_from_key, key_mark
 from orbit_lite._actors.queries.indexes import ActorKeys
 from orbit_lite._actors.state import StateType
 from orbit_lite._actors.turns.state_attribute import StateAttribute
@@ -35,7 +36,6 @@ from orbit_lite.errors import (
     UniqueViolation,
 )
 from orbit_lite.model import Change, ChangeSet, Life, Records
-from orbit_lite.model._idempotency import is_from_key, key_mark
 from orbit_lite.model.records import delivery_of
 
 if TYPE_CHECKING:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar, cast
 from uuid import UUID
 
+from orbit_lite._actors.idempotency import keyed_id
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.scheduled.schedule import arguments_for
@@ -20,7 +21,6 @@ from orbit_lite._values.methods import Method
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import Executed, InvocationFailed, ParseError, TimeoutError, WorkflowCancelled, quote
 from orbit_lite.model import AddressableReference
-from orbit_lite.model._idempotency import keyed_id
 from orbit_lite.model._limits import LONGEST_RUN_ID
 
 __all__ = ["RunStatus", "Target", "WorkflowRun", "failure_of", "run_id"]

@@ -16,7 +16,7 @@ from orbit_lite.background import spawn
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ClusterError, OrbitError, Status
 from orbit_lite.raft import JoinRefused, RaftConsensus
-from orbit_lite.raft._first_release import is_shared_with_first_release
+from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.raft.trust import store_name
 from orbit_lite.services.raft.admission import Claim, Verdict, ask_to_join
 from orbit_lite.services.raft.links import who_is_at

@@ -33,8 +33,8 @@ from orbit_lite.raft import (
     StoreFailed,
     decode_configuration,
 )
+from orbit_lite.raft._members.vouching import Vouching
 from orbit_lite.raft.trust import Introduction
-from orbit_lite.raft.vouching import Vouching
 from orbit_lite.testing.simulation.client import LATENCY, Attempt
 from orbit_lite.testing.simulation.disk import SimulatedDisk, Write, checksum
 from orbit_lite.testing.simulation.invariants import Invariants

@@ -18,8 +18,8 @@ from orbit_lite import (
     actor,
     read_only,
 )
+from orbit_lite._actors.idempotency import key_mark, keyed_id
 from orbit_lite.model import ANSWERS_KEPT
-from orbit_lite.model._idempotency import key_mark, keyed_id
 from orbit_lite.model.records import is_scheduled
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 

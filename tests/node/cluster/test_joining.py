@@ -171,7 +171,7 @@ async def test_a_newcomer_finds_a_founder_that_moves_right_after_its_first_messa
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Only the second message would make the newcomer ask for the founder's store."""
-    monkeypatch.setattr("orbit_lite.raft.peers.Peers.meet", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr("orbit_lite.raft._members.peers.Peers.meet", lambda *_: asyncio.sleep(0))
     monkeypatch.setattr("orbit_lite.raft.RaftConsensus.remember_peer", lambda *_: asyncio.sleep(0))
     async with OrbitNode(config("one", new_cluster=True)) as one, OrbitNode(config("two", join=[one.url])) as two:
         while len(two.consensus.get_cluster_nodes()) < 2:  # noqa: ASYNC110

@@ -8,12 +8,12 @@ from typing import Any
 
 from orbit_lite.errors import NodeNotFound, OrbitError
 from orbit_lite.model import LiteKind, NodeId
+from orbit_lite.raft._members.vouching import Vouching
 from orbit_lite.raft.core.errors import MachineMissing, NotLeader, ProposalDropped
 from orbit_lite.raft.core.messages import Configuration
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.ports import AskingTransport, LiteRaftTransport, LogStore, RaftTransport
 from orbit_lite.raft.trust import Introduction, check_founding, check_peer, is_news, store_name, without_future
-from orbit_lite.raft.vouching import Vouching
 
 __all__ = ["Peers"]
 

@@ -6,8 +6,8 @@ import pytest
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft import WipedNode
+from orbit_lite.raft._members.vouching import Vouching
 from orbit_lite.raft.trust import Introduction
-from orbit_lite.raft.vouching import Vouching
 
 ME, MEMBER, NEW, STRANGER = (NodeId(name) for name in ("me", "member", "new", "stranger"))
 SAID = Introduction("c", str(MEMBER), "theirs/1-a", members={str(MEMBER): "theirs/1-a", str(NEW): "new/1-a"})
