@@ -6,13 +6,11 @@ are in seconds since 1970, by the clock of the node that proposed the entry.
 
 from __future__ import annotations
 
-import dataclasses
-import json
 from dataclasses import dataclass
 from typing import Final, TypeAlias, get_args
 
 from orbit_lite.errors import ParseError, quote
-from orbit_lite.model.json import parse_strictly
+from orbit_lite.model._entries import UNREADABLE, read_entry, write_entry
 
 __all__ = ["Enrol", "Entry", "Invite", "Issue", "Revoke", "Trust", "Withdraw", "decode", "encode"]
 
@@ -102,24 +100,16 @@ class _BarName:
 Entry: TypeAlias = Trust | Withdraw | Invite | Enrol | Issue | Revoke | _Refound | _Bar | _BarName
 
 _CLASSES: Final[dict[str, type[Entry]]] = {cls.__name__: cls for cls in get_args(Entry)}
-_TYPES: Final = {"str": str, "int": int, "bool": bool}
 
 
 def encode(entry: Entry) -> bytes:
     """Serialize an entry for the log."""
-    return json.dumps([type(entry).__name__, *dataclasses.astuple(entry)]).encode()
+    return write_entry(entry)
 
 
 def decode(data: bytes) -> Entry:
     """Read an entry. Raises ParseError."""
     try:
-        name, *values = parse_strictly(data)
-        cls = _CLASSES[name]
-        fields = dataclasses.fields(cls)
-        if len(values) != len(fields) or any(
-            type(value) is not _TYPES[str(field.type)] for field, value in zip(fields, values, strict=True)
-        ):
-            raise ValueError(name)
-        return cls(*values)
-    except (ValueError, LookupError, TypeError, RecursionError) as error:
+        return read_entry(_CLASSES, data)
+    except UNREADABLE as error:
         raise ParseError(f"{quote(repr(data[:80]))} is no entry of this machine") from error
