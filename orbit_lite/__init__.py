@@ -5,12 +5,15 @@ Public names load on first use, so importing the package stays cheap.
 
 from __future__ import annotations
 
-import importlib
+import sys
 from typing import TYPE_CHECKING
+
+from orbit_lite import _lazy
+from orbit_lite._compat import paths as _paths
 
 __version__ = "0.2.0.dev0"
 
-if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
+if TYPE_CHECKING:  # tells type checkers what loads on first use
     from orbit_lite._actors.collections.dict import DurableDict as DurableDict
     from orbit_lite._actors.collections.list import DurableList as DurableList
     from orbit_lite._actors.queries.indexes import Indexed as Indexed
@@ -111,134 +114,44 @@ if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
     from orbit_lite.services import GrpcTransactionMessageSender as GrpcTransactionMessageSender
     from orbit_lite.services import start_raft_server as start_raft_server
 
-_HOMES = {
-    "orbit_lite.actors": (
-        "ActorContext",
-        "ActorRef",
-        "actor",
-        "blocking",
-        "read_only",
-    ),
-    "orbit_lite._client.blocking": ("BlockingClient",),
-    "orbit_lite._actors.workflows.attempts": ("step_key",),
-    "orbit_lite._actors.workflows.declaring": ("workflow",),
-    "orbit_lite._actors.workflows.handle": ("WorkflowRun",),
-    "orbit_lite.converters": (
-        "AddressableLeaseConverter",
-        "AddressableReferenceConverter",
-        "AppendEntriesRequestConverter",
-        "AppendEntriesResponseConverter",
-        "ConnectionInfoResponseConverter",
-        "InvocationReasonConverter",
-        "InvocationRequestConverter",
-        "KeyConverter",
-        "LogEntryConverter",
-        "MessageContentConverter",
-        "MessageConverter",
-        "MessageTargetConverter",
-        "NamespacedAddressableReferenceConverter",
-        "NodeCapabilitiesConverter",
-        "NodeIdConverter",
-        "NodeInfoConverter",
-        "NodeLeaseConverter",
-        "NodeStatusConverter",
-        "RaftCommandConverter",
-        "ReferenceTextConverter",
-        "TimestampConverter",
-        "TransactionIdConverter",
-        "TransactionMessageConverter",
-        "TransactionOperationConverter",
-        "TransactionStateConverter",
-        "TransactionTargetConverter",
-        "TransactionVoteConverter",
-        "VoteRequestConverter",
-        "VoteResponseConverter",
-    ),
-    "orbit_lite.directory.resolver": ("members_of",),
-    "orbit_lite._actors.collections.dict": ("DurableDict",),
-    "orbit_lite._actors.collections.list": ("DurableList",),
-    "orbit_lite._actors.queries.indexes": ("Indexed", "Unique"),
-    "orbit_lite.errors": (
-        "AddressableNotFound",
-        "AuthenticationError",
-        "BreakerOpen",
-        "ClusterError",
-        "ConfigurationError",
-        "ConnectError",
-        "ConnectionLost",
-        "ConversionError",
-        "CursorExpired",
-        "DeadlockError",
-        "DrainingError",
-        "Executed",
-        "IdempotencyKeyReused",
-        "IndexNotReady",
-        "InternalError",
-        "InvalidQuery",
-        "InvocationFailed",
-        "IoError",
-        "LeaseExpired",
-        "LoadShed",
-        "NetworkError",
-        "NodeNotFound",
-        "OrbitError",
-        "OverloadedError",
-        "ParseError",
-        "SerializationError",
-        "Status",
-        "StorageError",
-        "SubscriberTooSlow",
-        "TimeoutError",
-        "TransactionAborted",
-        "TransactionInDoubt",
-        "UniqueViolation",
-        "WorkflowCancelled",
-    ),
-    "orbit_lite.model": (
-        "AddressableReference",
-        "Key",
-        "Message",
-        "NodeId",
-        "NodeInfo",
-        "NodeResolver",
-        "TransactionId",
-    ),
-    "orbit_lite.node": (
-        "NodeConfig",
-        "OrbitClient",
-        "OrbitNode",
-    ),
-    "orbit_lite.raft": (
-        "RaftConfig",
-        "RaftConsensus",
-    ),
-    "orbit_lite.rpc": (
-        "BalancedChannel",
-        "BlockingChannel",
-        "Channel",
-        "ConnectionPool",
-        "RetryConfig",
-        "Server",
-        "TransportConfig",
-    ),
-    "orbit_lite.services": (
-        "GrpcRaftTransport",
-        "GrpcTransactionMessageSender",
-        "start_raft_server",
-    ),
-}
-_HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
 
-__all__ = ["__version__", *_HOME_OF]  # noqa: PLE0604  (names of a table are names)
+if not TYPE_CHECKING:  # type checkers would take this list for complete
+    __all__ = ["__version__"]
 
-
-def __getattr__(name: str) -> object:
-    home = _HOME_OF.get(name)
-    if home is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = globals()[name] = getattr(importlib.import_module(home), name)
-    return value
-
-
-def __dir__() -> list[str]:
-    return sorted(__all__)
+sys.meta_path.append(_paths.OldPaths())
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite._actors.collections.dict": "DurableDict",
+        "orbit_lite._actors.collections.list": "DurableList",
+        "orbit_lite._actors.queries.indexes": "Indexed Unique",
+        "orbit_lite._actors.workflows.attempts": "step_key",
+        "orbit_lite._actors.workflows.declaring": "workflow",
+        "orbit_lite._actors.workflows.handle": "WorkflowRun",
+        "orbit_lite._client.blocking": "BlockingClient",
+        "orbit_lite.actors": "ActorContext ActorRef actor blocking read_only",
+        "orbit_lite.converters": (
+            "AddressableLeaseConverter AddressableReferenceConverter AppendEntriesRequestConverter "
+            "AppendEntriesResponseConverter ConnectionInfoResponseConverter InvocationReasonConverter "
+            "InvocationRequestConverter KeyConverter LogEntryConverter MessageContentConverter MessageConverter "
+            "MessageTargetConverter NamespacedAddressableReferenceConverter NodeCapabilitiesConverter NodeIdConverter "
+            "NodeInfoConverter NodeLeaseConverter NodeStatusConverter RaftCommandConverter ReferenceTextConverter "
+            "TimestampConverter TransactionIdConverter TransactionMessageConverter TransactionOperationConverter "
+            "TransactionStateConverter TransactionTargetConverter TransactionVoteConverter VoteRequestConverter "
+            "VoteResponseConverter"
+        ),
+        "orbit_lite.directory.resolver": "members_of",
+        "orbit_lite.errors": (
+            "AddressableNotFound AuthenticationError BreakerOpen ClusterError ConfigurationError ConnectError "
+            "ConnectionLost ConversionError CursorExpired DeadlockError DrainingError Executed IdempotencyKeyReused "
+            "IndexNotReady InternalError InvalidQuery InvocationFailed IoError LeaseExpired LoadShed NetworkError "
+            "NodeNotFound OrbitError OverloadedError ParseError SerializationError Status StorageError "
+            "SubscriberTooSlow TimeoutError TransactionAborted TransactionInDoubt UniqueViolation WorkflowCancelled"
+        ),
+        "orbit_lite.model": "AddressableReference Key Message NodeId NodeInfo NodeResolver TransactionId",
+        "orbit_lite.node": "NodeConfig OrbitClient OrbitNode",
+        "orbit_lite.raft": "RaftConfig RaftConsensus",
+        "orbit_lite.rpc": ("BalancedChannel BlockingChannel Channel ConnectionPool RetryConfig Server TransportConfig"),
+        "orbit_lite.services": "GrpcRaftTransport GrpcTransactionMessageSender start_raft_server",
+    },
+)

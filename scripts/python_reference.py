@@ -10,8 +10,8 @@ import importlib
 import inspect
 import pkgutil
 import re
-import warnings
 
+from orbit_lite._lazy import old_places
 from surface import RECORDS, SITE, read_internal
 
 #: The title of each module's page.
@@ -33,11 +33,8 @@ RETURNED = {
 
 
 def is_deprecated(path: str) -> bool:
-    """Return whether importing the name warns."""
-    module, _, name = path.rpartition(".")
-    with warnings.catch_warnings(record=True, action="always", category=DeprecationWarning) as caught:
-        exec(f"from {module} import {name}", {})  # noqa: S102  (getattr does not warn)
-    return any(f"{name} is deprecated" in str(warning.message) for warning in caught)
+    package, _, name = path.rpartition(".")
+    return name in old_places(package)
 
 
 def described(module: str) -> list[str]:

@@ -32,6 +32,7 @@ from typing import Any, NamedTuple
 
 import click
 
+from orbit_lite._lazy import old_places
 from orbit_lite.cli.main import cli
 from orbit_lite.node import load_config
 
@@ -143,15 +144,18 @@ def class_facts(path: str, cls: type, public: Mapping[object, str]) -> Iterator[
 
 
 def python_facts(pages: Iterable[str]) -> Iterator[Fact]:
-    """Yield what is in `__all__` of each package, and of each module that a page names."""
+    """Yield what is in each `__all__`: with all details for packages and modules that a page names, else only names."""
     named = set(re.findall(r"orbit_lite(?:\.[a-z_0-9]+)+", "\n".join(pages)))
     paths = []
     for module, is_package in modules("orbit_lite").items():
         if is_package and getattr(importlib.import_module(module), "__all__", None) == []:
             continue  # it offers nothing, so it is no promise
         yield Fact("file", module)
+        offers = set(getattr(importlib.import_module(module), "__all__", ())) - old_places(module).keys()
         if is_package or module in named:
-            paths += [f"{module}.{name}" for name in getattr(importlib.import_module(module), "__all__", ())]
+            paths += [f"{module}.{name}" for name in offers]
+        else:
+            yield from (Fact("export", module, name) for name in offers)
     public: dict[object, str] = {}
     for path in sorted(paths, key=lambda path: (path.count("."), path)):
         yield Fact("name", path)
@@ -160,6 +164,16 @@ def python_facts(pages: Iterable[str]) -> Iterator[Fact]:
             public.setdefault(value, path)
     for value, path in public.items():
         yield from class_facts(path, value, public) if inspect.isclass(value) else call_fact(path)
+
+
+def try_file(fact: Fact) -> None:
+    importlib.import_module(fact.subject)
+
+
+def try_export(fact: Fact) -> str | None:
+    module = importlib.import_module(fact.subject)
+    getattr(module, fact.detail)
+    return None if fact.detail in getattr(module, "__all__", vars(module)) else "is not in __all__"
 
 
 def try_name(fact: Fact) -> str | None:
@@ -305,7 +319,8 @@ def wire_facts() -> Iterator[Fact]:
 
 #: How to try each kind of fact. Each returns what is wrong, or None. The other kinds are looked up in a list.
 TRIALS: dict[str, Callable[[Fact], str | None]] = {
-    "file": lambda _: None,  # only tells old modules from new ones: a module that no page names may move
+    "file": try_file,
+    "export": try_export,
     "name": try_name,
     "attribute": try_attribute,
     "call": try_call,
@@ -409,11 +424,17 @@ def read_internal(folder: Path) -> set[str]:
     return {f"{owner}{'/' if owner.startswith('/') else '.'}{name}" for owner, names in lists.items() for name in names}
 
 
+def excepted_by(line: str) -> list[Fact]:
+    """Return the facts of a key in exceptions.toml. An `export` there may have several names."""
+    fact = Fact.parse(line)
+    return [fact._replace(detail=name) for name in fact.detail.split()] if fact.kind == "export" else [fact]
+
+
 def check(folder: Path, pages: list[str]) -> list[str]:
     """Return all problems. folder: has the records, the exceptions and the internal names."""
     released = read_records(folder)
     tables = tomllib.loads((folder / "exceptions.toml").read_text(encoding="utf-8"))
-    excepted = {Fact.parse(line) for table in tables.values() for line in table}
+    excepted = {fact for table in tables.values() for line in table for fact in excepted_by(line)}
     problems, facts, internal = broken(released), offered(pages), read_internal(folder)
     unknown = internal - {fact.subject for fact in facts | released}
     return [

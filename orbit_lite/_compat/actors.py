@@ -17,8 +17,6 @@ from orbit_lite.directory.placement import Placement
 from orbit_lite.errors import AddressableNotFound, ConfigurationError
 from orbit_lite.model import AddressableReference, InvocationReason, InvocationRequest, JsonText, NodeId
 
-__all__ = ["Homes", "Hosts", "Placement"]
-
 
 class Hosts(Protocol):
     """Knows which nodes host an actor type."""

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from orbit_lite._compat import deprecated
 from orbit_lite.directory import MemberTable, Observation, Placement
 from orbit_lite.errors import AddressableNotFound, ClusterError, ConfigurationError, NodeNotFound
 from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeResolver, NodeView
@@ -44,6 +45,7 @@ def _home(placement: Placement, hosts: tuple[NodeId, ...], actor: AddressableRef
 class Membership(MemberTable):
     """A table of members that is a NodeResolver, too. A node's incarnation grows with each start."""
 
+    @deprecated("use AnnouncedDirectory, and its table")
     def __init__(
         self,
         node_id: NodeId,
@@ -84,6 +86,7 @@ class StaticNodeResolver:
     a malformed endpoint, and NodeNotFound for a host that is not among the nodes.
     """
 
+    @deprecated("write an orbit_lite.NodeResolver, or use AnnouncedDirectory with seeds")
     def __init__(
         self,
         nodes: Mapping[NodeId, str],
@@ -123,6 +126,7 @@ class CachingNodeResolver:
     many about actors. Call `close` at the end.
     """
 
+    @deprecated("keep answers in your own orbit_lite.NodeResolver")
     def __init__(
         self,
         inner: NodeResolver,

@@ -12,9 +12,6 @@ from orbit_lite._compat.old_calls import is_old_store
 from orbit_lite.errors import ClusterError, ConfigurationError
 from orbit_lite.model import LiteKind, NodeId
 from orbit_lite.raft import RaftConfig, RaftConsensus, RaftMetrics, SnapshotMeta, StateMachine
-from orbit_lite.telemetry import Sample
-
-__all__ = ["Sample"]
 
 
 def named(machines: Mapping[str, object] | None, **old: StateMachine | None) -> dict[str, object]:

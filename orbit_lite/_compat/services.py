@@ -8,15 +8,13 @@ from typing import Any
 
 from orbit_lite._admin.status.reports import NodeReport
 from orbit_lite._compat import warn
-from orbit_lite._compat.reports import EndpointReport, Given, MethodReport, TransportReport
+from orbit_lite._compat.reports import Given, MethodReport, TransportReport
 from orbit_lite._compat.results import AsText, give_values
 from orbit_lite.actors import ActorConfig, parse_result
 from orbit_lite.config import Config, number, seconds, whole
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import InvocationRequest, Json, NodeId
 from orbit_lite.services import InvocationStream
-
-__all__ = ["EndpointReport", "MethodReport", "StreamConfig", "TransportReport"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

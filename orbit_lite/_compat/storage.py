@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import IO
 
-from orbit_lite._compat import warn
+from orbit_lite._compat import deprecated, warn
 from orbit_lite.raft import LogStore, SnapshotMeta
 from orbit_lite.storage import BackupReport, begin_backup
 
 
+@deprecated("use begin_backup(store, out)()")
 def write_backup(store: LogStore, out: IO[bytes], *, through: int | None = None) -> BackupReport:
     """Write the bytes of `export_snapshot` to an open file, which is not made durable."""
     return begin_backup(store, out, through=through)()

@@ -1,6 +1,6 @@
 """Actors: their types, their homes, and their calls, which run one at a time."""
 
-from orbit_lite import _compat
+from orbit_lite import _lazy
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.reference import ActorAccess, ActorContext, ActorRef
@@ -32,4 +32,5 @@ __all__ = [
     "render_arguments",
 ]
 
-_compat.restore(__name__)
+
+_lazy.offer(__name__)

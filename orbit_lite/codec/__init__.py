@@ -12,6 +12,7 @@ message classes from descriptors. This package knows no particular message and d
 
 from __future__ import annotations
 
+from orbit_lite import _lazy
 from orbit_lite.codec.binary import decode, decoder_of, encode, encoder_of
 from orbit_lite.codec.errors import CodecLimits, DecodeError, EncodeError
 from orbit_lite.codec.message import Message
@@ -28,3 +29,5 @@ __all__ = [
     "encode",
     "encoder_of",
 ]
+
+_lazy.offer(__name__)

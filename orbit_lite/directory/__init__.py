@@ -1,6 +1,6 @@
 """The directories of a cluster, which know its members and where actors live: one for each way to find that out."""
 
-from orbit_lite import _compat
+from orbit_lite import _lazy
 from orbit_lite.directory.announced.directory import AnnouncedDirectory
 from orbit_lite.directory.announced.table import MemberTable, Observation
 from orbit_lite.directory.placement import Placement
@@ -24,4 +24,5 @@ __all__ = [
     "Watch",
 ]
 
-_compat.restore(__name__)
+
+_lazy.offer(__name__)

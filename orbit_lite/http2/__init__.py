@@ -1,6 +1,6 @@
 """HTTP/2 (RFC 9113) without sockets, clocks or tasks: bytes in, events and bytes out. It does not depend on gRPC."""
 
-from orbit_lite import _compat
+from orbit_lite import _lazy
 from orbit_lite.http2.connection import LAST_STREAM_ID, Connection
 from orbit_lite.http2.errors import ErrorCode, LocalProtocolError
 from orbit_lite.http2.fields import Fields, HeaderBlock
@@ -18,4 +18,5 @@ __all__ = [
     "LocalProtocolError",
 ]
 
-_compat.restore(__name__)
+
+_lazy.offer(__name__)

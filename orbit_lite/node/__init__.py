@@ -1,6 +1,6 @@
 """Assembles all parts into a node, with its settings, startup and shutdown, and provides the cluster client."""
 
-from orbit_lite import _compat
+from orbit_lite import _lazy
 from orbit_lite._client.client import OrbitClient
 from orbit_lite._values.messages import message_codecs
 from orbit_lite.converters.protobuf import ProtobufCodec
@@ -26,4 +26,5 @@ __all__ = [
     "reloadable",
 ]
 
-_compat.restore(__name__)
+
+_lazy.offer(__name__)

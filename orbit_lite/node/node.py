@@ -83,7 +83,7 @@ from orbit_lite.telemetry.tracing import untraced
 if TYPE_CHECKING:
     from orbit_lite.node.shards.supervisor import Supervisor
 
-__all__ = ["OrbitNode"]
+__all__ = ["NodeState", "OrbitNode"]
 
 _log = logging.getLogger(__name__)
 

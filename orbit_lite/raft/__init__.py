@@ -1,6 +1,6 @@
 """Raft (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", extended version; thesis 2014)."""
 
-from orbit_lite import _compat
+from orbit_lite import _lazy
 from orbit_lite.raft.consensus import (
     RaftConsensus,
 )
@@ -129,4 +129,5 @@ __all__ = [
     "founding_id",
 ]
 
-_compat.restore(__name__)
+
+_lazy.offer(__name__)

@@ -1,5 +1,6 @@
 """The public names for the records of durable actors. Their code is in `_store` and its users."""
 
+from orbit_lite import _lazy
 from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._store.journal import Journal
@@ -17,3 +18,5 @@ __all__ = [
     "RecordsAdministration",
     "RecordsMachine",
 ]
+
+_lazy.offer(__name__)

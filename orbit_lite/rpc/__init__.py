@@ -5,10 +5,9 @@ Threads, pools and worker processes are loaded on first use, since many processe
 
 from __future__ import annotations
 
-import importlib
 from typing import TYPE_CHECKING
 
-from orbit_lite import _compat
+from orbit_lite import _lazy
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
@@ -110,32 +109,14 @@ __all__ = [
     "status_of",
 ]
 
-_HOME_OF = {
-    "Address": "client.balance.resolve",
-    "BalancedChannel": "client.balance.channel",
-    "BlockingChannel": "client.blocking",
-    "BlockingStub": "client.blocking",
-    "ConnectionPool": "client.pool",
-    "EndpointStats": "client.pool",
-    "PoolStats": "client.pool",
-    "PooledChannel": "client.pool",
-    "Replies": "client.blocking",
-    "Worker": "server.workers",
-    "run_workers": "server.workers",
-}
 
-if not TYPE_CHECKING:  # a type checker would accept any name
-
-    def __getattr__(name: str) -> object:
-        home = _HOME_OF.get(name)
-        if home is None:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        value = globals()[name] = getattr(importlib.import_module(f"{__name__}.{home}"), name)
-        return value
-
-
-def __dir__() -> list[str]:
-    return sorted(__all__)
-
-
-_compat.restore(__name__)
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite.rpc.client.balance.channel": "BalancedChannel",
+        "orbit_lite.rpc.client.balance.resolve": "Address",
+        "orbit_lite.rpc.client.blocking": "BlockingChannel BlockingStub Replies",
+        "orbit_lite.rpc.client.pool": "ConnectionPool EndpointStats PooledChannel PoolStats",
+        "orbit_lite.rpc.server.workers": "Worker run_workers",
+    },
+)

@@ -6,7 +6,7 @@ import time
 from dataclasses import dataclass
 from typing import Any
 
-from orbit_lite import _compat
+from orbit_lite import _compat, _lazy
 from orbit_lite.config import Duration, seconds_of
 
 __all__ = ["Deadline"]
@@ -55,3 +55,6 @@ class Deadline:
     @_compat.deprecated("use Deadline.min(current_deadline(), Deadline.after(timeout))")
     def for_call(timeout: float | None, deadline: object | None) -> Any:
         return _compat.load("rpc").call_deadline(timeout, deadline)
+
+
+_lazy.offer(__name__)

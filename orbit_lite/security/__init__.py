@@ -5,8 +5,9 @@ The names below load on first use, so that `bookmarks` can be imported without T
 
 from __future__ import annotations
 
-import importlib
 from typing import TYPE_CHECKING
+
+from orbit_lite import _lazy
 
 if TYPE_CHECKING:
     from orbit_lite.security.cluster_file import ClusterFile
@@ -16,16 +17,13 @@ if TYPE_CHECKING:
 
 __all__ = ["ClusterCredentials", "ClusterFile", "CredentialFiles", "JoinToken", "SecurityRecord"]
 
-_MODULES = {
-    "ClusterCredentials": "credentials",
-    "ClusterFile": "cluster_file",
-    "CredentialFiles": "credentials",
-    "JoinToken": "tokens",
-    "SecurityRecord": "record",
-}
 
-
-def __getattr__(name: str) -> object:
-    if name not in _MODULES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite.security.cluster_file": "ClusterFile",
+        "orbit_lite.security.credentials": "ClusterCredentials CredentialFiles",
+        "orbit_lite.security.record": "SecurityRecord",
+        "orbit_lite.security.tokens": "JoinToken",
+    },
+)

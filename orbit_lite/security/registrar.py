@@ -15,6 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from orbit_lite import _lazy
 from orbit_lite.errors import AuthenticationError, ConfigurationError, Executed, OverloadedError, ParseError, quote
 from orbit_lite.model import Identity, NodeId, Role
 from orbit_lite.raft import RaftConsensus
@@ -292,3 +293,6 @@ class Registrar:
 
 def _now() -> int:
     return int(time.time())
+
+
+_lazy.offer(__name__)

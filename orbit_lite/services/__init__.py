@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _compat
+from orbit_lite import _lazy
 from orbit_lite.services.actors.connection import OrbitConnectionService
 from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.actors.service import ActorsService
@@ -81,4 +81,15 @@ __all__ = [
     "start_raft_server",
 ]
 
-_compat.restore(__name__)
+
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite._admin.status.activity": "ActivityClient ActivityService NodeActivity",
+        "orbit_lite._admin.status.diagnosis": "Contact DiagnosisClient DiagnosisService Examination",
+        "orbit_lite._admin.status.reports": (
+            "ActorListing ActorReport Announcement DrainSummary NodeReport NodeView TransactionListing"
+        ),
+        "orbit_lite._admin.status.service": "AdminClient DrainOutcome NodeAdministration NodeAdminService",
+    },
+)

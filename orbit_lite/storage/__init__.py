@@ -1,6 +1,6 @@
 """Durable storage behind the ports of consensus, on the standard library's SQLite."""
 
-from orbit_lite import _compat
+from orbit_lite import _lazy
 from orbit_lite.storage.backup import (
     BackupReport,
     StoreReport,
@@ -35,4 +35,5 @@ __all__ = [
     "states_for_backup",
 ]
 
-_compat.restore(__name__)
+
+_lazy.offer(__name__)

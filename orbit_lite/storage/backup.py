@@ -24,6 +24,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import IO, BinaryIO, Final, TypeAlias, TypeVar
 
+from orbit_lite import _lazy
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import LiteCommand, LogEntry, NodeId
 from orbit_lite.model._formats import check_format
@@ -498,3 +499,6 @@ def _report(term: int, meta: SnapshotMeta | None, entries: list[LogEntry], machi
     return BackupReport(
         term, through, last_term(meta, entries), meta, len(entries), latest_configuration(meta, entries), machines
     )
+
+
+_lazy.offer(__name__)

@@ -14,29 +14,28 @@
 
 from __future__ import annotations
 
-import importlib
 from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:  # tells type checkers what __getattr__ loads
+from orbit_lite import _lazy
+
+if TYPE_CHECKING:  # tells type checkers what loads on first use
     from orbit_lite.testing._scenarios.cluster import SimulatedCluster as SimulatedCluster
     from orbit_lite.testing._scenarios.decorator import simulate as simulate
     from orbit_lite.testing.clock import virtual_time as virtual_time
     from orbit_lite.testing.cluster import MemoryCluster as MemoryCluster
     from orbit_lite.testing.node import MemoryNode as MemoryNode
 
-#: Loaded on first use, since every run of pytest imports this package for its plugin.
-_HOMES = {
-    "MemoryCluster": "cluster",
-    "MemoryNode": "node",
-    "SimulatedCluster": "_scenarios.cluster",
-    "simulate": "_scenarios.decorator",
-    "virtual_time": "clock",
-}
 
 __all__ = ["MemoryCluster", "MemoryNode", "SimulatedCluster", "simulate", "virtual_time"]
 
-
-def __getattr__(name: str) -> object:
-    if name not in _HOMES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(importlib.import_module(f"{__name__}.{_HOMES[name]}"), name)
+# Every run of pytest imports this package for its plugin.
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite.testing._scenarios.cluster": "SimulatedCluster",
+        "orbit_lite.testing._scenarios.decorator": "simulate",
+        "orbit_lite.testing.clock": "virtual_time",
+        "orbit_lite.testing.cluster": "MemoryCluster",
+        "orbit_lite.testing.node": "MemoryNode",
+    },
+)

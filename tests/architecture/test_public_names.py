@@ -13,7 +13,15 @@ import pytest
 
 import orbit_lite
 
-HOMES: dict[str, tuple[str, ...]] = orbit_lite._HOMES
+
+def typed_names(package):
+    """Return the home of each name that a package imports only for type checkers."""
+    tree = ast.parse(Path(importlib.import_module(package).__file__).read_text(encoding="utf-8"))
+    guarded = [node for node in tree.body if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"]
+    aliases = [(alias, statement.module) for block in guarded for statement in block.body for alias in statement.names]
+    return {alias.name: home for alias, home in aliases if alias.asname == alias.name or package != "orbit_lite"}
+
+
 PACKAGES = ["orbit_lite.errors"] + [
     f"orbit_lite.{module.name}"
     for module in pkgutil.iter_modules(orbit_lite.__path__)
@@ -31,10 +39,9 @@ def test_no_public_name_is_promised_twice() -> None:
     assert len(orbit_lite.__all__) == len(set(orbit_lite.__all__))
 
 
-@pytest.mark.parametrize("home", HOMES)
-def test_every_public_name_is_public_in_its_package(home: str) -> None:
-    missing = set(HOMES[home]) - set(importlib.import_module(home).__all__)
-    assert not missing, f"not in {home}.__all__: {sorted(missing)}"
+def test_every_public_name_is_public_in_its_package() -> None:
+    for name, home in typed_names("orbit_lite").items():
+        assert name in importlib.import_module(home).__all__, home
 
 
 @pytest.mark.parametrize("package", PACKAGES)
@@ -44,19 +51,12 @@ def test_every_package_lists_its_public_names_and_has_them(package: str) -> None
     assert len(module.__all__) == len(set(module.__all__))
 
 
-def test_type_checkers_see_the_same_names_from_the_same_homes() -> None:
-    """A name loaded on first use is an `object` to type checkers, unless `if TYPE_CHECKING:` imports it `as` itself."""
-    tree = ast.parse(Path(orbit_lite.__file__).read_text(encoding="utf-8"))
-    guarded = [node for node in tree.body if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"]
-    seen = {
-        (statement.module, alias.name)
-        for block in guarded
-        for statement in block.body
-        if isinstance(statement, ast.ImportFrom)
-        for alias in statement.names
-        if alias.asname == alias.name
-    }
-    assert seen == {(home, name) for home, names in HOMES.items() for name in names}
+@pytest.mark.parametrize("package", ["orbit_lite", "orbit_lite.testing", *PACKAGES[1:]])
+def test_type_checkers_see_the_same_names_from_the_same_homes(package) -> None:
+    tree = ast.parse(Path(importlib.import_module(package).__file__).read_text(encoding="utf-8"))
+    calls = [node for node in ast.walk(tree) if isinstance(node, ast.Call) and ast.unparse(node.func) == "_lazy.offer"]
+    homes = [row for call in calls for table in call.args[1:] for row in ast.literal_eval(table).items()]
+    assert typed_names(package) == {name: home for home, names in homes for name in names.split()}
 
 
 def test_every_converter_is_public() -> None:
@@ -69,6 +69,7 @@ def test_an_unknown_name_is_an_attribute_error() -> None:
         orbit_lite.Nonsense  # noqa: B018  (looking it up is the test)
 
 
-def test_importing_the_package_loads_nothing_else() -> None:
+def test_importing_the_package_loads_only_what_finds_names_and_old_paths() -> None:
     program = "import sys, orbit_lite; print(*(m for m in sys.modules if m.startswith(('orbit_lite.', 'betterproto'))))"
-    assert subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stdout.split() == []
+    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stdout.split()
+    assert set(loaded) == {f"orbit_lite.{name}" for name in ("_compat", "_compat.paths", "_compat.relocated", "_lazy")}

@@ -98,7 +98,7 @@ def system(**old):
 
 
 async def test_a_system_places_actors_among_its_hosts_and_gives_values(deprecated):
-    with deprecated("orbit_lite.directory", "orbit_lite.model.Directory", "pass one directory="):
+    with deprecated("pass one directory="):
         assert orbit_lite.actors.Placement is Placement
         assert "hosts_of" in dir(orbit_lite.actors.Hosts)
         old = system(hosts=(hosts := Hosts(HERE)), placement=Placement({"Counter:far": THERE}))
@@ -112,7 +112,7 @@ async def test_a_system_places_actors_among_its_hosts_and_gives_values(deprecate
 
 
 async def test_a_system_runs_actors_under_the_epochs_of_its_homes(deprecated):
-    with deprecated("orbit_lite.model.Homes", "homes="):
+    with deprecated("homes="):
 
         class Homes(orbit_lite.actors.Homes):
             epoch = 1
@@ -185,7 +185,7 @@ async def test_a_handler_that_returns_text_is_left_alone(connect):
 async def test_a_stream_has_a_config_and_counts_late_answers(connect, deprecated):
     handler = Handler("1", "2", "3")
     channel = await connect(handler)
-    with deprecated("StreamConfig", "InvocationStream(config=)", "InvocationStream.info", "InvocationStream.abort"):
+    with deprecated("InvocationStream(config=)", "InvocationStream.info", "InvocationStream.abort"):
         config = orbit_lite.services.StreamConfig(request_timeout=0.05, max_in_flight=7)
         assert [config.backoff(failures, 1.0) for failures in (1, 2, 3, 99)] == [0.0, 0.1, 0.2, 1.0]
         with pytest.raises(ConfigurationError, match="max_waiting"):

@@ -76,7 +76,7 @@ async def test_a_membership_follows_announcements_and_resolves(deprecated):
     def info(node_id):
         return NodeInfo(node_id, f"http://{node_id.key}:1", 1, NodeCapabilities(("Account",)), NodeStatus.ACTIVE)
 
-    with deprecated("AnnouncedDirectory", "NodeView"):
+    with deprecated("AnnouncedDirectory"):
         members = directory.Membership(ONE, lease_duration=10)
         expected = [directory.MemberView(info(TWO), 5, 1.0, True)]
     assert members.observe(info(TWO), incarnation=5, now=0) is Observation.JOINED

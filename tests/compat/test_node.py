@@ -146,7 +146,7 @@ async def test_the_status_has_calls_and_transport_in_python_and_on_the_wire(depr
 
 async def test_an_administration_needs_only_its_old_methods(deprecated):
     services = orbit_lite.services
-    with deprecated("NodeReport(transport=, calls=)", "use NodeReport.samples"):
+    with deprecated("NodeReport(transport=, calls=)"):
         endpoint = services.EndpointReport(endpoint="http://a:1", connections=1, average_latency=0.5)
         transport = services.TransportReport(total_requests=9, endpoints=(endpoint,))
         calls = (services.MethodReport(method="Door.knock", calls=3, p50=0.25),)
@@ -171,7 +171,7 @@ def test_a_raft_sample_is_a_sample_on_the_wire():
 async def test_a_drain_has_its_old_steps(deprecated):
     async with OrbitNode(port=0) as node:
         report = await node.drain()
-    with deprecated("StepResult.part", "use .part", "the name of a part"):
+    with deprecated("use .part", "the name of a part"):
         steps = orbit_lite.node.DrainStep
         assert {result.step for result in report.steps} == set(steps)
         assert StepResult(steps.CALLS, 1.0, True) == StepResult(step=steps.CALLS, seconds=1.0, completed=True)

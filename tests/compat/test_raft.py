@@ -147,7 +147,7 @@ def test_our_stores_take_a_snapshot_in_one_call_and_write_backups(kind, tmp_path
 
 def test_metrics_and_summaries_take_their_fields_in_the_old_order(deprecated):
     fsync, save = Histogram(), Histogram()
-    with deprecated("RaftMetrics", "Summary", "orbit_lite.telemetry"):
+    with deprecated("RaftMetrics", "Summary"):
         assert RaftMetrics(1, 2, 3, 4, fsync, save) == RaftMetrics(1, 2, 3, 4, wal_fsync=fsync, snapshot_save=save)
         assert Summary(1, 2, 3.0) == Summary(seeds=1, steps=2, time=3.0)
         assert orbit_lite.raft.Sample is Sample

@@ -33,6 +33,12 @@ def test_a_removed_name_is_noticed(monkeypatch):
     assert problems_with("rpc.current_call")["name orbit_lite.rpc.current_call"] == "is gone"
 
 
+def test_a_name_that_left_its_module_and_a_module_that_is_gone_are_noticed(monkeypatch):
+    monkeypatch.delattr("orbit_lite.rpc.client.retry.pushback_of")
+    assert problems_with("rpc.client.retry") == {"export orbit_lite.rpc.client.retry": "is gone"}
+    assert list(surface.broken([Fact("file", "orbit_lite.rpc.lost")]).values()) == ["is gone"]
+
+
 def test_a_removed_method_is_noticed(monkeypatch):
     monkeypatch.delattr(Channel, "close")
     assert problems_with("orbit_lite.Channel.close") == {"call orbit_lite.Channel.close": "is gone"}

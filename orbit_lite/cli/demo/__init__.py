@@ -10,4 +10,8 @@ command   the verb
 sample    the transfers that run if there is no file
 """
 
+from orbit_lite import _lazy
+
 __all__: list[str] = []
+
+_lazy.offer(__name__)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from orbit_lite import _lazy
 from orbit_lite._part import Part
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.certificates import Certificates
@@ -59,3 +60,6 @@ class Certification:
         """Return the URLs of all members, this one's first."""
         members = self._consensus.core.configuration.members if self._consensus.is_running else ()
         return list(dict.fromkeys([self._node.info.url, *(member.address for member in members if member.address)]))
+
+
+_lazy.offer(__name__)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+from orbit_lite import _lazy
 from orbit_lite._admin.status.diagnosis import Contact
 from orbit_lite._admin.status.readiness import Facts
 from orbit_lite._admin.status.reports import Announcement
@@ -81,3 +82,6 @@ class Storage(Protocol):
     def leads(self) -> bool:
         """Return whether this node does the records' background work now, such as scheduled calls."""
         return not self.problem
+
+
+_lazy.offer(__name__)

@@ -13,3 +13,7 @@
 `pool` does this for many endpoints. A `channel` has one connection at a time to one server. The pool reserves such
 channels for calls that must not wait behind others, above all Raft's messages.
 """
+
+from orbit_lite import _lazy
+
+_lazy.offer(__name__)

@@ -23,6 +23,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from orbit_lite import _lazy
 from orbit_lite.backoff import Backoff, Redial
 from orbit_lite.errors import OverloadedError
 from orbit_lite.rpc.rpc_config import PoolConfig
@@ -267,3 +268,6 @@ class Assignment:
             if slot.is_retiring and slot.calls == 0:
                 self.slots.remove(slot)
                 self.closing.append(slot.connection)
+
+
+_lazy.offer(__name__)

@@ -8,6 +8,7 @@ from contextlib import aclosing, closing
 from functools import partial
 from typing import Any
 
+from orbit_lite import _lazy
 from orbit_lite.converters import (
     AppendEntriesRequestConverter,
     AppendEntriesResponseConverter,
@@ -318,3 +319,6 @@ async def start_raft_server(
     name = host.strip("[]")
     await server.start(name, number)
     return RaftServer(server, f"{host}:{server.port}")
+
+
+_lazy.offer(__name__)

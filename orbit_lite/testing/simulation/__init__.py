@@ -7,7 +7,7 @@ The consensus core is the real one; time, network, disks and clients are simulat
 checked after every step, and the clients' history is checked for linearizability at the end.
 """
 
-from orbit_lite import _compat
+from orbit_lite import _lazy
 from orbit_lite.testing.simulation.batch import EFFECTS, Summary, explain, run_seed, run_seeds
 from orbit_lite.testing.simulation.faults import Action
 from orbit_lite.testing.simulation.invariants import RULES
@@ -42,4 +42,5 @@ __all__ = [
     "shrink",
 ]
 
-_compat.restore(__name__)
+
+_lazy.offer(__name__)

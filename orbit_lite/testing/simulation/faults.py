@@ -22,7 +22,7 @@ from orbit_lite.testing.simulation.node import TRAPS, SimulatedNode
 from orbit_lite.testing.simulation.simulation_config import KINDS, SimulationConfig
 from orbit_lite.testing.simulation.world import World
 
-__all__ = ["Action", "Cluster", "Faults", "draw_actions", "draw_weighted"]
+__all__ = ["KINDS", "Action", "Cluster", "Faults", "draw_actions", "draw_weighted"]
 
 ACTED = 8  # kind of step
 

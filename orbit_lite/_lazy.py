@@ -1,0 +1,53 @@
+"""Names that a module offers, but imports only on first use."""
+
+from __future__ import annotations
+
+import importlib.util
+import sys
+from collections.abc import Mapping
+
+from orbit_lite._compat.relocated import MOVED_NAMES
+
+
+def offer(path: str, homes: Mapping[str, str] | None = None) -> None:
+    """Give a module its lazy names, and add them to its `__all__`. Call it at the module's end.
+
+    The module also gets its names of earlier releases. A package imports a public submodule that is used as its
+    attribute, even one that has moved.
+
+    Args:
+        path: the module's `__name__`.
+        homes: see `places_of`. Type checkers need the same imports under `if TYPE_CHECKING:`.
+    """
+    namespace = vars(sys.modules[path])
+    places = places_of(homes or {}) | old_places(path)
+
+    def load(name: str) -> object:
+        if name in places:
+            home, name_there = places[name]
+            value = namespace[name] = getattr(importlib.import_module(home), name_there)
+            return value
+        may_be_module = "__path__" in namespace and name.isidentifier() and not name.startswith("_")
+        if may_be_module and importlib.util.find_spec(f"{path}.{name}"):
+            return importlib.import_module(f"{path}.{name}")
+        raise AttributeError(f"module {path!r} has no attribute {name!r}")
+
+    namespace["__getattr__"] = load
+    if places:
+        namespace["__all__"] = sorted({*namespace.get("__all__", ()), *places})
+    if homes:
+        namespace["__dir__"] = namespace["__all__"].copy
+
+
+def places_of(homes: Mapping[str, str]) -> dict[str, tuple[str, str]]:
+    """Return for each name the module that has it, and its name there.
+
+    homes: by module, the names with spaces between them. `Old=New` stands for a name that is another one there.
+    """
+    words = ((home, word.split("=")) for home, names in homes.items() for word in names.split())
+    return {names[0]: (home, names[-1]) for home, names in words}
+
+
+def old_places(path: str) -> dict[str, tuple[str, str]]:
+    """Return the `places_of` the names that have left a module."""
+    return places_of(MOVED_NAMES.get(path.removeprefix("orbit_lite."), {}))

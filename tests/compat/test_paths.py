@@ -1,0 +1,88 @@
+"""Old module paths work in every way that a program reaches a module. tests/release/test_surface.py tries each name."""
+
+import ast
+import importlib
+import pickle
+import subprocess
+import sys
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+import orbit_lite
+from orbit_lite._compat.relocated import RELOCATED
+from orbit_lite._lazy import old_places
+from orbit_lite.model import _limits
+from orbit_lite.rpc.client import retry
+
+pytestmark = pytest.mark.filterwarnings("ignore:the module orbit_lite:DeprecationWarning")
+
+
+def test_each_old_path_is_an_attribute_of_its_package_and_gives_the_same_objects(deprecated):
+    for old, new in RELOCATED.items():
+        path = f"orbit_lite.{old}"
+        package, _, name = path.rpartition(".")
+        vars(importlib.import_module(package)).pop(name, None)
+        sys.modules.pop(path, None)
+        with deprecated(f"the module {path} is deprecated: its code is in orbit_lite.{new}"):
+            module = getattr(sys.modules[package], name)
+        assert module is importlib.import_module(path)
+        for name in set(module.__all__) - old_places(path).keys():
+            if f"{old}.{name}" not in RELOCATED:
+                assert getattr(module, name) is getattr(sys.modules[f"orbit_lite.{new}"], name)
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        "import orbit_lite.values",
+        "import orbit_lite.actors.transactions.locks as locks; locks.__all__[0]",
+        "from orbit_lite.codec import json_reader",
+        "import orbit_lite.actors; orbit_lite.actors.registry.ActorRegistry",
+    ],
+)
+def test_an_old_path_may_be_the_first_import(program):
+    outcome = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert outcome.returncode == 0, outcome.stderr
+    assert "<string>:1: DeprecationWarning: the module orbit_lite." in outcome.stderr
+
+
+@pytest.mark.parametrize(
+    ("old", "home", "name"),
+    [
+        ("rpc.retry.pushback_of", retry, "pushback_of"),
+        ("rpc.retry.RetryPolicy", retry, "RetryPolicy"),  # its package has that name, too
+        ("actors.routing.MAX_KEY", _limits, "LONGEST_KEY"),
+    ],
+)
+def test_a_patch_by_an_old_path_reaches_the_new_module_and_ends(old, home, name):
+    before = getattr(home, name)
+    with mock.patch(f"orbit_lite.{old}") as double:
+        assert getattr(home, name) is double
+    assert getattr(home, name) is before
+
+
+def test_a_pickle_with_an_old_path_loads():
+    config = orbit_lite.actors.ActorConfig(mailbox_size=7)
+    old = pickle.dumps(config, 0).replace(type(config).__module__.encode(), b"orbit_lite.actors.actor_config")
+    assert pickle.loads(old) == config  # noqa: S301
+
+
+def test_what_no_release_had_is_not_found():
+    with pytest.raises(ImportError):
+        from orbit_lite.rpc.retry import Nonsense  # noqa: F401
+    for path in ("orbit_lite.rpc.nonsense", "orbit_lite.durable.journal"):
+        with pytest.raises(ModuleNotFoundError):
+            importlib.import_module(path)
+
+
+def test_the_library_imports_nothing_by_an_old_path():
+    old = {f"orbit_lite.{path}" for path in RELOCATED}
+    for file in Path(orbit_lite.__file__).parent.rglob("*.py"):
+        for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+            if isinstance(node, ast.Import):
+                assert not old & {alias.name for alias in node.names}, file
+            elif isinstance(node, ast.ImportFrom):
+                assert not old & {node.module, *(f"{node.module}.{alias.name}" for alias in node.names)}, file
+                assert not old_places(node.module).keys() & {alias.name for alias in node.names}, file
