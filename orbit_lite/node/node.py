@@ -222,9 +222,7 @@ class OrbitNode(LocalNode, ActorAccess):
         self.health = HealthState()
         self._health = NodeHealth(self.health, self._facts)
         admin = NodeAdminService(Administration(self, wiring.kept), allow_remote=self.config.allow_remote_drain)
-        diagnosis = DiagnosisService(
-            str(self.node_id), examiner.examine, examiner.recorder, note=containment.note, judge=containment.judge
-        )
+        diagnosis = DiagnosisService(str(self.node_id), examiner, note=containment.note, judge=containment.judge)
         return Parts(
             self._setup.part,
             Part(

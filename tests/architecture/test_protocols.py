@@ -41,7 +41,9 @@ RELEASED = {
 #: What implements these besides a class of the library.
 OPEN = {
     "_actors._Durable": "users' actors",
+    "_admin.Diagnosable": "what users pass to `DiagnosisService`",
     "_admin.Health": "what a user's `Subject` returns",
+    "_admin.Source": "what users pass to `ActivityService`",
     "directory.Ask": "functions with an optional argument, which `Callable` cannot express",
     "rpc.CardinalityLike": "grpclib's `Cardinality`",
     "rpc.Servable": "users' services",

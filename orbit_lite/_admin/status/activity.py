@@ -5,9 +5,9 @@ Nodes poll each other for the activity while somebody watches one of them; `orbi
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Protocol
 
 from orbit_lite.converters._derived import Converter, Field
 from orbit_lite.converters._forms import MILLISECONDS, Form, to_ms
@@ -45,22 +45,31 @@ class NodeActivity:
     errors: tuple[tuple[float, str], ...] = ()
 
 
-class ActivityService(lite.ActivityBase):
-    """The service over one node. activity, look: see `ActivityClient`."""
+class Source(Protocol):
+    """The node that reports."""
 
-    def __init__(
-        self, activity: Callable[[int], NodeActivity], look: Callable[[int], Awaitable[tuple[int, str]]]
-    ) -> None:
-        self._activity = activity
-        self._look = look
+    def activity(self, after: int) -> NodeActivity:
+        """Return what this node did since this second of its Unix time."""
+        ...
+
+    async def look(self, after: int = 0) -> tuple[int, str]:
+        """Return the state of the cluster as JSON, with its number, once there is a newer one than `after`."""
+        ...
+
+
+class ActivityService(lite.ActivityBase):
+    """The service over one node."""
+
+    def __init__(self, source: Source) -> None:
+        self._source = source
 
     async def get_activity(self, get_activity_request: lite.GetActivityRequest) -> lite.GetActivityResponse:
         """Return what the node did in the last seconds."""
-        return _ActivityConverter.to_proto(self._activity(get_activity_request.after))
+        return _ActivityConverter.to_proto(self._source.activity(get_activity_request.after))
 
     async def get_overview(self, get_overview_request: lite.GetOverviewRequest) -> lite.GetOverviewResponse:
         """Return the state of the whole cluster."""
-        return lite.GetOverviewResponse(*await self._look(get_overview_request.after))
+        return lite.GetOverviewResponse(*await self._source.look(get_overview_request.after))
 
 
 class ActivityClient:

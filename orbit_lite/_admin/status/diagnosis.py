@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Protocol
 
 from orbit_lite.converters._derived import Converter, Custom, Field
 from orbit_lite.converters._forms import quoted
@@ -15,11 +15,12 @@ from orbit_lite.model import NodeId
 from orbit_lite.model.shards import node_of
 from orbit_lite.rpc import current_call
 from orbit_lite.services.callers import check_name, check_node
-from orbit_lite.telemetry.recorder import Event, Recorder
+from orbit_lite.telemetry.recorder import Event
 from orbit_proto.orbit import lite
 
 __all__ = [
     "Contact",
+    "Diagnosable",
     "DiagnosisClient",
     "DiagnosisService",
     "Examination",
@@ -102,27 +103,38 @@ class Examination:
     code: Mapping[str, str] = field(default_factory=dict, hash=False)
 
 
+class Diagnosable(Protocol):
+    """The node behind the service."""
+
+    async def examine(self, *, thoroughly: bool) -> Examination:
+        """Describe the node. thoroughly: measure it, and call the other members."""
+        ...
+
+    @property
+    def events(self) -> Sequence[Event]:
+        """The last events, the oldest first."""
+        ...
+
+
 class DiagnosisService(lite.DiagnosisBase):
     """The service over one node. note: takes the reports of stalls. judge: see `Probation.verdict`."""
 
     def __init__(
         self,
         node_id: str,
-        examine: Callable[[bool], Awaitable[Examination]],
-        recorder: Recorder,
+        node: Diagnosable,
         *,
         note: Callable[[Stall], None] = lambda _: None,
         judge: Callable[[str, str], Awaitable[bool | None]] | None = None,
     ) -> None:
         self._node_id = node_id
-        self._examine = examine
-        self._recorder = recorder
+        self._node = node
         self._note = note
         self._judge = judge
 
     async def examine(self, examine_request: lite.ExamineRequest) -> lite.ExamineResponse:
         """Return the node's description and measurements."""
-        return _ExaminationConverter.to_proto(await self._examine(examine_request.thoroughly))
+        return _ExaminationConverter.to_proto(await self._node.examine(thoroughly=examine_request.thoroughly))
 
     async def note_stall(self, stall: lite.Stall) -> lite.NoteStallResponse:
         """Take another event loop's report."""
@@ -139,7 +151,7 @@ class DiagnosisService(lite.DiagnosisBase):
 
     async def list_events(self, list_events_request: lite.ListEventsRequest) -> lite.ListEventsResponse:
         """Return the last events."""
-        events = [_EventConverter.to_proto(event) for event in self._recorder.events]
+        events = [_EventConverter.to_proto(event) for event in self._node.events]
         return lite.ListEventsResponse(self._node_id, events)
 
 

@@ -22,7 +22,7 @@ from orbit_lite._admin.status.stalls import Stalls
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeView
 from orbit_lite.rpc import Unimplemented
-from orbit_lite.telemetry.recorder import Recorder
+from orbit_lite.telemetry.recorder import Event, Recorder
 
 __all__ = ["Examiner"]
 
@@ -42,7 +42,7 @@ _EXPIRY = "orbit_tls_cert_expiry_seconds"
 
 
 class Examiner:
-    """Examines one node, and keeps its flight recorder."""
+    """Examines one node, and keeps its flight recorder; see `Diagnosable`."""
 
     def __init__(self, node: Node, call_etcd: Callable[[], Awaitable[Sequence[Contact]]]) -> None:
         self._call_etcd = call_etcd
@@ -56,7 +56,12 @@ class Examiner:
             self.recorder.position = node.consensus.position
             node.consensus.tell(self.recorder.note)
 
-    async def examine(self, thoroughly: bool) -> Examination:
+    @property
+    def events(self) -> Sequence[Event]:
+        """The last events, the oldest first."""
+        return self.recorder.events
+
+    async def examine(self, *, thoroughly: bool) -> Examination:
         """Return a description of the node. Concurrent callers share one set of measurements."""
         if not thoroughly:
             return self._examination()
