@@ -63,10 +63,18 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize("seed", range(mark.kwargs["of"] if metafunc.config.option.all_seeds else mark.args[0]))
 
 
-def pytest_sessionstart() -> None:
-    """Run the garbage collector less often: collecting the tests makes millions of objects and little garbage."""
-    if sys.implementation.name == "cpython":
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Spare the garbage collector the tests and their modules: millions of objects, and little garbage."""
+    if sys.implementation.name != "cpython":
+        return (yield)
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
         gc.set_threshold(50_000)
+        gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` chooses
@@ -75,12 +83,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("interop") or "postgres" in getattr(item, "fixturenames", ()):
             item.add_marker("slow")
-
-
-def pytest_collection_finish() -> None:
-    """Keep the garbage collector from looking through all tests and modules again and again."""
-    if sys.implementation.name == "cpython":
-        gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

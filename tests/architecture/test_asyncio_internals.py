@@ -25,9 +25,9 @@ def is_private(name):
     return isinstance(name, str) and re.fullmatch(r"_[A-Za-z]\w*", name) is not None
 
 
-def private_uses(source):
+def private_uses(nodes):
     """Yield the line and the name of each use."""
-    for node in ast.walk(ast.parse(source)):
+    for node in nodes:
         match node:
             case ast.Attribute(attr=name) | ast.Constant(str(name)) | ast.FunctionDef(name) | ast.alias(name) if (
                 DISTINCTIVE.fullmatch(name)
@@ -42,12 +42,12 @@ def private_uses(source):
                 yield from ((one.lineno, one.attr) for one in ast.walk(node) if getattr(one, "attr", "") in INHERITED)
 
 
-def test_no_other_module_uses_a_private_name_of_asyncio():
+def test_no_other_module_uses_a_private_name_of_asyncio(nodes_of):
     found = [
         f"{file}:{line} {name}"
         for path in sorted(PACKAGE.rglob("*.py"))
         if not (file := path.relative_to(PACKAGE).as_posix()).startswith(EXEMPT)
-        for line, name in private_uses(path.read_text(encoding="utf-8"))
+        for line, name in private_uses(nodes_of(path))
     ]
     assert found == []
 
@@ -68,8 +68,8 @@ def test_no_other_module_uses_a_private_name_of_asyncio():
     ],
 )
 def test_the_scan_finds_each_form_of_use(source):
-    assert list(private_uses(source))
+    assert list(private_uses(ast.walk(ast.parse(source))))
 
 
 def test_the_scan_leaves_our_own_names_alone():
-    assert not list(private_uses("self._loop.call_soon(self._run); system._loop; task.__class__"))
+    assert not list(private_uses(ast.walk(ast.parse("self._loop.call_soon(self._run); system._loop; task.__class__"))))

@@ -8,12 +8,12 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 
-def test_no_statement_is_a_conditional_expression() -> None:
+def test_no_statement_is_a_conditional_expression(nodes_of) -> None:
     found = [
         f"{path.relative_to(ROOT)}:{node.lineno}"
         for folder in ("orbit_lite", "gen", "scripts")
         for path in sorted((ROOT / folder).rglob("*.py"))
-        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        for node in nodes_of(path)
         if isinstance(node, ast.Expr) and isinstance(node.value, ast.IfExp)
     ]
     assert found == []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
@@ -28,9 +28,9 @@ CALLS = {"__import__", "compile", "eval", "exec"}
 ALLOWED = {("orbit_lite/codec/compile.py", "compile"), ("orbit_lite/codec/compile.py", "exec")}
 
 
-def forbidden(tree: ast.AST) -> Iterator[tuple[int, str]]:
+def forbidden(nodes: Iterable[ast.AST]) -> Iterator[tuple[int, str]]:
     """(line, name) of each forbidden import, and of each mention of a forbidden builtin, called or not."""
-    for node in ast.walk(tree):
+    for node in nodes:
         if isinstance(node, ast.Import):
             names = [alias.name for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
@@ -38,7 +38,7 @@ def forbidden(tree: ast.AST) -> Iterator[tuple[int, str]]:
         else:
             if isinstance(node, ast.Name) and node.id in CALLS:
                 yield node.lineno, node.id
-            elif isinstance(node, ast.Attribute) and ast.unparse(node) in {f"builtins.{name}" for name in CALLS}:
+            elif isinstance(node, ast.Attribute) and node.attr in CALLS and ast.unparse(node.value) == "builtins":
                 yield node.lineno, node.attr
             continue
         for name in names:
@@ -47,21 +47,17 @@ def forbidden(tree: ast.AST) -> Iterator[tuple[int, str]]:
 
 
 @pytest.mark.parametrize("folder", ["orbit_lite", "gen/orbit_proto"])
-def test_no_module_can_run_or_unpickle_data(folder: str) -> None:
+def test_no_module_can_run_or_unpickle_data(nodes_of, folder: str) -> None:
     found = []
     for path in sorted((ROOT / folder).rglob("*.py")):
         name = path.relative_to(ROOT).as_posix()
-        found += [
-            f"{name}:{line} {what}"
-            for line, what in forbidden(ast.parse(path.read_text(encoding="utf-8"), name))
-            if (name, what) not in ALLOWED
-        ]
+        found += [f"{name}:{line} {what}" for line, what in forbidden(nodes_of(path)) if (name, what) not in ALLOWED]
     assert found == []
 
 
-def test_exec_appears_once_in_the_whole_package() -> None:
+def test_exec_appears_once_in_the_whole_package(nodes_of) -> None:
     path = ROOT / "orbit_lite" / "codec" / "compile.py"
-    mentions = [what for _, what in forbidden(ast.parse(path.read_text(encoding="utf-8")))]
+    mentions = [what for _, what in forbidden(nodes_of(path))]
     assert mentions.count("exec") == 1
 
 
@@ -77,8 +73,8 @@ def test_exec_appears_once_in_the_whole_package() -> None:
     ],
 )
 def test_the_scan_sees_each_way_in(source: str) -> None:
-    assert list(forbidden(ast.parse(source)))
+    assert list(forbidden(ast.walk(ast.parse(source))))
 
 
 def test_the_scan_leaves_methods_of_these_names_alone() -> None:
-    assert not list(forbidden(ast.parse("re.compile('a'); loop.exec()")))
+    assert not list(forbidden(ast.walk(ast.parse("re.compile('a'); loop.exec()"))))

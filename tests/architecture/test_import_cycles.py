@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+from collections.abc import Iterable
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
@@ -38,10 +39,10 @@ BACK_REFERENCES = {
 }
 
 
-def imports(tree: ast.Module, modules: set[str]) -> set[str]:
+def imports(nodes: Iterable[ast.AST], modules: set[str]) -> set[str]:
     """The modules of ours that a file names, under `if TYPE_CHECKING:` and in functions as well."""
     found = set()
-    for node in ast.walk(tree):
+    for node in nodes:
         if isinstance(node, ast.Import):
             found |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module is not None:
@@ -50,21 +51,21 @@ def imports(tree: ast.Module, modules: set[str]) -> set[str]:
     return found & modules
 
 
-def at_run_time(tree: ast.Module) -> ast.Module:
-    """The module without what only type checkers see."""
+def at_run_time(tree: ast.Module) -> Iterable[ast.AST]:
+    """The nodes of the module, without what only type checkers see."""
     body = []
     for node in tree.body:
         body += node.orelse if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING" else [node]
-    return ast.Module(body, [])
+    return ast.walk(ast.Module(body, []))
 
 
-def test_no_module_is_imported_by_what_it_imports() -> None:
+def test_no_module_is_imported_by_what_it_imports(nodes_of) -> None:
     files = {
         ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path
         for path in (ROOT / "orbit_lite").rglob("*.py")
     }
     del files[FRONT]
-    graph = {name: imports(ast.parse(path.read_bytes()), set(files)) - {name} for name, path in files.items()}
+    graph = {name: imports(nodes_of(path), set(files)) - {name} for name, path in files.items()}
     for pair in BACK_REFERENCES:
         part, owner = (f"{FRONT}.{name}" for name in pair)
         assert owner in graph[part] - imports(at_run_time(ast.parse(files[part].read_bytes())), set(files)), pair

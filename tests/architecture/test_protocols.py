@@ -97,12 +97,12 @@ UPWARD = {
 
 
 @cache
-def classes():
+def classes(nodes_of):
     """Return the protocols as (`package.Name`, module), and the modules of the other classes by their names."""
     protocols, others = [], defaultdict(list)
     for path in (ROOT / "orbit_lite").rglob("*.py"):
         parts = path.relative_to(ROOT).with_suffix("").parts
-        for node in ast.walk(ast.parse(path.read_bytes())):
+        for node in nodes_of(path):
             if not isinstance(node, ast.ClassDef):
                 continue
             if not any(re.match(r"(typing\.)?Protocol\b", ast.unparse(base)) for base in node.bases):
@@ -131,8 +131,8 @@ def is_forbidden(importer, imported):
     return False
 
 
-def test_every_protocol_has_a_reason():
-    protocols, _ = classes()
+def test_every_protocol_has_a_reason(nodes_of):
+    protocols, _ = classes(nodes_of)
     assert sorted(name for name, _ in protocols) == sorted([*RELEASED, *OPEN, *SEVERAL, *UPWARD])
 
 
@@ -142,13 +142,13 @@ def test_the_released_protocols_are_in_a_recorded_surface():
     assert {name.partition(".")[2] for name in RELEASED} <= released
 
 
-def test_both_implementations_exist():
-    _, others = classes()
+def test_both_implementations_exist(nodes_of):
+    _, others = classes(nodes_of)
     assert [name for name, both in SEVERAL.items() if len(others.keys() & both) < 2] == []
 
 
-def test_a_protocol_with_one_implementation_may_not_import_it():
-    protocols, others = classes()
+def test_a_protocol_with_one_implementation_may_not_import_it(nodes_of):
+    protocols, others = classes(nodes_of)
     justified = {
         name
         for name, module in protocols

@@ -19,7 +19,8 @@ def test_an_error_is_explained_by_its_code_or_its_class(orbit: Callable[..., Any
 
 
 def test_without_a_code_all_are_listed(orbit: Callable[..., Any]) -> None:
-    assert all(code in orbit("explain").out for code in CODES)
+    listed = orbit("explain").out
+    assert all(code in listed for code in CODES)
     assert [error["code"] for error in orbit("explain", "--json").document] == list(CODES)
 
 

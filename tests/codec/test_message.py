@@ -118,6 +118,7 @@ def given_fields(cls: type[betterproto.Message], depth: int, least: int = 0) -> 
     return chosen.flatmap(lambda some: st.fixed_dictionaries({item.name: values(item, depth) for item in some}))
 
 
+@cache
 def messages(cls: type[betterproto.Message], depth: int) -> st.SearchStrategy[Make]:
     """Draw messages with content. Empty ones differ between the modules, see below."""
 

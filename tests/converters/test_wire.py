@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 import betterproto
@@ -129,6 +130,7 @@ WITHOUT_MESSAGE = {
 
 each_case = pytest.mark.parametrize("case", CASES, ids=[case.converter.__name__ for case in CASES])
 few = settings(max_examples=25)
+protos = cache(orbit.protos)  # building a strategy costs more than drawing from it
 
 
 def test_no_converter_is_left_out() -> None:
@@ -161,7 +163,7 @@ def test_a_value_comes_back_from_our_bytes_and_from_googles(
 @few
 @given(data=st.data())
 def test_any_message_becomes_a_value_or_a_conversion_error(case: Case, data: st.DataObject) -> None:
-    message = data.draw(orbit.protos(case.cls))
+    message = data.draw(protos(case.cls))
     before = snapshot(message)
     outcome = case.read(message)
     if isinstance(outcome, ConversionError):

@@ -238,9 +238,11 @@ async def test_calls_end_well_when_the_old_authority_goes(
         await founder.protection.look()
         GO_ON.set()
         assert await call == "well slept"
-        with pytest.raises((ConnectError, TimeoutError)) as caught:  # the deadline may cut the last handshake short
-            await web.actor(Sleeper, "a").sleep()
-        assert "not trusted here" in f"{caught.value} {caplog.text}"
+        told = ""
+        while "not trusted here" not in told:  # the deadline may cut a handshake short
+            with pytest.raises((ConnectError, TimeoutError)) as caught:
+                await web.actor("Sleeper", "a").invoke("sleep", timeout=1)
+            told = f"{caught.value} {caplog.text}"
 
 
 @signs
