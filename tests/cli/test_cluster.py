@@ -58,23 +58,6 @@ def test_without_actors_the_output_says_so(orbit: Orbit, node: dict[str, Any]) -
     assert orbit("actors", "-e", node["url"], "--type", "Nothing").out == "no active actor\n"
 
 
-def test_a_drained_node_says_so_and_takes_no_calls(orbit: Orbit, own_node: dict[str, Any]) -> None:
-    url = own_node["url"]
-    assert orbit("drain", "-e", url, "--timeout", "2s").out == "drained: 0 calls finished, 0 were cancelled\n"
-    assert orbit("health", "-e", url).out == "NOT_SERVING\n"
-    assert orbit("status", "-e", url, "--json").document["status"] == "DRAINING"
-    refused = orbit("invoke", "-e", url, "Echo", "x", "echo", "--timeout", "1s", "--json")
-    assert refused.status == 1
-    assert '"executed": "no"' in refused.err
-
-
-def test_a_drained_node_ends_if_asked_to(orbit: Orbit, own_node: dict[str, Any]) -> None:
-    url = own_node["url"]
-    assert orbit("drain", "-e", url, "--stop", "--json").document == {"finished_calls": 0, "cancelled_calls": 0}
-    while (status := orbit("health", "-e", url, "--timeout", "2s").status) != 2:
-        assert status in (3, 4), "on its way out"
-
-
 def test_the_admin_verbs_recognise_a_server_that_is_not_a_node(orbit: Orbit) -> None:
     told = orbit("nodes", "-e", "unix:/nonexistent/socket")
     assert told.status == 1

@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from orbit_lite.cli.quick import is_serving
+
 Orbit = Callable[..., Any]
 
 
@@ -54,14 +56,21 @@ def test_a_timeout_is_2_or_3(orbit: Orbit, silent: str) -> None:
     assert orbit("health", "-e", silent, "--timeout", "100ms").status in (2, 3)
 
 
-def test_a_drained_node_is_4(orbit: Orbit, own_node: dict[str, Any]) -> None:
-    assert orbit("drain", "-e", own_node["url"]).status == 0
-    told = orbit("health", "-e", own_node["url"])
+def test_a_drained_node_is_4_says_why_and_takes_no_calls(orbit: Orbit, own_node: dict[str, Any]) -> None:
+    url = own_node["url"]
+    assert orbit("drain", "-e", url, "--timeout", "20s").out == "drained: 0 calls finished, 0 were cancelled\n"
+    assert not is_serving(url, "")
+    told = orbit("health", "-e", url)
     assert (told.status, told.out) == (4, "NOT_SERVING\n")
     assert told.err == "reason: the node is shutting down: it finishes what it has begun\n"
-    assert orbit("health", "liveness", "-e", own_node["url"]).status == 0
-    [problem] = orbit("status", "-e", own_node["url"], "--json").document["problems"]
+    assert orbit("health", "liveness", "-e", url).status == 0
+    status = orbit("status", "-e", url, "--json").document
+    assert status["status"] == "DRAINING"
+    [problem] = status["problems"]
     assert "shutting down" in problem
+    refused = orbit("invoke", "-e", url, "Echo", "x", "echo", "--timeout", "1s", "--json")
+    assert refused.status == 1
+    assert '"executed": "no"' in refused.err
 
 
 def test_a_watch_tells_changes_and_ends_with_3_when_the_node_is_gone(
@@ -69,8 +78,11 @@ def test_a_watch_tells_changes_and_ends_with_3_when_the_node_is_gone(
 ) -> None:
     watch = start("health", "--watch", "-e", own_node["url"], "--json")
     assert json.loads(watch.stdout.readline())["status"] == "SERVING"
-    assert orbit("drain", "-e", own_node["url"], "--stop").status == 0
+    drained = orbit("drain", "-e", own_node["url"], "--stop", "--json")
+    assert (drained.status, drained.document) == (0, {"finished_calls": 0, "cancelled_calls": 0})
     assert json.loads(watch.stdout.readline())["status"] == "NOT_SERVING"
     _, err = watch.communicate(timeout=20)
     assert watch.returncode == 3
     assert "Traceback" not in err
+    while (status := orbit("health", "-e", own_node["url"], "--timeout", "2s").status) != 2:
+        assert status in (3, 4), "on its way out"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import threading
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -38,13 +37,3 @@ def test_a_server_that_speaks_something_else_does_no_harm(answer: bytes) -> None
         thread.start()
         assert not is_serving(f"127.0.0.1:{server.getsockname()[1]}", "")
         thread.join()
-
-
-def test_a_drained_node_is_asked_in_the_usual_way_for_its_reasons(
-    orbit: Callable[..., Any], own_node: dict[str, Any]
-) -> None:
-    orbit("drain", "-e", own_node["url"])
-    assert not is_serving(own_node["url"], "")
-    told = orbit("health", "-e", own_node["url"])
-    assert (told.status, told.out) == (4, "NOT_SERVING\n")
-    assert "reason: the node is shutting down" in told.err

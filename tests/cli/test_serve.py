@@ -37,14 +37,16 @@ def test_the_ready_line_tells_machines_where_the_node_is(orbit: Orbit, node: dic
 
 @posix
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_drains_and_ends_the_node(start: Start, number: signal.Signals) -> None:
+def test_a_signal_drains_and_ends_the_node(start: Start, orbit: Orbit, number: signal.Signals) -> None:
     process = start(*NODE, "--node-id", "lonely", "--log-format", "text")
     ready, page = process.stdout.readline(), process.stdout.readline()
     assert re.fullmatch(r"node \(default:lonely\) serves at http://127\.0\.0\.1:[0-9]+\n", ready)
     assert re.fullmatch(r"admin page: http://localhost:[0-9]+\n", page)
+    process.stdin.close()  # means nothing without --die-with-parent
+    assert orbit("health", "-e", ready.split()[-1]).status == 0
     process.send_signal(number)
-    out, err = process.communicate(timeout=20)
-    assert (process.returncode, out) == (0, "")
+    err = process.stderr.read()
+    assert (process.wait(), process.stdout.read()) == (0, "")
     assert "drained" in err
     assert "Traceback" not in err
 
@@ -54,15 +56,6 @@ def test_a_node_ends_with_its_parent(start: Start) -> None:
     process = start(*NODE, "--json", "--die-with-parent")
     assert json.loads(process.stdout.readline())["event"] == "ready"
     process.stdin.close()
-    assert process.wait(timeout=20) == 0
-
-
-def test_without_that_option_stdin_means_nothing(start: Start, orbit: Orbit) -> None:
-    process = start(*NODE, "--json")
-    ready = json.loads(process.stdout.readline())
-    process.stdin.close()
-    assert orbit("health", "-e", ready["url"]).status == 0
-    process.terminate()
     assert process.wait(timeout=20) == 0
 
 

@@ -25,7 +25,6 @@ from orbit_lite.model import (
     Key,
     KeyKind,
     Message,
-    NodeId,
     NodeInfo,
     RaftCommand,
     StringKey,
@@ -51,11 +50,6 @@ def test_every_strategy_of_the_module_draws() -> None:
         assert_draws(strategy, lambda _: True)
 
 
-@given(orbit.messages())
-def test_messages_are_messages(message: Message) -> None:
-    assert isinstance(message, Message)
-
-
 @pytest.mark.parametrize("kind", KeyKind)
 def test_keys_and_references_keep_to_the_kinds_asked_for(kind: KeyKind) -> None:
     @given(orbit.keys(kinds=[kind]), orbit.addressable_references(kinds=[kind]))
@@ -79,11 +73,6 @@ def test_keys_and_references_keep_to_the_kinds_asked_for(kind: KeyKind) -> None:
 def test_every_member_of_a_union_is_drawn(strategy: st.SearchStrategy[object], members: object) -> None:
     for member in getattr(members, "__args__"):  # noqa: B009  (a union has them, which mypy does not know)
         assert_draws(strategy, lambda value, member=member: isinstance(value, member))  # type: ignore[misc]
-
-
-@given(orbit.node_ids())
-def test_node_ids_have_a_text_form_that_reads_back(node_id: NodeId) -> None:
-    assert NodeId.parse(str(node_id)) == node_id
 
 
 def test_node_ids_try_the_text_form() -> None:
