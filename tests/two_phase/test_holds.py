@@ -16,13 +16,8 @@ from orbit_lite.actors import ActorAccess, ActorContext, ActorRegistry, ActorSys
 from orbit_lite.errors import InvocationFailed, TimeoutError
 from orbit_lite.model import AddressableReference, Json, NodeId, TransactionOperation
 from orbit_lite.records import LoneLog, RecordsMachine
-from orbit_lite.testing.clock import VirtualTimeLoop
 
 ALICE = AddressableReference.of("Account", "alice")
-
-
-def pytest_asyncio_loop_factories() -> dict[str, Any]:
-    return {"virtual time": VirtualTimeLoop}
 
 
 @dataclass

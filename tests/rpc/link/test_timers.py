@@ -12,6 +12,11 @@ from time import monotonic
 from orbit_lite.rpc.link.timers import TICK, Expiry, Timers
 
 
+async def until(condition) -> None:
+    while not condition():  # noqa: ASYNC110  # the condition has no event
+        await asyncio.sleep(TICK)
+
+
 async def test_they_fire_in_order_never_early_and_once() -> None:
     loop = asyncio.get_running_loop()
     timers = Timers(loop)
@@ -23,7 +28,7 @@ async def test_they_fire_in_order_never_early_and_once() -> None:
 
     for delay in (0.05, 0.0, 0.02):
         timers.start(start + delay, partial(fire, delay))
-    await asyncio.sleep(0.1)
+    await until(lambda: len(fired) >= 3)
     assert [delay for delay, _ in fired] == [0.0, 0.02, 0.05]
     assert all(at >= delay for delay, at in fired)
     assert len(timers) == 0
@@ -44,6 +49,7 @@ async def test_what_was_cancelled_is_not_called_also_when_it_is_due() -> None:
     third = timers.start(monotonic() + 0.05, lambda: fired.append("third"))
     first.cancel()
     first.cancel()
+    await until(lambda: fired)
     await asyncio.sleep(0.01 + 10 * TICK)
     assert fired == ["second"]
     second.cancel()
@@ -115,7 +121,7 @@ async def test_open_objects_expire_once_and_never_early_in_any_order_of_deadline
     start = monotonic()
     for loan, delay in zip(loans, (0.06, 0.0, 0.03), strict=True):
         expiry.add(loan, start + delay)
-    await asyncio.sleep(0.15)
+    await until(lambda: all(loan.expired for loan in loans))
     assert [len(loan.expired) for loan in loans] == [1, 1, 1]
     assert all(loan.expired[0] >= start + delay for loan, delay in zip(loans, (0.06, 0.0, 0.03), strict=True))
 
@@ -129,7 +135,7 @@ async def test_closed_objects_and_those_without_a_deadline_do_not_expire() -> No
         expiry.add(loan, monotonic())
     open_now.remove(gone)
     free.expires = None
-    await asyncio.sleep(3 * TICK)
+    await until(lambda: late.expired)
     assert [len(loan.expired) for loan in (gone, free, late)] == [0, 0, 1]
 
 
