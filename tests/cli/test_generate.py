@@ -116,6 +116,7 @@ async def test_generated_messages_and_stubs_work_with_server_and_channel(
         assert channel.open_streams == 0
 
 
+@pytest.mark.slow
 def test_the_descriptors_of_the_files_and_their_imports_lie_beside_them(orbit: Orbit, protos: Path) -> None:
     orbit("generate", "-I", protos, "-o", "out", "protos/service.proto")
     pool = DescriptorPool()
@@ -176,6 +177,7 @@ def test_every_mistake_in_a_file_is_shown_with_its_line(orbit: Orbit, protos: Pa
     assert json.loads(as_json.err)["error"]["orb_code"] == "ORB-1502"
 
 
+@pytest.mark.slow
 def test_warnings_are_passed_on(orbit: Orbit, protos: Path) -> None:
     (protos / "lax.proto").write_text('syntax = "proto3";\nimport "money.proto";\nmessage Lax {}\n')
     told = orbit("generate", "-I", protos, "-o", "out", "lax.proto")

@@ -122,6 +122,7 @@ def test_the_endpoint_may_come_from_the_environment(orbit: Callable[..., Any], m
     assert "127.0.0.1:2" in orbit("status").err
 
 
+@pytest.mark.slow
 def test_a_terminal_that_cannot_show_a_character_gets_an_escape(node: dict[str, Any]) -> None:
     for options, expected in (["--json"], '["\\ud83e\\udd8a"]\n'), ([], '[\n  "\\ud83e\\udd8a"\n]\n'):
         told = subprocess.run(

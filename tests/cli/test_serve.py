@@ -59,6 +59,7 @@ def test_a_node_ends_with_its_parent(start: Start) -> None:
     assert process.wait(timeout=20) == 0
 
 
+@pytest.mark.slow
 @posix
 def test_sighup_reads_the_log_level_anew(start: Start, tmp_path: Path) -> None:
     file = tmp_path / "orbit-lite.toml"
@@ -101,6 +102,7 @@ def test_a_node_that_cannot_start_says_why_in_one_line(
     assert "Traceback" not in err
 
 
+@pytest.mark.slow
 def test_a_taken_port_is_named(start: Start) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]

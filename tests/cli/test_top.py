@@ -15,6 +15,7 @@ from orbit_lite.cli.top import bars, looks
 Orbit = Callable[..., Any]
 
 
+@pytest.mark.slow
 def test_without_a_terminal_it_takes_one_look(orbit: Orbit, own_node: dict[str, Any]) -> None:
     orbit("invoke", "-e", own_node["url"], "Echo", "a", "echo", "1")
     orbit("invoke", "-e", own_node["url"], "Echo", "a", "refuse")

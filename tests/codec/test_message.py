@@ -211,6 +211,7 @@ def test_it_does_what_betterprotos_does(features: ModuleType, lean: ModuleType, 
     assert from_json(lean_class, json.loads(json.dumps(to_json(ours)))) == ours
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in CLASSES if name not in ("Maps", "WellKnown")])
 @settings(max_examples=2 * settings().max_examples)
 @given(data=st.data())
@@ -425,6 +426,7 @@ def test_streams_hold_messages_with_and_without_their_size(lean: ModuleType) -> 
         lean.Scalars().load(io.BytesIO(b"\x08"), 5)
 
 
+@pytest.mark.slow
 @settings(max_examples=2 * settings().max_examples)
 @given(data=st.data())
 def test_both_bases_read_and_write_the_same_bytes(

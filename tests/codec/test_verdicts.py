@@ -139,6 +139,7 @@ def test_damaged_bytes_are_judged_and_read_as_upb_does(
         assert upb.canonical(again) == upb.canonical(expected)
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_generated_classes_differ_in_plain_values_only(both: Any, upb: Any, data: st.DataObject) -> None:
     broken = data.draw(damaged(data.draw(upb.filled(both.name)).SerializeToString()))

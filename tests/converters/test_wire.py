@@ -173,6 +173,7 @@ def test_any_message_becomes_a_value_or_a_conversion_error(case: Case, data: st.
     assert snapshot(message) == before, "reading the message changed what is present in it"
 
 
+@pytest.mark.slow
 @each_case
 @few
 @given(data=st.data())

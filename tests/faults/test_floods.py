@@ -101,6 +101,7 @@ async def test_a_ping_for_each_piece_of_data_measures_the_path_and_is_no_flood(s
     assert not [got for got in peer.seen if got.kind == GOAWAY]
 
 
+@pytest.mark.slow
 async def test_acknowledgements_of_pings_that_nobody_sent_end_somewhere(serve: Serve) -> None:
     attacked = await serve()
     peer = await attacked.connect()
@@ -210,6 +211,7 @@ async def test_window_update_flood(serve: Serve, stream_id: int) -> None:
     assert (goaway.code, goaway.debug) == (CALM, b"too_many_updates")
 
 
+@pytest.mark.slow
 async def test_window_updates_of_a_reader_of_much_data_are_no_flood(serve: Serve) -> None:
     """Two for each piece of data, however many."""
     attacked = await serve()

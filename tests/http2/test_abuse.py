@@ -164,6 +164,7 @@ def test_refused_streams_do_not_count_as_resets(wire: Callable[..., Wire]) -> No
 # ---------------------------------------------------------------- what comes back, and with what
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_read_at_once", [False, True])
 def test_expired_deadlines_do_not_end_the_connection_but_rapid_reset_does(server: Wire, is_read_at_once: bool) -> None:
     """500 calls a second that expire, for a minute, lose nothing beside them. Then the same peer attacks."""
@@ -331,6 +332,7 @@ def test_a_client_that_learns_late_of_a_free_place_is_welcome(wire: Callable[...
     assert not server.connection.has_failed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_client", [False, True])
 def test_a_quiet_connection_lives_for_months(wire: Callable[..., Wire], is_client: bool) -> None:
     """A PING each second, both ways, is no useless traffic however long it lasts; here, many of them at a time."""
@@ -343,6 +345,7 @@ def test_a_quiet_connection_lives_for_months(wire: Callable[..., Wire], is_clien
     assert not end.connection.has_failed
 
 
+@pytest.mark.slow
 def test_updates_of_windows_that_we_use_are_no_useless_traffic(wire: Callable[..., Wire]) -> None:
     """Nine megabytes of them, and of PINGs."""
     server = wire(config=Http2Config(ping_interval=None))

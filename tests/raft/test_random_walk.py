@@ -204,6 +204,7 @@ class Walk:
             assert cluster.data_of(member.node_id) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.seeds(60, of=200)
 def test_no_history_breaks_a_property_of_figure_3(cluster: Callable[..., Cluster], seed: int) -> None:
     config = RaftConfig(

@@ -411,6 +411,7 @@ class Storm(Shop):
         await self.start(name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_no_acknowledged_command_is_lost_with_files(seed: int) -> None:
     async def scenario() -> Storm:

@@ -199,6 +199,7 @@ except StoreFailed as error:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [40_000, 100_000, 300_000])
 def test_a_full_disk_ends_the_writing_and_loses_nothing_acknowledged(tmp_path: Path, limit: int) -> None:
     pytest.importorskip("resource", reason="the size of files cannot be limited here")

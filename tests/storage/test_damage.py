@@ -92,6 +92,7 @@ def test_the_writes_of_a_killed_process_are_there(written: tuple[Path, Stored]) 
     assert content_of(directory) == stored
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILES)
 def test_a_changed_byte_is_noticed_or_has_no_effect(written: tuple[Path, Stored], name: str) -> None:
     directory, stored = written
@@ -114,6 +115,7 @@ def test_a_shortened_file_is_never_taken_for_a_shorter_log(written: tuple[Path, 
         assert with_file(directory, name, content[:size]) in (stored, None), f"{name}, {size} bytes"
 
 
+@pytest.mark.slow
 def test_zeros_for_a_block_are_noticed(written: tuple[Path, Stored]) -> None:
     """A disk may return zeros for a block that it lost."""
     directory, stored = written

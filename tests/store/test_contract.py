@@ -593,6 +593,7 @@ def _within(key: bytes, start: bytes, end: bytes | None) -> bool:
     return start <= key and (end is None or key < end)
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=list(HealthCheck), max_examples=max(1, settings().max_examples // 4))
 @given(st.lists(st.tuples(_STEPS, _RANGES), min_size=6, max_size=20))
 async def test_rows_and_indexes_are_those_of_a_plain_model(place: Place, steps: list[Any]) -> None:

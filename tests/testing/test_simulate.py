@@ -244,6 +244,7 @@ def test_one_seed_is_one_run_also_with_threads_clocks_and_random_numbers():
 # ---------------------------------------------------------------- wrong programs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["fulfil", "charge_at_once"])
 def test_a_charge_without_a_key_is_repeated(method):
     async def scenario(cluster):

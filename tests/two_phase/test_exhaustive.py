@@ -51,6 +51,7 @@ def pairs(
                 yield {first: fault, second: other}
 
 
+@pytest.mark.slow
 def test_a_second_fault_makes_no_difference(worlds: type[World], single_faults: Faults, possible_faults: Any) -> None:
     for plan in itertools.islice(pairs(worlds, single_faults, possible_faults), 0, None, 151):
         worlds(plan, memory=0).run()

@@ -285,6 +285,7 @@ async def test_an_upgrade_and_a_roll_back_cost_no_lease_and_the_lease_in_the_log
         assert not town.lost
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_heartbeats", [True, False])
 @pytest.mark.parametrize("leads", [False, True])
 @virtual_time

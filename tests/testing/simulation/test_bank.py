@@ -14,6 +14,7 @@ from orbit_lite.testing.simulation.actors import BANK_FAULTS, run_bank
 BATCH = 6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, 8 * BATCH, 2 * BATCH))
 def test_the_bank_breaks_no_rule(first: int) -> None:
     seen: Counter[str] = Counter()
@@ -25,6 +26,7 @@ def test_the_bank_breaks_no_rule(first: int) -> None:
 
 def test_one_seed_is_one_run() -> None:
     first, second, other = run_bank(8), run_bank(8), run_bank(9)
+    assert not first.problem
     assert (first.digest, first.steps, first.time) == (second.digest, second.steps, second.time)
     assert first.digest != other.digest
 

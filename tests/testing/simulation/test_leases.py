@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from click.testing import CliRunner
 
 from orbit_lite.cli.sim import sim
 from orbit_lite.testing.simulation._leases import run_leases
 
 
+@pytest.mark.slow
 def test_no_actor_runs_twice_and_no_read_is_stale_while_nodes_fail_over() -> None:
     output = CliRunner().invoke(sim, ["--leases", "--seeds", "20", "--jobs", "1", "--json"], catch_exceptions=False)
     found = json.loads(output.stdout)

@@ -16,12 +16,14 @@ SEEDS = [seed for seed in range(1, 28, 2) if seed % 5 != 4]
 report_of = cache(run_actors)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_programs_break_no_rule(seed):
     problem = report_of(seed).problem
     assert not problem, f"orbit-lite sim --actors --seeds 1 --first-seed {seed}: {problem}"
 
 
+@pytest.mark.slow
 def test_seeds_have_every_effect_and_run_with_and_without_faults():
     assert {report_of(seed).plan.calm for seed in SEEDS} == {True, False}
     for effect in PROGRAM_EFFECTS:
@@ -30,6 +32,7 @@ def test_seeds_have_every_effect_and_run_with_and_without_faults():
 
 def test_one_seed_is_one_run():
     first, second, other = run_programs(3), run_programs(3, traced=True), run_programs(5)
+    assert not first.problem
     assert (first.digest, first.steps, first.time) == (second.digest, second.steps, second.time)
     assert first.digest != other.digest
 

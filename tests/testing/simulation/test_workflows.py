@@ -15,12 +15,14 @@ SEEDS = range(4, 30, 5)
 report_of = cache(run_actors)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_workflows_break_no_rule(seed):
     problem = report_of(seed).problem
     assert not problem, f"orbit-lite sim --actors --seeds 1 --first-seed {seed}: {problem}"
 
 
+@pytest.mark.slow
 def test_seeds_have_every_effect():
     for effect in WORKFLOW_EFFECTS:
         assert any(report_of(seed).coverage.get(effect) for seed in range(4, 200, 5)), effect
@@ -28,6 +30,7 @@ def test_seeds_have_every_effect():
 
 def test_one_seed_is_one_run():
     first, second = report_of(4), run_workflows(4, traced=True)
+    assert not first.problem
     assert (first.digest, first.steps, first.time) == (second.digest, second.steps, second.time)
 
 
