@@ -78,7 +78,6 @@ class Etcd:
         revision: read the past; raises Compacted if etcd no longer has it.
         stale: let the member answer from its own copy, which works without a quorum and may be out of date.
         """
-        timeout = limit_of(timeout)
         request = pb.RangeRequest(to_bytes(key), revision=revision, serializable=stale)
         response = await self._failover.call(methods.RANGE, request, timeout, needs_leader=not stale)
         return key_value(response.kvs[0]) if response.kvs else None
@@ -102,7 +101,6 @@ class Etcd:
         keys_only: leave the values empty. revision, stale: see `get`.
         timeout: for each of the requests that a large range takes.
         """
-        timeout = limit_of(timeout)
         if limit < 0:
             raise ValueError(f"limit={limit}: must not be negative")
         start, end = key_range(prefix, prefix=True)
@@ -115,7 +113,6 @@ class Etcd:
 
     async def count(self, prefix: str | bytes, *, timeout: Duration | None = None) -> int:
         """Return the number of keys that begin with `prefix`."""
-        timeout = limit_of(timeout)
         request = pb.RangeRequest(*key_range(prefix, prefix=True), count_only=True)
         return (await self._failover.call(methods.RANGE, request, timeout)).count
 
@@ -128,7 +125,6 @@ class Etcd:
 
         lease: a `Lease` or its id, with which the key expires. Raises LeaseExpired if it has ended.
         """
-        timeout = limit_of(timeout)
         request = pb.PutRequest(to_bytes(key), to_bytes(value), int(lease))
         return await self._failover.call(methods.PUT, request, timeout)
 
@@ -136,7 +132,6 @@ class Etcd:
         self, key: str | bytes, value: str | bytes, *, lease: SupportsInt = 0, timeout: Duration | None = None
     ) -> int | None:
         """Set a key unless it exists. Return the new revision, or None if it exists."""
-        timeout = limit_of(timeout)
         result = await self.txn(Key(key).version == 0, then=[Put(key, value, lease=lease)], timeout=timeout)
         return result.revision if result else None
 
@@ -165,7 +160,6 @@ class Etcd:
 
     async def delete(self, key: str | bytes, *, prefix: bool = False, timeout: Duration | None = None) -> int:
         """Delete a key, or all keys that begin with it. Return how many were deleted."""
-        timeout = limit_of(timeout)
         request = pb.DeleteRangeRequest(*key_range(key, prefix=prefix))
         return (await self._failover.call(methods.DELETE, request, timeout)).deleted
 
@@ -180,7 +174,6 @@ class Etcd:
 
         By default etcd allows 128 conditions, and as many operations in each branch.
         """
-        timeout = limit_of(timeout)
         then, otherwise = tuple(then), tuple(otherwise)
         only_reads = all(isinstance(operation, Get) for operation in (*then, *otherwise))
         method = methods.IDEMPOTENT_TXN if only_reads else methods.TXN
@@ -192,7 +185,6 @@ class Etcd:
     async def grant(self, ttl: Duration, *, timeout: Duration | None = None) -> Lease:
         """Return a lease that expires after `ttl` seconds, rounded up, unless you renew it."""
         ttl = seconds_of(ttl, "ttl")
-        timeout = limit_of(timeout)
         return await grant(self._failover, ttl, timeout)
 
     def lease(self, ttl: Duration = 10.0) -> AbstractAsyncContextManager[Lease]:
@@ -245,7 +237,6 @@ class Etcd:
 
     async def compact(self, revision: int, *, timeout: Duration | None = None) -> None:
         """Discard the history of all keys before `revision`. Does nothing if that has happened already."""
-        timeout = limit_of(timeout)
         with suppress(Compacted):
             await self._failover.call(methods.COMPACT, pb.CompactionRequest(revision, physical=True), timeout)
 

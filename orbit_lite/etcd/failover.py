@@ -17,6 +17,7 @@ from time import monotonic
 from typing import TypeVar
 
 from orbit_lite.backoff import Backoff
+from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConnectError, Executed, OrbitError
 from orbit_lite.etcd.credentials import Login
 from orbit_lite.etcd.errors import translate
@@ -67,7 +68,7 @@ class Failover:
         self._departures = 0  # since the last lookup
 
     def call(
-        self, method: Method[R], request: object, timeout: float | None, *, needs_leader: bool = True
+        self, method: Method[R], request: object, timeout: Duration | None, *, needs_leader: bool = True
     ) -> Awaitable[R]:
         """Return the response to a request. Raises as `run`."""
 
@@ -80,7 +81,7 @@ class Failover:
     async def run(
         self,
         attempt: Callable[[PooledChannel, float], Awaitable[R]],
-        timeout: float | None,
+        timeout: Duration | None,
         *,
         is_idempotent: bool,
         needs_leader: bool = True,
@@ -91,7 +92,7 @@ class Failover:
         attempts.
         """
         login, now = self.login, monotonic()
-        end = now + (self.timeout if timeout is None else timeout)
+        end = now + (self.timeout if timeout is None else seconds_of(timeout, "timeout"))
         if (outer := current_deadline()) is not None:
             end = min(end, outer.at)
         patience = (end - now) * _share(len(self._members) > 1)

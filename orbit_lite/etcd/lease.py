@@ -46,7 +46,6 @@ class Lease:
 
     async def renew(self, *, timeout: Duration | None = None) -> None:
         """Renew the lease once. Raises LeaseExpired if etcd no longer has it."""
-        timeout = limit_of(timeout)
         renewed, sent = await _timed(self._failover, RENEW, pb.LeaseRequest(self.id), timeout)
         if renewed.ttl <= 0:
             self.expires_at = -math.inf
@@ -92,7 +91,7 @@ class Lease:
         return f"<Lease {self.id:x} of {self.ttl} s>"
 
 
-async def grant(failover: Failover, ttl: float, timeout: float | None) -> Lease:
+async def grant(failover: Failover, ttl: float, timeout: Duration | None) -> Lease:
     """Return a new lease."""
     if not 0 < ttl < math.inf:
         raise ValueError(f"ttl={ttl!r}: must be a positive number of seconds")
@@ -138,7 +137,7 @@ async def hold(failover: Failover, ttl: float) -> AsyncIterator[Lease]:
 
 
 async def _timed(
-    failover: Failover, method: Method[pb.LeaseResponse], request: object, timeout: float | None
+    failover: Failover, method: Method[pb.LeaseResponse], request: object, timeout: Duration | None
 ) -> tuple[pb.LeaseResponse, float]:
     """Return the response, and when the attempt that got it was sent."""
 

@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Self
 
+from orbit_lite.config import Duration
 from orbit_lite.etcd.errors import Compacted
 from orbit_lite.etcd.failover import Failover, outlast
 from orbit_lite.etcd.methods import RANGE
@@ -20,7 +21,7 @@ __all__ = ["Mirror", "read_range"]
 PAGE = 2048
 
 
-async def read_range(failover: Failover, request: pb.RangeRequest, timeout: float | None) -> Snapshot:
+async def read_range(failover: Failover, request: pb.RangeRequest, timeout: Duration | None) -> Snapshot:
     """Read a range in pages, all at the revision of the first. timeout: seconds for each page."""
     page, size = replace(request), PAGE
     keys: dict[str, KeyValue] = {}
