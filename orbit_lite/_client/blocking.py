@@ -17,9 +17,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import cache, partial, wraps
-from queue import Empty, Queue
+from queue import Queue
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeAlias, TypeVar, TypeVarTuple, Unpack, cast
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, TypeVarTuple, Unpack, cast
 from uuid import UUID
 
 from orbit_lite._actors.proxy import Proxy
@@ -28,17 +28,13 @@ from orbit_lite.actors import ActorAccess, ActorRef
 from orbit_lite.background import in_forked_child
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConnectionLost, Executed, TimeoutError
-from orbit_lite.rpc.client._loop_thread import LoopThread, refuse_fork
-from orbit_lite.rpc.client.handover import PATIENCE
+from orbit_lite.rpc.client._loop_thread import Jobs, LoopThread, refuse_fork, result_of
 
 __all__ = ["BlockingClient", "blocking_client"]
 
 _P = ParamSpec("_P")
 _Args = TypeVarTuple("_Args")
 _Result = TypeVar("_Result")
-
-#: What a waiting thread runs for the event loop; None: its call has ended.
-_Jobs: TypeAlias = "Queue[Callable[[], None] | None]"
 
 _INSTEAD = (
     "use OrbitClient and await its calls, or move the code to a thread, "
@@ -66,24 +62,15 @@ class _Bridge:
         if was_closed:
             self.thread.stop()
 
-    def wait(self, work: Coroutine[Any, Any, _Result], jobs: _Jobs | None = None) -> _Result:
+    def wait(self, work: Coroutine[Any, Any, _Result], jobs: Jobs | None = None) -> _Result:
         """Return the result of a coroutine, and run the jobs meanwhile. Ctrl-C cancels it."""
-        inbox: _Jobs = Queue() if jobs is None else jobs
         try:
             self.thread.ready()
             future = self.thread.submit(lambda: _ending_of(work))
         except Exception:
             work.close()
             raise
-        try:
-            future.add_done_callback(lambda _: inbox.put(None))
-            while (job := _next_job(inbox)) is not None:
-                job()
-            if future.cancelled():
-                raise ConnectionLost("the client was closed during the call", executed=Executed.MAYBE, retryable=False)
-            return cast(_Result, _unpacked(future.result()))
-        finally:
-            future.cancel()
+        return cast(_Result, _unpacked(result_of(future, _closed, jobs)))
 
     def call(self, function: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
         """Call a function of the asynchronous side, and adapt its result."""
@@ -107,14 +94,12 @@ def _is_asynchronous(cls: type) -> bool:
     return cls.__module__.startswith("orbit_lite.") and any(map(inspect.iscoroutinefunction, members))
 
 
+def _closed() -> ConnectionLost:
+    return ConnectionLost("the client was closed during the call", executed=Executed.MAYBE, retryable=False)
+
+
 def _inner_of(value: Any) -> Any:
     return value._inner if isinstance(value, _Blocking) else value
-
-
-def _next_job(jobs: _Jobs) -> Callable[[], None] | None:
-    while True:
-        with suppress(Empty):
-            return jobs.get(timeout=PATIENCE)
 
 
 async def _ending_of(work: Awaitable[object]) -> list[Any]:
@@ -255,7 +240,7 @@ async def _close(values: Any) -> None:
     await values.aclose()
 
 
-def _on_waiting_thread(function: Callable[..., _Result], jobs: _Jobs) -> Callable[..., Awaitable[_Result]]:
+def _on_waiting_thread(function: Callable[..., _Result], jobs: Jobs) -> Callable[..., Awaitable[_Result]]:
     """Return a coroutine function that has the thread behind `jobs` run a plain one, in the coroutine's context."""
 
     def run(context: Context, args: tuple[object, ...], ending: concurrent.futures.Future[list[Any]]) -> None:
@@ -356,7 +341,7 @@ class BlockingClient:
         """
         if not callable(function):
             raise TypeError("transact takes a function and its arguments, as in transact(transfer, 'alice', 'bob')")
-        jobs: _Jobs = Queue()
+        jobs: Jobs = Queue()
         attempt: Any = _on_waiting_thread(function, jobs)
         work: Coroutine[Any, Any, _Result] = self._client.transact(attempt, *args, id=id, timeout=timeout)
         return self._bridge.wait(work, jobs)

@@ -9,19 +9,23 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from contextlib import AbstractAsyncContextManager
-from typing import Any, TypeVar
+from contextlib import AbstractAsyncContextManager, suppress
+from queue import Empty, Queue
+from typing import Any, TypeAlias, TypeVar
 
 from orbit_lite._runtime.internals import running_loop
 from orbit_lite.background import start_thread
 from orbit_lite.errors import ConfigurationError, ConnectError
 from orbit_lite.rpc.client.handover import PATIENCE
 
-__all__ = ["LoopThread", "refuse_coroutines", "refuse_fork"]
+__all__ = ["Jobs", "LoopThread", "refuse_coroutines", "refuse_fork", "result_of"]
 
 _log = logging.getLogger("orbit_lite.rpc")
 
 _Result = TypeVar("_Result")
+
+#: What a thread runs while it waits for a call; None: the call has ended.
+Jobs: TypeAlias = "Queue[Callable[[], None] | None]"
 
 
 class LoopThread:
@@ -112,6 +116,35 @@ class LoopThread:
                 _log.exception("event loop of %r ended", self._resource)
             else:
                 self._started.set_exception(error)
+
+
+def result_of(
+    future: concurrent.futures.Future[_Result], closed: Callable[[], Exception], jobs: Jobs | None = None
+) -> _Result:
+    """Wait for a call, and run the jobs meanwhile. Any exception here, such as KeyboardInterrupt, cancels the call.
+
+    closed: returns the error for a call that the end of the loop has cancelled.
+    """
+    try:
+        if jobs is not None:
+            future.add_done_callback(lambda _: jobs.put(None))
+            while (job := _next_job(jobs)) is not None:
+                job()
+        while PATIENCE is not None and not concurrent.futures.wait([future], PATIENCE).done:
+            pass  # `result(PATIENCE)` could not distinguish its own TimeoutError from the call's
+        try:
+            return future.result()
+        except concurrent.futures.CancelledError:
+            raise closed() from None
+    finally:
+        future.cancel()
+        del future  # breaks the cycle between a failed future and its error
+
+
+def _next_job(jobs: Jobs) -> Callable[[], None] | None:
+    while True:
+        with suppress(Empty):
+            return jobs.get(timeout=PATIENCE)
 
 
 def refuse_coroutines(instead: str) -> None:

@@ -34,11 +34,11 @@ from typing import Any, Concatenate, Generic, TypeVar, cast, overload
 
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConfigurationError, Executed
-from orbit_lite.rpc.client._loop_thread import LoopThread, refuse_coroutines, refuse_fork
+from orbit_lite.rpc.client._loop_thread import LoopThread, refuse_coroutines, refuse_fork, result_of
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.credentials import Credentials
-from orbit_lite.rpc.client.handover import PATIENCE, FromThread, ToThread
+from orbit_lite.rpc.client.handover import FromThread, ToThread
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.rpc_config import TransportConfig
@@ -179,7 +179,7 @@ class BlockingChannel:
             return self._call_for_many(loop, begin, request, watched)
         if isinstance(request, Iterable):
             return self._send_many(loop, begin, request)
-        return _result(self._loop.submit(lambda: begin(request)))
+        return result_of(self._loop.submit(lambda: begin(request)), _closed)
 
     def _send_many(
         self, loop: asyncio.AbstractEventLoop, begin: Callable[..., Coroutine[Any, Any, R]], requests: Iterable[object]
@@ -190,12 +190,10 @@ class BlockingChannel:
         future.add_done_callback(lambda _: inbox.close())
         try:
             _feed(requests, inbox)
-            return _result(future)
-        except BaseException:
-            future.cancel()
-            raise
+            return result_of(future, _closed)
         finally:
-            del future  # as in `_result`
+            future.cancel()
+            del future  # as in `result_of`
 
     def _call_for_many(
         self,
@@ -359,19 +357,6 @@ async def _pump(replies: AsyncGenerator[R, None], outbox: ToThread[R], watched: 
 
 
 # ---------------------------------------------------------------- in the caller's thread
-
-
-def _result(future: concurrent.futures.Future[R]) -> R:
-    """Wait for a call and return its result. Any exception here, such as KeyboardInterrupt, cancels the call."""
-    try:
-        while PATIENCE is not None and not concurrent.futures.wait([future], PATIENCE).done:
-            pass  # `result(PATIENCE)` could not distinguish its own TimeoutError from the call's
-        return future.result()
-    except concurrent.futures.CancelledError:
-        raise _closed() from None
-    finally:
-        future.cancel()
-        del future  # breaks the cycle between a failed future and its error
 
 
 def _feed(requests: Iterable[object], inbox: FromThread[object]) -> None:
