@@ -128,6 +128,7 @@ SHELLS = {
     "orbit_lite.raft.requests",
     "orbit_lite.raft.store_thread",
     "orbit_lite.raft.transfer",
+    "orbit_lite.rpc.client._call_methods",
     "orbit_lite.rpc.client._loop_thread",
     "orbit_lite.rpc.client.admission",
     "orbit_lite.rpc.client.balance.call",

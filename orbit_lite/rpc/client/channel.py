@@ -17,25 +17,24 @@ from typing import Any, TypeVar
 
 from orbit_lite import _compat
 from orbit_lite.backoff import Backoff, Redial
-from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConnectError, OrbitError, Status
-from orbit_lite.rpc.client.call import ClientCall
+from orbit_lite.rpc.client._call_methods import CallMethods
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
 from orbit_lite.rpc.client.target import Target, UnaryMethod
 from orbit_lite.rpc.client.unary import reply_of
-from orbit_lite.rpc.context import Peer, call_deadline
+from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
-from orbit_lite.rpc.method import CardinalityLike, method_of
+from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
-from orbit_lite.rpc.wire.metadata import NOTHING, Headers, Metadata, MetadataLike, as_metadata
+from orbit_lite.rpc.wire.metadata import Headers, Metadata, MetadataLike
 
 __all__ = ["Channel"]
 
@@ -43,11 +42,10 @@ log = logging.getLogger("orbit_lite.rpc")
 
 _DEFAULT = TransportConfig()
 
-Q = TypeVar("Q")
 R = TypeVar("R")
 
 
-class Channel:
+class Channel(CallMethods):
     """Calls to one server. Use it as `async with Channel(host, port) as channel`, or `close` it when done.
 
     host, port: default 127.0.0.1 and 50051. path: a Unix socket instead.
@@ -134,51 +132,8 @@ class Channel:
 
     # ---------------------------------------------------------------- calls
 
-    def request(
-        self,
-        name: str,
-        cardinality: CardinalityLike,
-        request_type: type[Q],
-        reply_type: type[R],
-        *,
-        timeout: Duration | None = None,
-        deadline: object | None = None,
-        metadata: MetadataLike | Metadata | None = None,
-    ) -> ClientCall[Q, R]:
-        """Return a call of the method `name`, `/package.Service/Method`. Nothing is sent before it is entered and used.
-
-        cardinality: which sides are streams, such as `Cardinality.UNARY_STREAM`.
-        request_type, reply_type: message classes of betterproto or google.protobuf.
-        timeout, deadline: seconds, and a Deadline or grpclib's; the earlier one applies. Without either, a unary call
-        has the configuration's request_timeout. No call outlives the deadline of the handler that makes it.
-
-        Raises MetadataError (a ValueError) for metadata that cannot be sent.
-        """
-        timeout = limit_of(timeout)
-        method = method_of(name, cardinality, request_type, reply_type)
-        if timeout is None and deadline is None and method.is_unary:
-            timeout = self.config.request_timeout
-        return ClientCall(self, method, as_metadata(metadata), call_deadline(timeout, deadline))
-
-    def unary_unary(
-        self,
-        name: str,
-        request: object,
-        reply_type: type[R],
-        *,
-        timeout: Duration | None = None,
-        deadline: object | None = None,
-        metadata: MetadataLike | Metadata | None = None,
-    ) -> Coroutine[Any, Any, R]:
-        """Return the reply of a unary call. Stubs use this. Arguments and errors: see `request`."""
-        timeout = limit_of(timeout)
-        if deadline is not None:
-            left = Deadline.of(deadline).remaining()
-            timeout = left if timeout is None else min(timeout, left)
-        elif timeout is None:
-            timeout = self.config.request_timeout
-        method = self.target.method(name, type(request), reply_type)
-        return self.ask(method, request, timeout, NOTHING if metadata is None else as_metadata(metadata))
+    def _caller_of(self, method: Method, deadline: Deadline | None) -> Channel:
+        return self
 
     def ask(
         self, method: UnaryMethod[R], request: object, timeout: float, metadata: Metadata

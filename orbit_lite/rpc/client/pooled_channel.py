@@ -10,32 +10,30 @@ from functools import partial
 from math import inf
 from typing import Any, TypeVar
 
-from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import Executed, OrbitError, Status
+from orbit_lite.rpc.client._call_methods import CallMethods
 from orbit_lite.rpc.client.assignment import Slot
-from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
 from orbit_lite.rpc.client.target import UnaryMethod
 from orbit_lite.rpc.client.unary import Sender, reply_of
-from orbit_lite.rpc.context import call_deadline, current_deadline
+from orbit_lite.rpc.context import current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
-from orbit_lite.rpc.method import CardinalityLike, method_of
+from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.wire.errors import DeadlineExceeded
-from orbit_lite.rpc.wire.metadata import NOTHING, Headers, Metadata, MetadataLike, as_metadata
+from orbit_lite.rpc.wire.metadata import Headers, Metadata
 from orbit_lite.rpc.wire.overload import is_critical
 from orbit_lite.telemetry.metrics import MethodStats
 from orbit_lite.telemetry.tracing import moment
 
 __all__ = ["PooledChannel"]
 
-Q = TypeVar("Q")
 R = TypeVar("R")
 
 
-class PooledChannel:
+class PooledChannel(CallMethods):
     """Sends each call on the least loaded connection, and counts it in the endpoint's statistics. Needs no `close`.
 
     retry: retry unary calls that certainly did not run. avoid: a connection on which a call has failed, used only if
@@ -81,47 +79,9 @@ class PooledChannel:
             problem = "the deadline passed before there was a connection"
             raise DeadlineExceeded(problem, executed=Executed.NO, peer=self.endpoint.url) from error
 
-    def request(
-        self,
-        name: str,
-        cardinality: CardinalityLike,
-        request_type: type[Q],
-        reply_type: type[R],
-        *,
-        timeout: Duration | None = None,
-        deadline: object | None = None,
-        metadata: MetadataLike | Metadata | None = None,
-    ) -> ClientCall[Q, R]:
-        """Return a call, see `Channel.request`. It has a connection from when it is sent until the caller leaves it."""
-        timeout = limit_of(timeout)
-        method = method_of(name, cardinality, request_type, reply_type)
-        if timeout is None and deadline is None and method.is_unary:
-            timeout = self._endpoint.config.request_timeout
-        effective = call_deadline(timeout, deadline)
-        at = inf if effective is None else effective.at
-        stats = self._endpoint.calls.method(name) if method.is_unary else None
-        caller = _PooledCaller(self, self._endpoint, at, time.monotonic(), stats)
-        return ClientCall(caller, method, as_metadata(metadata), effective)
-
-    def unary_unary(
-        self,
-        name: str,
-        request: object,
-        reply_type: type[R],
-        *,
-        timeout: Duration | None = None,
-        deadline: object | None = None,
-        metadata: MetadataLike | Metadata | None = None,
-    ) -> Coroutine[Any, Any, R]:
-        """Return the reply of a unary call, see `Channel.unary_unary`."""
-        timeout = limit_of(timeout)
-        if deadline is not None:
-            left = Deadline.of(deadline).remaining()
-            timeout = left if timeout is None else min(timeout, left)
-        elif timeout is None:
-            timeout = self._endpoint.config.request_timeout
-        method = self.target.method(name, type(request), reply_type)
-        return self.ask(method, request, timeout, NOTHING if metadata is None else as_metadata(metadata))
+    def _caller_of(self, method: Method, deadline: Deadline | None) -> _PooledCaller:
+        stats = self._endpoint.calls.method(method.path) if method.is_unary else None
+        return _PooledCaller(self, self._endpoint, inf if deadline is None else deadline.at, time.monotonic(), stats)
 
     def ask(
         self, method: UnaryMethod[R], request: object, timeout: float, metadata: Metadata

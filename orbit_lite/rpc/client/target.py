@@ -70,6 +70,7 @@ class Target:
         self.url = endpoint.url
         self.endpoint = endpoint
         self.tracing = tracing
+        self.request_timeout = config.request_timeout
         self.max_request_size = self.max_reply_size = config.max_message_size
         self._max_result_size = LARGEST_MESSAGE
         self.packed = check_compression(compression) is not None

@@ -1,0 +1,80 @@
+"""The methods by which stubs call one server, through a Channel or a pool."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+from orbit_lite.config import Duration, limit_of
+from orbit_lite.rpc.client.call import Caller, ClientCall
+from orbit_lite.rpc.client.target import Target, UnaryMethod
+from orbit_lite.rpc.context import call_deadline
+from orbit_lite.rpc.deadline import Deadline
+from orbit_lite.rpc.method import CardinalityLike, Method, method_of
+from orbit_lite.rpc.wire.metadata import NOTHING, Metadata, MetadataLike, as_metadata
+
+Q = TypeVar("Q")
+R = TypeVar("R")
+
+
+class CallMethods:
+    """Reads the arguments of a call. Subclasses choose its connection."""
+
+    __slots__ = ()
+
+    target: Target
+
+    def request(
+        self,
+        name: str,
+        cardinality: CardinalityLike,
+        request_type: type[Q],
+        reply_type: type[R],
+        *,
+        timeout: Duration | None = None,
+        deadline: object | None = None,
+        metadata: MetadataLike | Metadata | None = None,
+    ) -> ClientCall[Q, R]:
+        """Return a call of the method `name`, `/package.Service/Method`. Nothing is sent before it is entered and used.
+
+        cardinality: which sides are streams, such as `Cardinality.UNARY_STREAM`.
+        request_type, reply_type: message classes of betterproto or google.protobuf.
+        timeout, deadline: seconds, and a Deadline or grpclib's; the earlier one applies. Without either, a unary call
+        has the configuration's request_timeout. No call outlives the deadline of the handler that makes it.
+
+        Raises MetadataError (a ValueError) for metadata that cannot be sent.
+        """
+        timeout = limit_of(timeout)
+        method = method_of(name, cardinality, request_type, reply_type)
+        if timeout is None and deadline is None and method.is_unary:
+            timeout = self.target.request_timeout
+        effective = call_deadline(timeout, deadline)
+        return ClientCall(self._caller_of(method, effective), method, as_metadata(metadata), effective)
+
+    def unary_unary(
+        self,
+        name: str,
+        request: object,
+        reply_type: type[R],
+        *,
+        timeout: Duration | None = None,
+        deadline: object | None = None,
+        metadata: MetadataLike | Metadata | None = None,
+    ) -> Coroutine[Any, Any, R]:
+        """Return the reply of a unary call. Stubs use this. Arguments and errors: see `request`."""
+        timeout = limit_of(timeout)
+        if deadline is not None:
+            left = Deadline.of(deadline).remaining()
+            timeout = left if timeout is None else min(timeout, left)
+        elif timeout is None:
+            timeout = self.target.request_timeout
+        method = self.target.method(name, type(request), reply_type)
+        return self.ask(method, request, timeout, NOTHING if metadata is None else as_metadata(metadata))
+
+    def ask(
+        self, method: UnaryMethod[R], request: object, timeout: float, metadata: Metadata
+    ) -> Coroutine[Any, Any, R]:
+        raise NotImplementedError
+
+    def _caller_of(self, method: Method, deadline: Deadline | None) -> Caller:
+        raise NotImplementedError
