@@ -26,7 +26,7 @@ def _adapt(adapter: str, is_old: IsOld) -> Callable[[_Decorated], _Decorated]:
 
     def decorate(new: Any) -> Any:
         if inspect.isclass(new):
-            new.__init__ = decorate(new.__init__)
+            new.__init__ = decorate(new.__init__)  # type: ignore[method-assign]
             return new
 
         def call(*given: Any, **named: Any) -> Any:
