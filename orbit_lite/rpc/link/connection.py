@@ -154,7 +154,7 @@ class Connection(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._buffer = read_buffer(self.loop)
         self.outbox = Outbox(self.loop, self.h2, self.streams)
-        self.inbox = Inbox(self)
+        self.inbox = Inbox(self, self.loop, self.h2, self.outbox)
         #: Messages that wait for the peer to read. While it is full, no further message should be made.
         self.backlog = Backlog(settings.max_unsent, load)
         #: Messages that the peer has begun and not completed.

@@ -11,9 +11,10 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from orbit_lite._runtime.wakeup import Wakeup, fire_all
+from orbit_lite.http2.connection import Connection as Http2
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.reading import FrameReader
-from orbit_lite.rpc.link.outbox import FIRST_BATCH
+from orbit_lite.rpc.link.outbox import FIRST_BATCH, Outbox
 
 if TYPE_CHECKING:
     from orbit_lite.rpc.link.connection import Connection
@@ -32,12 +33,12 @@ class Inbox:
 
     __slots__ = ("_connection", "_h2", "_loop", "_more", "_outbox", "_reader", "_timer", "_woken")
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, loop: asyncio.AbstractEventLoop, h2: Http2, outbox: Outbox) -> None:
         self._connection = connection
-        self._loop = connection.loop
-        self._h2 = connection.h2
-        self._outbox = connection.outbox
-        self._reader = FrameReader(connection.h2)
+        self._loop = loop
+        self._h2 = h2
+        self._outbox = outbox
+        self._reader = FrameReader(h2)
         self._woken: list[Wakeup] = []
         self._more: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
