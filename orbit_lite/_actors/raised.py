@@ -33,6 +33,17 @@ _CLASSES = "__classes__"
 _FORMS = "__forms__"
 _TYPES: dict[str, Any] = {cls.__name__: cls for cls in (*TEXTS, tuple, set, frozenset)}
 _CUT = "cut"
+#: Release 0.2.0 knows these classes of the library only by the files that they had then.
+_RELEASED_AS = {
+    "Again": ("orbit_lite.actors.transactions.running", "_Again"),
+    "BadState": ("orbit_lite.durable._state", "BadState"),
+    "InDoubt": ("orbit_lite.durable._search", "InDoubt"),
+    "JsonError": ("orbit_lite.codec.json_common", "JsonError"),
+    "Misfit": ("orbit_lite.values._plain", "Misfit"),
+    "Misuse": ("orbit_lite.durable._declared", "Misuse"),
+    "Moved": ("orbit_lite.actors.routing", "Moved"),
+    "Unsaved": ("orbit_lite.actors._workflows.attempts", "_Unsaved"),
+}
 
 
 def registered_class(error: BaseException, classes: Sequence[type[BaseException]]) -> type[BaseException] | None:
@@ -52,7 +63,7 @@ def write_exception(error: BaseException, registered: type[BaseException] | None
     attributes = {name: value for name, value in attributes.items() if not name.startswith("__")}
     values = {**{str(position): arg for position, arg in enumerate(error.args)}, **attributes}
     written = {key: _written(cls, key, value, attributes) for key, value in values.items()}
-    subclasses = [[base.__module__, base.__qualname__] for base in cls.__mro__ if registered in base.__mro__[1:]]
+    subclasses = [_saved_name(base) for base in cls.__mro__ if registered in base.__mro__[1:]]
     for largest in [*sorted(written, key=lambda key: -len(json.dumps(written[key]))), None]:
         extra = {_CLASSES: subclasses, _FORMS: {key: form for key, (_, form) in written.items() if form}}
         named = {name: written[name][0] for name in attributes} | {name: item for name, item in extra.items() if item}
@@ -63,6 +74,14 @@ def write_exception(error: BaseException, registered: type[BaseException] | None
         if largest is not None:
             written[largest] = _cut(values[largest])
     return ""
+
+
+def _saved_name(cls: type) -> tuple[str, str]:
+    """Return the module and name for `_CLASSES`. Runs save these, so they must not change when our files move."""
+    if cls.__module__.startswith("orbit_lite.") and "._" in cls.__module__:
+        name = cls.__qualname__.lstrip("_")
+        return _RELEASED_AS.get(name, ("orbit_lite", name))
+    return cls.__module__, cls.__qualname__
 
 
 def _written(cls: type, key: str, value: object, attributes: dict[str, Any]) -> tuple[Any, str]:
@@ -109,7 +128,7 @@ def read_exception(text: str, classes: Sequence[type[BaseException]]) -> BaseExc
     try:
         name, args, attributes = parse_strictly(text)
         registered = next(cls for cls in classes if cls.__name__ == name)
-        known = {(cls.__module__, cls.__qualname__): cls for cls in _subclasses(registered)}
+        known = {_saved_name(cls): cls for cls in _subclasses(registered)}
         found = [known[key] for key in map(tuple, attributes.get(_CLASSES, ())) if key in known]
     except (ValueError, TypeError, AttributeError, StopIteration, RecursionError):
         return None
