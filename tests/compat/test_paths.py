@@ -69,6 +69,12 @@ def test_a_pickle_with_an_old_path_loads():
     assert pickle.loads(old) == config  # noqa: S301
 
 
+@pytest.mark.parametrize("old", ["_activity NodeActivity", "_diagnosis Contact", "_reports NodeReport"])
+def test_a_pickle_of_a_public_report_loads_although_it_names_a_private_module(old):
+    module, name = old.split()
+    assert pickle.loads(f"corbit_lite.admin.{module}\n{name}\n.".encode()) is getattr(orbit_lite.services, name)  # noqa: S301
+
+
 def test_what_no_release_had_is_not_found():
     with pytest.raises(ImportError):
         from orbit_lite.rpc.retry import Nonsense  # noqa: F401
