@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from orbit_lite._admin.data.lines import _ACTOR, _CALL, _PART, _ROW, _SPACE, line_of, read_line
 from orbit_lite._store.dump import Part
-from orbit_lite._store.keys import _key
+from orbit_lite._store.keys import untyped_key
 from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, Int32Key, LaterCall
 from orbit_lite.model._rows import SpaceChange
@@ -25,7 +25,7 @@ saved = (
     | values.map(lambda value: write_json({"value": value}).encode())
     | st.sampled_from([b'{"$upgrades":{"notes":[]},"$upgrades":0}', b'{"value":1.0e0}', b'{"value": NaN}'])
 )
-keys = st.binary() | (st.text() | st.integers() | st.booleans() | st.floats(allow_nan=False)).map(_key)
+keys = st.binary() | (st.text() | st.integers() | st.booleans() | st.floats(allow_nan=False)).map(untyped_key)
 actors = st.builds(
     AddressableReference.of,
     st.just("T"),
