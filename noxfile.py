@@ -130,7 +130,9 @@ def types(session: nox.Session) -> None:
 def tests(session: nox.Session) -> None:
     """Run the quick tests on the installed package; `-- tests/rpc` runs all of a folder, slow ones too."""
     session.install(".[testing,generate]", *groups("test", "peers"))
-    workers = str(2 * (os.cpu_count() or 1) + 1)  # these tests wait as long as they compute
+    if not session.posargs:  # `newest` runs the same tests with all examples
+        session.env["HYPOTHESIS_PROFILE"] = os.environ.get("HYPOTHESIS_PROFILE", "quick")
+    workers = str((os.cpu_count() or 1) + 2)  # tests also wait; but each worker takes seconds to collect them all
     run_in_workers(session, session.posargs or ["-m", QUICK, *NOT_RELEASED], workers)
 
 

@@ -47,6 +47,7 @@ _COMMON = settings(
 # PyPy compiles what runs often, and few examples are not often: each takes several times as long there.
 _EXAMPLES = 10 if sys.implementation.name == "pypy" else 30
 settings.register_profile("default", _COMMON, max_examples=_EXAMPLES)
+settings.register_profile("quick", _COMMON, max_examples=10)
 settings.register_profile("thorough", _COMMON, max_examples=100 * _EXAMPLES)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
 

@@ -57,6 +57,7 @@ def members(orbit: Orbit, node: Any) -> dict[str, bool]:
 # ---------------------------------------------------------------- status
 
 
+@pytest.mark.slow
 def test_the_leader_shows_its_log_and_what_it_knows_of_its_followers(orbit: Orbit, leader: Any, follower: Any) -> None:
     told = orbit("raft", "status", "-e", leader.url)
     assert told.status == 0
@@ -70,6 +71,7 @@ def test_the_leader_shows_its_log_and_what_it_knows_of_its_followers(orbit: Orbi
         assert re.search(expected, told.out, re.MULTILINE), expected
 
 
+@pytest.mark.slow
 def test_the_json_has_the_same_and_the_metrics(orbit: Orbit, leader: Any, follower: Any) -> None:
     mine = orbit("raft", "status", "-e", leader.url, "--json").document
     theirs = orbit("raft", "status", "-e", follower.url, "--json").document
@@ -87,6 +89,7 @@ def test_the_json_has_the_same_and_the_metrics(orbit: Orbit, leader: Any, follow
 # ---------------------------------------------------------------- who leads
 
 
+@pytest.mark.slow
 def test_the_leadership_goes_to_the_target_or_by_default_to_any_other_voter(
     orbit: Orbit, leader: Any, follower: Any
 ) -> None:
@@ -97,6 +100,7 @@ def test_the_leadership_goes_to_the_target_or_by_default_to_any_other_voter(
     assert told.document["leader"] != identity(follower)
 
 
+@pytest.mark.slow
 def test_any_member_leads_to_the_leader(orbit: Orbit, leader: Any, follower: Any) -> None:
     told = orbit("raft", "transfer", follower.name, "-e", follower.url)
     assert (told.status, told.out) == (0, f"{identity(follower)} leads\n"), told.err
@@ -107,6 +111,7 @@ def test_any_member_leads_to_the_leader(orbit: Orbit, leader: Any, follower: Any
 # ---------------------------------------------------------------- who is in it
 
 
+@pytest.mark.slow
 def test_a_node_joins_and_is_removed_and_one_that_does_not_exist_is_never_added(
     orbit: Orbit, cluster: Nodes, leader: Any, start_raft: Callable[..., Any]
 ) -> None:
@@ -137,6 +142,7 @@ def test_a_node_joins_and_is_removed_and_one_that_does_not_exist_is_never_added(
     process.communicate(timeout=20)
 
 
+@pytest.mark.slow
 def test_only_members_are_promoted_or_removed(orbit: Orbit, leader: Any) -> None:
     for verb in ("promote", "remove"):
         told = orbit("raft", verb, "stranger", "-e", leader.url)
@@ -147,6 +153,7 @@ def test_only_members_are_promoted_or_removed(orbit: Orbit, leader: Any) -> None
 # ---------------------------------------------------------------- snapshots and backups
 
 
+@pytest.mark.slow
 def test_any_node_writes_a_snapshot_when_asked(orbit: Orbit, follower: Any) -> None:
     told = orbit("raft", "snapshot", "-e", follower.url, "--json").document
     assert told["not_erased"] == {}
@@ -156,6 +163,7 @@ def test_any_node_writes_a_snapshot_when_asked(orbit: Orbit, follower: Any) -> N
     assert re.fullmatch(r"snapshot up to [0-9]+, [0-9]+ bytes\n", orbit("raft", "snapshot", "-e", follower.url).out)
 
 
+@pytest.mark.slow
 def test_a_running_node_gives_a_backup_of_all_that_it_has_applied(orbit: Orbit, leader: Any, tmp_path: Path) -> None:
     applied = orbit("raft", "status", "-e", leader.url, "--json").document["applied"]
     told = orbit("raft", "snapshot", "-e", leader.url, "--out", tmp_path / "backup", "--json").document
@@ -165,6 +173,7 @@ def test_a_running_node_gives_a_backup_of_all_that_it_has_applied(orbit: Orbit, 
     assert orbit("raft", "inspect", "--backup", tmp_path / "backup", "--json").document == told
 
 
+@pytest.mark.slow
 def test_a_backup_that_cannot_be_written_is_told_and_leaves_nothing(orbit: Orbit, leader: Any, tmp_path: Path) -> None:
     told = orbit("raft", "snapshot", "-e", leader.url, "--out", tmp_path / "missing" / "backup")
     assert (told.status, told.out) == (1, "")
@@ -172,6 +181,7 @@ def test_a_backup_that_cannot_be_written_is_told_and_leaves_nothing(orbit: Orbit
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "verb",
     [

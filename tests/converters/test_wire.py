@@ -129,7 +129,7 @@ WITHOUT_MESSAGE = {
 }
 
 each_case = pytest.mark.parametrize("case", CASES, ids=[case.converter.__name__ for case in CASES])
-few = settings(max_examples=25)
+few = settings(max_examples=min(25, settings().max_examples))
 protos = cache(orbit.protos)  # building a strategy costs more than drawing from it
 
 

@@ -132,7 +132,7 @@ VALUES: dict[Any, st.SearchStrategy[Any]] = {
 
 
 @pytest.mark.parametrize("annotation", VALUES, ids=str)
-@settings(max_examples=20)  # of each annotation
+@settings(max_examples=min(20, settings().max_examples))  # of each annotation
 @given(data=st.data())
 def test_values_come_out_as_they_went_in(annotation: Any, data: st.DataObject) -> None:
     value = data.draw(VALUES[annotation])

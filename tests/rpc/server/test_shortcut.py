@@ -177,7 +177,7 @@ async def story(service: Wishes, requests: Sequence[bytes]) -> object:
         return answers, service.log, counts, connection.h2.held, connection.streams, service.server.in_flight
 
 
-@settings(max_examples=60)
+@settings(max_examples=2 * settings().max_examples)
 @given(st.lists(st.just(framed(b"a")) | st.sampled_from(REQUESTS), max_size=6))
 def test_a_run_means_the_same_with_and_without_a_shortcut(requests: list[bytes]) -> None:
     logging.disable()

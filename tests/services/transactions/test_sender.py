@@ -420,7 +420,7 @@ async def test_exactly_the_targets_that_failed_have_errors_whatever_their_names(
     names = st.tuples(st.sampled_from(["A", "A:", "A: ", "A:b"]), st.text("b: ", max_size=4))
     references = names.map(lambda name: AddressableReference(name[0], StringKey(name[1])))
 
-    @settings(max_examples=60, deadline=None)
+    @settings(max_examples=2 * settings().max_examples, deadline=None)
     @given(outcomes=st.dictionaries(references, st.booleans(), max_size=8))
     def accounted_for(outcomes: dict[AddressableReference, bool]) -> None:
         directory.hosts = dict.fromkeys(outcomes, NodeId("n1"))
