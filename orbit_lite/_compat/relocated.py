@@ -202,6 +202,8 @@ RELOCATED = {
     "services.transactions.attendance": "_client.transactions",
     "storage.membership": "storage.refounding",
     "testing.simulation.config": "testing.simulation.simulation_config",
+    "testing.simulation.process": "testing.simulation._kernel.process",
+    "testing.simulation.world": "testing.simulation._kernel.world",
     "transactions.conductor": "_two_phase.conductor",
     "transactions.coordinator": "_two_phase.coordinator",
     "transactions.driver": "_two_phase.driver",

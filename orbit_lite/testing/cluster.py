@@ -35,11 +35,11 @@ from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, J
 from orbit_lite.model._updates import Topic, Update
 from orbit_lite.testing._threads import POLL, NewThreads, OnLoop
 from orbit_lite.testing.clock import Deadlock, VirtualTimeLoop
+from orbit_lite.testing.simulation._kernel.process import Process, repeatable
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.actors.log import Log
 from orbit_lite.testing.simulation.actors.member import Member, call_actor, subscribe_at_any
 from orbit_lite.testing.simulation.actors.network import Carried, Network
-from orbit_lite.testing.simulation.process import Process, repeatable
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["MemoryCluster"]
 

@@ -308,7 +308,7 @@ def test_a_test_that_spins_ends(monkeypatch):
         while True:  # noqa: ASYNC110
             await asyncio.sleep(0)
 
-    monkeypatch.setattr("orbit_lite.testing.simulation.process._MOST_ROUNDS", 100)
+    monkeypatch.setattr("orbit_lite.testing.simulation._kernel.process._MOST_ROUNDS", 100)
     with pytest.raises(OrbitError, match="never waits"):
         play(scenario, 0)
 

@@ -31,12 +31,12 @@ from orbit_lite.testing._scenarios.client import PatientClient
 from orbit_lite.testing._scenarios.threads import SteppedThreads, sleep
 from orbit_lite.testing._scenarios.trace import Trace, name_of, time_of
 from orbit_lite.testing.clock import Deadlock
+from orbit_lite.testing.simulation._kernel.process import quiet, repeatable
 from orbit_lite.testing.simulation.actors._cluster import Cluster
 from orbit_lite.testing.simulation.actors._stored import Commits, changes_in
 from orbit_lite.testing.simulation.actors.log import Proposal
 from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.faults import duration
-from orbit_lite.testing.simulation.process import quiet, repeatable
 from orbit_proto.orbit import lite
 
 __all__ = ["ScenarioSimulation"]

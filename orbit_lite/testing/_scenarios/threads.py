@@ -7,7 +7,7 @@ import time
 from typing import Any
 
 from orbit_lite._actors.threads import Job, Threads, busy_loops, current_job
-from orbit_lite.testing.simulation.process import Process
+from orbit_lite.testing.simulation._kernel.process import Process
 
 __all__ = ["SteppedThreads", "sleep"]
 

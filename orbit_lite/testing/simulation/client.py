@@ -10,10 +10,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from orbit_lite.model import NodeId
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.host import Host
 from orbit_lite.testing.simulation.linearizability import Call
 from orbit_lite.testing.simulation.machine import Workload
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["Attempt", "SimulatedClient"]
 

@@ -16,11 +16,11 @@ from typing import Protocol
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft import ChangeRefused, Member, NotLeader, RaftConfig, TransferFailed
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.disk import SimulatedDisk
 from orbit_lite.testing.simulation.network import Link, Network, Weather
 from orbit_lite.testing.simulation.node import TRAPS, SimulatedNode
 from orbit_lite.testing.simulation.simulation_config import KINDS, SimulationConfig
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["KINDS", "Action", "Cluster", "Faults", "draw_actions", "draw_weighted"]
 

@@ -34,10 +34,10 @@ from orbit_lite.raft import (
     decode_configuration,
 )
 from orbit_lite.raft.trust import has_forgotten
+from orbit_lite.testing.simulation._kernel.world import Violation, World
 from orbit_lite.testing.simulation.client import Attempt
 from orbit_lite.testing.simulation.host import Host
 from orbit_lite.testing.simulation.network import Rpc
-from orbit_lite.testing.simulation.world import Violation, World
 
 __all__ = ["RULES", "Invariants"]
 

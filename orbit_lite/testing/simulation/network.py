@@ -11,9 +11,9 @@ from collections.abc import Callable
 
 from orbit_lite.model import AppendEntriesRequest
 from orbit_lite.raft import Outgoing, Response
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.client import Attempt
 from orbit_lite.testing.simulation.host import Host
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["Link", "Network", "Rpc", "Weather"]
 

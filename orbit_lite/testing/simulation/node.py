@@ -35,12 +35,12 @@ from orbit_lite.raft import (
 )
 from orbit_lite.raft._members.vouching import Vouching
 from orbit_lite.raft.trust import Introduction
+from orbit_lite.testing.simulation._kernel.world import Violation, World
 from orbit_lite.testing.simulation.client import LATENCY, Attempt
 from orbit_lite.testing.simulation.disk import SimulatedDisk, Write, checksum
 from orbit_lite.testing.simulation.invariants import Invariants
 from orbit_lite.testing.simulation.machine import Replica, Workload
 from orbit_lite.testing.simulation.network import Network, Rpc
-from orbit_lite.testing.simulation.world import Violation, World
 
 __all__ = ["CLUSTER", "TRAPS", "SimulatedNode"]
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft import Configuration, Member, RaftConfig, Role, StateMachine, bootstrap_state
+from orbit_lite.testing.simulation._kernel.world import Violation, World
 from orbit_lite.testing.simulation.adversary import Adversary, worst_config
 from orbit_lite.testing.simulation.client import SimulatedClient
 from orbit_lite.testing.simulation.disk import SimulatedDisk
@@ -20,7 +21,6 @@ from orbit_lite.testing.simulation.machine import KeyValueMachine, KeyValueWorkl
 from orbit_lite.testing.simulation.network import Network
 from orbit_lite.testing.simulation.node import CLUSTER, SimulatedNode
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
-from orbit_lite.testing.simulation.world import Violation, World
 
 __all__ = ["Plan", "Report", "Simulation"]
 

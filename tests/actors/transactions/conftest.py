@@ -29,7 +29,7 @@ from orbit_lite.model import (
     TransactionContext,
     TransactionEnd,
 )
-from orbit_lite.testing.simulation.process import repeatable
+from orbit_lite.testing.simulation._kernel.process import repeatable
 
 _Result = TypeVar("_Result")
 

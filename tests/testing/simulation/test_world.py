@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from orbit_lite.testing.simulation.world import World
+from orbit_lite.testing.simulation._kernel.world import World
 
 
 def test_events_happen_in_the_order_of_their_times_and_then_of_their_calls() -> None:

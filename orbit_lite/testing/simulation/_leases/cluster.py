@@ -18,13 +18,13 @@ from orbit_lite.directory.replicated._leases import held_by, is_expiry, is_suspe
 from orbit_lite.directory.replicated.machine import Change, PlacementChange
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.raft import Configuration, Member, bootstrap_state
+from orbit_lite.testing.simulation._kernel.process import quiet, repeatable
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation._leases.log import Log
 from orbit_lite.testing.simulation._leases.loop import Loop
 from orbit_lite.testing.simulation._leases.network import Network
 from orbit_lite.testing.simulation._leases.node import FAILOVER, Activation, Node
 from orbit_lite.testing.simulation._leases.promises import Promises
-from orbit_lite.testing.simulation.process import quiet, repeatable
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["Cluster"]
 

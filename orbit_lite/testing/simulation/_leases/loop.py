@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Any, TypeVarTuple
 
-from orbit_lite.testing.simulation.world import World
+from orbit_lite.testing.simulation._kernel.world import World
 
 __all__ = ["Loop"]
 

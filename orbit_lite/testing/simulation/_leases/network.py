@@ -11,8 +11,8 @@ from typing import Any, Protocol, TypeAlias
 
 from orbit_lite.errors import OrbitError, TimeoutError
 from orbit_lite.model import NodeId
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation._leases.loop import Loop
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["LEASES", "RAFT", "Link", "Network", "Reply"]
 

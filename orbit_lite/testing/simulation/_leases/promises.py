@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from orbit_lite.directory.replicated._leases import Answer, Renew, Testify, is_expiry, is_suspected, length_of
 from orbit_lite.directory.replicated.commands import Register
 from orbit_lite.model import NodeId, NodeStatus
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation._leases.node import GRACE, Node
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["Promises"]
 

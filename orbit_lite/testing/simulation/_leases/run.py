@@ -12,13 +12,13 @@ from random import Random
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.raft import Member
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation._leases.cluster import Cluster
 from orbit_lite.testing.simulation._leases.network import LEASES, RAFT, Link
 from orbit_lite.testing.simulation._leases.node import FAILOVER, GRACE, Node
 from orbit_lite.testing.simulation.faults import Action, draw_weighted
 from orbit_lite.testing.simulation.run import Plan, Report, reported
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["LEASE_EFFECTS", "LEASE_RULES", "run_leases"]
 

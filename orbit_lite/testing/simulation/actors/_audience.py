@@ -14,11 +14,11 @@ from orbit_lite.actors import actor, read_only
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model._updates import Kind, Topic, Update
+from orbit_lite.testing.simulation._kernel.world import Violation
 from orbit_lite.testing.simulation.actors._indexed import IndexedAccount
 from orbit_lite.testing.simulation.actors.bank import ACCOUNTS, BOOK
 from orbit_lite.testing.simulation.actors.member import Member, subscribe_at_any
 from orbit_lite.testing.simulation.actors.network import Host, Network
-from orbit_lite.testing.simulation.world import Violation
 
 __all__ = ["Audience", "LiveAccount"]
 

@@ -9,13 +9,13 @@ from collections.abc import Iterable
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._two_phase.ledger import DECISIONS
 from orbit_lite.model import LiteKind, NodeId
+from orbit_lite.testing.simulation._kernel.process import quiet, repeatable
+from orbit_lite.testing.simulation._kernel.world import Violation, World
 from orbit_lite.testing.simulation.actors.log import Log
 from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.actors.network import Host, Network
 from orbit_lite.testing.simulation.faults import Action, duration
-from orbit_lite.testing.simulation.process import quiet, repeatable
 from orbit_lite.testing.simulation.run import Plan, Report, reported
-from orbit_lite.testing.simulation.world import Violation, World
 
 __all__ = ["FAULTS", "TROUBLE", "Cluster", "ClusterSimulation"]
 

@@ -13,7 +13,7 @@ from orbit_lite.converters.records import change_from_proto
 from orbit_lite.model import AddressableReference, Change
 from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model._rows import ActorPage, RowPage, ScanActors, ScanIndex, ScanRows
-from orbit_lite.testing.simulation.world import Violation
+from orbit_lite.testing.simulation._kernel.world import Violation
 from orbit_proto.orbit import lite
 
 __all__ = ["Commits", "changes_in", "entries_in", "values_in"]

@@ -16,10 +16,10 @@ from orbit_lite._actors.turns.scope import scope_of
 from orbit_lite.actors import ActorSystem
 from orbit_lite.errors import ConnectError, Executed, InvocationFailed, OrbitError, TransactionAborted, UniqueViolation
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId, TransactionOperation
+from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation.actors.bank import BOOK, KINDS, Operation, draw_operation
 from orbit_lite.testing.simulation.actors.member import Member, call_actor
 from orbit_lite.testing.simulation.actors.network import Carried, Network
-from orbit_lite.testing.simulation.process import Process
 
 __all__ = ["TILL", "VAULT", "Customers"]
 

@@ -17,8 +17,8 @@ from orbit_lite._store.machine import ACTORS
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import NotLeader, ProposalLost
+from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation.actors.network import Network, fail, succeed
-from orbit_lite.testing.simulation.process import Process
 
 __all__ = ["Log", "Replica"]
 

@@ -43,9 +43,9 @@ from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.services._subscriptions import for_subscriber
 from orbit_lite.services.actors.service import for_caller
+from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation.actors.log import Log, Replica
 from orbit_lite.testing.simulation.actors.network import Carried, Host, Network
-from orbit_lite.testing.simulation.process import Process
 
 __all__ = ["Member", "call_actor", "stream_actor", "subscribe_at_any"]
 

@@ -17,8 +17,8 @@ from orbit_lite.errors import ConnectError, ConnectionLost, Executed, OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.rpc import status_of
 from orbit_lite.rpc.wire.errors import DeadlineExceeded, rpc_error
-from orbit_lite.testing.simulation.process import Process
-from orbit_lite.testing.simulation.world import World
+from orbit_lite.testing.simulation._kernel.process import Process
+from orbit_lite.testing.simulation._kernel.world import World
 
 __all__ = ["Host", "Network", "fail", "succeed"]
 

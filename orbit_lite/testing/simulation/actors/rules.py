@@ -11,10 +11,10 @@ from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._store.prepared import prepared_state
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._rows import ScanIndex
+from orbit_lite.testing.simulation._kernel.world import Violation, World
 from orbit_lite.testing.simulation.actors._indexed import IndexedAccount, IndexedBook
 from orbit_lite.testing.simulation.actors._stored import entries_in, values_in
 from orbit_lite.testing.simulation.actors.bank import ACCOUNTS, BOOK, Operation
-from orbit_lite.testing.simulation.world import Violation, World
 
 __all__ = ["BANK_RULES", "Witness"]
 

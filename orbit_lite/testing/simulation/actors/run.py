@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import NodeId
+from orbit_lite.testing.simulation._kernel.world import Violation
 from orbit_lite.testing.simulation.actors._audience import Audience, LiveAccount
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
 from orbit_lite.testing.simulation.actors._indexed import IndexedAccount
@@ -18,7 +19,6 @@ from orbit_lite.testing.simulation.actors.vault import Vault
 from orbit_lite.testing.simulation.faults import Action, draw_weighted
 from orbit_lite.testing.simulation.run import Plan, Report
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
-from orbit_lite.testing.simulation.world import Violation
 
 __all__ = ["BANK_FAULTS", "BankSimulation", "run_bank"]
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 from orbit_lite.errors import StorageError
 from orbit_lite.model import TransactionOperation
-from orbit_lite.testing.simulation.world import World
+from orbit_lite.testing.simulation._kernel.world import World
 
 __all__ = ["Vault"]
 

@@ -9,10 +9,10 @@ from functools import partial
 from orbit_lite._actors.calls.routing import MAX_FORWARDS
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
+from orbit_lite.testing.simulation._kernel.process import Process, quiet, repeatable
+from orbit_lite.testing.simulation._kernel.world import Violation, World
 from orbit_lite.testing.simulation.directory.network import Network
 from orbit_lite.testing.simulation.directory.node import Node
-from orbit_lite.testing.simulation.process import Process, quiet, repeatable
-from orbit_lite.testing.simulation.world import Violation, World
 
 __all__ = ["LEASE", "Cluster"]
 

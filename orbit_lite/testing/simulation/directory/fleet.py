@@ -15,11 +15,11 @@ from enum import Enum
 from functools import partial
 
 from orbit_lite.model import NodeId
+from orbit_lite.testing.simulation._kernel.process import Process
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.directory.cluster import LEASE, Cluster
 from orbit_lite.testing.simulation.directory.network import ETCD
 from orbit_lite.testing.simulation.directory.node import Node
-from orbit_lite.testing.simulation.process import Process
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["Phase", "run_fleet"]
 

@@ -6,14 +6,14 @@ from functools import partial
 
 from orbit_lite.directory.etcd.keys import OWNERS, member_key
 from orbit_lite.model import NodeId
+from orbit_lite.testing.simulation._kernel.process import Process
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.directory.cluster import LEASE, Cluster
 from orbit_lite.testing.simulation.directory.network import ETCD
 from orbit_lite.testing.simulation.directory.node import Node
 from orbit_lite.testing.simulation.faults import Action, draw_weighted
-from orbit_lite.testing.simulation.process import Process
 from orbit_lite.testing.simulation.run import Plan, Report, reported
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["DIRECTORY_FAULTS", "DIRECTORY_RULES", "run_directory"]
 

@@ -19,10 +19,10 @@ from orbit_lite.converters.actors import read_call, write_result
 from orbit_lite.model import NodeId
 from orbit_lite.services._queries import QueriesService
 from orbit_lite.services.transactions.coordination import TransactionsService
+from orbit_lite.testing.simulation._kernel.process import Process
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.actors.member import Member, call_actor, stream_actor
 from orbit_lite.testing.simulation.actors.network import Carried, Network
-from orbit_lite.testing.simulation.process import Process
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["Clients", "virtual_clock"]
 

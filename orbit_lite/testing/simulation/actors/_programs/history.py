@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 
 from orbit_lite.errors import InvocationFailed, TransactionAborted, TransactionInDoubt, UniqueViolation
 from orbit_lite.model import Outcome
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.actors._programs.model import Edit
 from orbit_lite.testing.simulation.actors._programs.oracle import Change, Unit, broken_rules
 from orbit_lite.testing.simulation.actors._programs.steps import KEYS, Step
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["Call", "History", "Place", "Run", "Transact", "Turn"]
 

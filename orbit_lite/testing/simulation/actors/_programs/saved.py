@@ -10,12 +10,12 @@ from orbit_lite._actors.queries.indexes import Field
 from orbit_lite._store.machine import RecordsMachine
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._rows import ScanActors, ScanIndex
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.actors._programs.contents import Changes
 from orbit_lite.testing.simulation.actors._programs.history import History
 from orbit_lite.testing.simulation.actors._programs.model import Model, model_of
 from orbit_lite.testing.simulation.actors._programs.steps import KEYS, PERFORMER
 from orbit_lite.testing.simulation.actors._stored import entries_in, values_in
-from orbit_lite.testing.simulation.world import World
 
 __all__ = ["Saved"]
 

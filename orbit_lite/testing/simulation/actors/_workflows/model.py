@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from orbit_lite._actors.workflows.runs import ENDED, RUNS, STEPS, RunRow, StepRow
 from orbit_lite.model import Change
-from orbit_lite.testing.simulation.world import World
+from orbit_lite.testing.simulation._kernel.world import World
 
 __all__ = ["SIGNAL", "WORKFLOW_RULES", "Model"]
 

@@ -22,7 +22,7 @@ from unittest.mock import patch
 
 from orbit_lite.errors import OrbitError
 from orbit_lite.testing.clock import VirtualTimeLoop
-from orbit_lite.testing.simulation.world import Violation, World
+from orbit_lite.testing.simulation._kernel.world import Violation, World
 
 __all__ = ["Process", "quiet", "repeatable"]
 
