@@ -6,9 +6,12 @@ Hot paths get aliases and constants, which cost no call. All of it works with uv
 from __future__ import annotations
 
 import asyncio
+import sys
+import threading
+from collections import deque
 from contextvars import Context
 from types import FrameType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 # ---------------------------------------------------------------- the running loop and the current task
 
@@ -58,6 +61,46 @@ class CustomLoop(asyncio.AbstractEventLoop):
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         self.on_timer_cancelled(handle)
+
+
+class ManualLoop(asyncio.BaseEventLoop):
+    """The base of a loop without I/O that runs its callbacks itself. Tasks and generators work as in asyncio's own."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        #: The callbacks that are due, with those from `call_soon_threadsafe`.
+        self.ready: deque[asyncio.Handle] = self._ready  # type: ignore[attr-defined]
+
+    def run_callbacks(self) -> None:
+        """Do the work of `run_forever`, which has made this loop the running one."""
+        raise NotImplementedError
+
+    def run_forever(self: Any) -> None:
+        """Call `run_callbacks`. Another loop may be running in this thread."""
+        outer, hooks = running_loop(), sys.get_asyncgen_hooks()
+        self._thread_id = threading.get_ident()
+        sys.set_asyncgen_hooks(self._asyncgen_firstiter_hook, self._asyncgen_finalizer_hook)
+        set_running_loop(self)
+        try:
+            self.run_callbacks()
+        finally:
+            self._thread_id = None
+            sys.set_asyncgen_hooks(*hooks)
+            set_running_loop(outer)
+
+    def _write_to_self(self) -> None:
+        """Do nothing: no selector has to be woken."""
+
+
+def next_timer(loop: asyncio.BaseEventLoop) -> float | None:
+    """Return when the first timer of one of asyncio's own loops is due, if it has any."""
+    timers: list[asyncio.TimerHandle] = loop._scheduled  # type: ignore[attr-defined]
+    return timers[0].when() if timers else None
+
+
+def set_clock_resolution(loop: asyncio.BaseEventLoop, seconds: float) -> None:
+    """Set by how much one of asyncio's own loops lets a timer fire early."""
+    loop._clock_resolution = seconds  # type: ignore[attr-defined]
 
 
 # ---------------------------------------------------------------- asyncio's frames on a stack

@@ -28,6 +28,7 @@ from functools import partial, wraps
 from typing import Any, ParamSpec, Protocol, TypeVar, TypeVarTuple, runtime_checkable
 
 from orbit_lite._actors.threads import has_working_threads
+from orbit_lite._runtime.internals import next_timer, set_clock_resolution
 from orbit_lite.testing._threads import POLL, NewThreads
 
 __all__ = ["Deadlock", "Stage", "VirtualTimeLoop", "run", "virtual_time"]
@@ -44,56 +45,30 @@ class Deadlock(Exception):
     """All tasks wait, and nothing can wake them: no timer, no thread, no socket."""
 
 
-class VirtualTimeLoop(asyncio.SelectorEventLoop):
-    """work_time: seconds that each job of an executor takes; it may be changed while the loop runs."""
+def on_tick(when: float) -> float:
+    """Round the time of a timer up to a whole nanosecond, so that it never fires early.
 
-    #: False in a loop that is one of many, for which a simulation does that.
-    _waits_for_new_threads = True
+    Otherwise a callback that checks the clock might seem early because of a rounding error, and wait again forever.
+    """
+    if not math.isfinite(when):
+        return when
+    ticks = math.ceil(when / _TICK)
+    return ticks * _TICK if ticks * _TICK >= when else (ticks + 1) * _TICK
 
-    def __init__(self, *, work_time: float = 0.0) -> None:
-        self._now = 0.0
-        self.work_time = work_time
+
+class VirtualLoop(asyncio.BaseEventLoop):
+    """What a test's loop and a simulated process share: the jobs of executors take virtual time, and no thread."""
+
+    work_time = 0.0
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
         self._free_at: dict[Executor | None, float] = {}
-        super().__init__(_Jumps(self))
-        self._clock_resolution = _TICK / 10  # asyncio lets a timer fire early by this much
-
-    def time(self) -> float:
-        """Return the virtual seconds since the loop was created."""
-        return self._now
-
-    def call_at(
-        self, when: float, callback: Callable[[*_Ts], object], *args: *_Ts, context: contextvars.Context | None = None
-    ) -> asyncio.TimerHandle:
-        """Schedule a timer on a whole nanosecond, rounded up, so that it never fires early.
-
-        Otherwise a callback that checks the clock might seem early because of a rounding error, and wait again forever.
-        """
-        if math.isfinite(when):
-            ticks = math.ceil(when / _TICK)
-            whole = ticks * _TICK
-            when = whole if whole >= when else (ticks + 1) * _TICK
-        return super().call_at(when, callback, *args, context=context)
-
-    def wait(self) -> None:
-        """Let time pass until the next timer. Nothing runs meanwhile."""
-        timers = self._scheduled  # type: ignore[attr-defined]  # private to asyncio
-        if not timers:
-            raise Deadlock("nothing can happen any more; look at asyncio.all_tasks()")
-        timer = timers[0].when()
-        if math.isinf(timer):
-            raise Deadlock("only what never comes is waited for; look at asyncio.all_tasks()")
-        self._now = max(self._now, timer)
-        # After some days the clock's last digit is larger than the resolution, and a due timer would never fire.
-        self._clock_resolution = max(_TICK / 10, math.ulp(self._now))
-
-    def jump(self, seconds: float) -> None:
-        """Let time pass without running any timer, as when a machine is suspended."""
-        self._now += seconds
 
     def run_in_executor(self, executor: Executor | None, func: Callable[[*_Ts], _T], *args: *_Ts) -> asyncio.Future[_T]:
         """Run the job in this thread once its time has come. Return a future for its result."""
         done: asyncio.Future[_T] = self.create_future()
-        at = self._free_at[executor] = max(self._now, self._free_at.get(executor, 0.0)) + self.work_time
+        at = self._free_at[executor] = max(self.time(), self._free_at.get(executor, 0.0)) + self.work_time
         self.call_at(at, self._work, done, partial(func, *args))
         return done
 
@@ -110,13 +85,47 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
                 done.set_result(result)
 
 
+class VirtualTimeLoop(VirtualLoop, asyncio.SelectorEventLoop):
+    """work_time: seconds that each job of an executor takes; it may be changed while the loop runs."""
+
+    def __init__(self, *, work_time: float = 0.0) -> None:
+        self._now = 0.0
+        self.work_time = work_time
+        super().__init__(_Jumps(self))
+        set_clock_resolution(self, _TICK / 10)
+
+    def time(self) -> float:
+        """Return the virtual seconds since the loop was created."""
+        return self._now
+
+    def call_at(
+        self, when: float, callback: Callable[[*_Ts], object], *args: *_Ts, context: contextvars.Context | None = None
+    ) -> asyncio.TimerHandle:
+        """Schedule a timer on a whole nanosecond."""
+        return super().call_at(on_tick(when), callback, *args, context=context)
+
+    def wait(self) -> None:
+        """Let time pass until the next timer. Nothing runs meanwhile."""
+        if (timer := next_timer(self)) is None:
+            raise Deadlock("nothing can happen any more; look at asyncio.all_tasks()")
+        if math.isinf(timer):
+            raise Deadlock("only what never comes is waited for; look at asyncio.all_tasks()")
+        self._now = max(self._now, timer)
+        # After some days the clock's last digit is larger than the resolution, and a due timer would never fire.
+        set_clock_resolution(self, max(_TICK / 10, math.ulp(self._now)))
+
+    def jump(self, seconds: float) -> None:
+        """Let time pass without running any timer, as when a machine is suspended."""
+        self._now += seconds
+
+
 class _Jumps(selectors.DefaultSelector):
     """Never sleeps: it advances the loop's clock instead."""
 
     def __init__(self, loop: VirtualTimeLoop) -> None:
         super().__init__()
         self._loop = loop
-        self._new_threads_work = NewThreads().do_work if loop._waits_for_new_threads else lambda: False
+        self._new_threads_work = NewThreads().do_work
         self._waited = 0.0  # real seconds since the last jump
 
     def select(self, timeout: float | None = None) -> Any:

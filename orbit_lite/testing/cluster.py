@@ -28,18 +28,19 @@ from orbit_lite._actors.threads import has_working_threads
 from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream
 from orbit_lite._client.blocking import BlockingClient, blocking_client
 from orbit_lite._values.arguments import parse_result
-from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem, render_arguments
+from orbit_lite.actors import ActorAccess, ActorCaller, ActorSystem, render_arguments
 from orbit_lite.background import start_thread
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, Json, NodeId, Outcome
 from orbit_lite.model._updates import Topic, Update
 from orbit_lite.testing._threads import POLL, NewThreads, OnLoop
-from orbit_lite.testing.clock import Deadlock, VirtualTimeLoop
+from orbit_lite.testing.clock import Deadlock, VirtualLoop
+from orbit_lite.testing.simulation._kernel.network import between
 from orbit_lite.testing.simulation._kernel.process import Process, repeatable
 from orbit_lite.testing.simulation._kernel.world import World
-from orbit_lite.testing.simulation.actors.log import Log
+from orbit_lite.testing.simulation.actors._cluster import Cluster
 from orbit_lite.testing.simulation.actors.member import Member, call_actor, subscribe_at_any
-from orbit_lite.testing.simulation.actors.network import Carried, Network
+from orbit_lite.testing.simulation.actors.network import Network
 
 __all__ = ["MemoryCluster"]
 
@@ -58,14 +59,8 @@ class MemoryCluster(ActorAccess):
 
     def __init__(self, nodes: int = 3, *, actors: Iterable[type] = (), seed: int = 0) -> None:
         self._world = World(seed)
-        self._registry = ActorRegistry()
-        self._names = [NodeId(f"n{number}") for number in range(1, nodes + 1)]
-        self._members: dict[NodeId, Member] = {}
-        self._network: Network[Member] = Network(self._world, self._members)
-        self._log = Log(self._network, self._names, lambda *_: None)
-        self._lives = itertools.count(1)
-        self._started: list[Member] = []
-        self._client = _Client(self._network, self._names, self._ensure_started)
+        self._cluster = cluster = Cluster(self._world, nodes)
+        self._client = _Client(cluster.network, cluster.nodes, self._ensure_started)
         self._has_played = self._is_playing = self._may_start = False
         self._runner: threading.Thread | None = None  # in real time
         self._lock = threading.RLock()  # keeps it apart from the test
@@ -77,9 +72,9 @@ class MemoryCluster(ActorAccess):
 
         Raises ConfigurationError after the first call, which starts the nodes.
         """
-        if self._members:
+        if self._cluster.hosts:
             raise ConfigurationError("the nodes run already: register actors before the first call")
-        self._registry.register(cls, **given)
+        self._cluster.registry.register(cls, **given)
         return cls
 
     def _way(self) -> ActorCaller:
@@ -96,17 +91,16 @@ class MemoryCluster(ActorAccess):
         self._waited, self._threads = 0.0, NewThreads()  # real seconds since the last jump
         with repeatable(self._world):
             try:
-                return self._watch(self._client.begin(work))
+                return self._watch(self._client.process.create_task(work, name="test"))
             finally:
                 self._clean_up()
 
     def _clean_up(self) -> None:
         self._is_playing = False
-        for member in self._started:
-            member.process.clean_up()
+        self._world.clean_up()
+        for member in self._cluster.members:
             if hasattr(member, "system"):  # it has started
                 member.system._threads.close()
-        self._client.process.clean_up()
 
     def _watch(self, task: asyncio.Task[_Result]) -> _Result:
         while not task.done():
@@ -118,9 +112,9 @@ class MemoryCluster(ActorAccess):
 
     def _wait_for_threads(self) -> None:
         """Let the next jump take real time while threads work, as in `VirtualTimeLoop`."""
-        if not (jump := self._world.until_next) and self._members:
+        if not (jump := self._world.until_next) and self._cluster.hosts:
             return
-        is_blocking = any(one.process.runs and has_working_threads(one.process.loop) for one in self._started)
+        is_blocking = any(one.process.runs and has_working_threads(one.process) for one in self._cluster.members)
         while True:
             is_working = is_blocking or self._threads.do_work()
             if self._take_calls_of_threads():
@@ -133,10 +127,10 @@ class MemoryCluster(ActorAccess):
 
     def _take_calls_of_threads(self) -> bool:
         """Plan a turn for each process that another thread has called. Return whether there is one."""
-        processes = [self._client.process, *(member.process for member in self._members.values())]
-        called = [one for one in processes if one.runs and one.loop._ready]  # type: ignore[attr-defined]  # private
+        processes = [self._client.process, *(member.process for member in self._cluster.hosts.values())]
+        called = [one for one in processes if one.runs and one.ready]
         for process in called:
-            process.post(lambda: None)
+            process.notice()
         return bool(called)
 
     def blocking(self) -> BlockingClient:
@@ -146,7 +140,7 @@ class MemoryCluster(ActorAccess):
     def _loop_of_test(self) -> asyncio.AbstractEventLoop:
         if not self._is_playing:
             self._ensure_started()
-        return self._client.process.loop
+        return self._client.process
 
     # ------------------------------------------------------------ real time
 
@@ -183,54 +177,39 @@ class MemoryCluster(ActorAccess):
                 self._runner = start_thread(self._run_in_real_time, "memory cluster")
             if not self._is_playing:
                 raise ConfigurationError("nothing runs: call actors in a test with @virtual_time that has the cluster")
-            if not self._members:
-                for name in self._names:
-                    self._start(name)
-
-    def _start(self, name: NodeId) -> None:
-        self._log.restarted(name)
-        member = self._members[name] = Member(
-            name,
-            self._network,
-            self._log,
-            incarnation=next(self._lives),
-            replayed=len(self._log.entries),
-            registry=self._registry,
-            resources={},
-            placement={},
-        )
-        self._started.append(member)
+            if not self._cluster.hosts:
+                for name in self._cluster.nodes:
+                    self._cluster.start(name, lags=False)
 
     def kill(self, name: str) -> None:
         """Kill a node, as `kill -9` does. Its log stays on its disk."""
         with self._lock:
-            self._member(name).kill()
-            self._log.look_soon()
+            self._cluster.kill(self._member(name))
 
     def restart(self, name: str) -> None:
         """Restart a node, killing it first if it is running."""
         with self._lock:
             self.kill(name)
-            self._start(NodeId(name))
+            self._cluster.start(NodeId(name), lags=False)
 
     def isolate(self, name: str) -> None:
         """Cut a node off from the others, but not from the test."""
         with self._lock:
-            self._network.cut |= {frozenset((self._member(name).node_id, other)) for other in self._names}
-            self._network.cut.discard(frozenset((NodeId(name),)))
-            self._log.look_soon()
+            network = self._cluster.network
+            network.cut(between([self._member(name).node_id.key], network.hosts))
+            self._cluster.look_soon()
 
     def heal(self) -> None:
         """Restore all connections."""
         with self._lock:
-            self._network.cut.clear()
-            self._log.look_soon()
+            self._cluster.network.heal()
+            self._cluster.look_soon()
 
     def _member(self, name: str) -> Member:
         self._ensure_started()
-        member = self._members.get(NodeId(name))
+        member = self._cluster.hosts.get(NodeId(name))
         if member is None:
-            raise ConfigurationError(f"there is no node {name!r}, only {', '.join(node.key for node in self._names)}")
+            raise ConfigurationError(f"there is no node {name!r}, only {', '.join(self._cluster.network.hosts)}")
         return member
 
 
@@ -238,24 +217,16 @@ class _Client:
     """The test's own process. It tries the nodes in turn, as `OrbitClient` does."""
 
     def __init__(self, network: Network[Member], names: Sequence[NodeId], ensure_started: Callable[[], None]) -> None:
-        self.node_id = NodeId("test")
-        self.process = Process(network.world)
-        self.serving: dict[Carried[Any, Any], None] = {}
+        self.process = Process(network.world, "test")
         self._network = network
         self._nodes = itertools.cycle(names)
         self._relays = Relays()
         self._numbers = itertools.count(1)
         self._ensure_started = ensure_started
 
-    def begin(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
-        """Run the test in this process."""
-        task = self.process.loop.create_task(work, name="test")
-        self.process.post(lambda: None)  # so that the loop turns
-        return task
-
     def _is_outside(self) -> bool:
         """Return whether the running code is in an event loop that the simulation does not run."""
-        return not isinstance(asyncio.get_running_loop(), VirtualTimeLoop)
+        return not isinstance(asyncio.get_running_loop(), VirtualLoop)
 
     async def _inside(self, begin: Callable[[], Awaitable[_Result]]) -> _Result:
         """Await `begin()` in the test's process, from outside."""
@@ -263,7 +234,7 @@ class _Client:
         async def wait() -> _Result:
             return await begin()
 
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(wait(), self.process.loop))
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(wait(), self.process))
 
     async def _ask(self, work: Callable[[Attempt, Member], Awaitable[_Result]], timeout: float | None) -> _Result:
         self._ensure_started()

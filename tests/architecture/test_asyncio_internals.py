@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 PACKAGE = Path(__file__).parents[2] / "orbit_lite"
-EXEMPT = ("_runtime/internals.py", "testing/")
 
 #: Names that only asyncio has. They count wherever they stand, also in strings and as names of methods.
 DISTINCTIVE = re.compile(
@@ -46,7 +45,7 @@ def test_no_other_module_uses_a_private_name_of_asyncio(nodes_of):
     found = [
         f"{file}:{line} {name}"
         for path in sorted(PACKAGE.rglob("*.py"))
-        if not (file := path.relative_to(PACKAGE).as_posix()).startswith(EXEMPT)
+        if (file := path.relative_to(PACKAGE).as_posix()) != "_runtime/internals.py"
         for line, name in private_uses(nodes_of(path))
     ]
     assert found == []

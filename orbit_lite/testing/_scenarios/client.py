@@ -64,7 +64,7 @@ class PatientClient(_Client):
         limit = ANSWERS_KEPT / 2 if timeout is None or is_patient else timeout
         retries = Retries(Caller.CLIENT, FAILOVER, clock() + limit, Attempt.IF_DURABLE)
         while True:
-            attempt, began = Attempt.FIRST if retries.doubt is None else Attempt.IF_DURABLE, self.process.loop.ahead
+            attempt, began = Attempt.FIRST if retries.doubt is None else Attempt.IF_DURABLE, self.process.ahead
             left = math.inf if is_patient else retries.deadline - clock()
             try:
                 with self._opened():
@@ -72,7 +72,7 @@ class PatientClient(_Client):
             except InvocationFailed as error:
                 raise retries.final(error) from None
             except OrbitError as error:
-                retries.deadline += (self.process.loop.ahead - began) * is_patient
+                retries.deadline += (self.process.ahead - began) * is_patient
                 if (pause := retries.after(error, clock(), random.random())) is None:
                     raise retries.final(error) from None
             await asyncio.sleep(pause)

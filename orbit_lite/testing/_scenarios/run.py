@@ -25,18 +25,18 @@ from unittest.mock import patch
 
 from orbit_lite._actors.workflows.runs import ENDED
 from orbit_lite._store.machine import ACTORS
-from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.testing._scenarios.client import PatientClient
 from orbit_lite.testing._scenarios.threads import SteppedThreads, sleep
 from orbit_lite.testing._scenarios.trace import Trace, name_of, time_of
 from orbit_lite.testing.clock import Deadlock
+from orbit_lite.testing.simulation._kernel.driver import duration
 from orbit_lite.testing.simulation._kernel.process import quiet, repeatable
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.actors._cluster import Cluster
 from orbit_lite.testing.simulation.actors._stored import Commits, changes_in
 from orbit_lite.testing.simulation.actors.log import Proposal
 from orbit_lite.testing.simulation.actors.member import Member
-from orbit_lite.testing.simulation.faults import duration
 from orbit_proto.orbit import lite
 
 __all__ = ["ScenarioSimulation"]
@@ -89,10 +89,9 @@ class ScenarioSimulation(Cluster):
     """
 
     def __init__(self, seed: int, nodes: int) -> None:
-        super().__init__(seed, nodes)
-        self.registry = ActorRegistry()
+        super().__init__(World(seed), nodes)
         self.trace = Trace(lambda: self.now)
-        self.client = self._callers = PatientClient(self._network, self._nodes, self._begin, self.trace, self._on_call)
+        self.client = self._callers = PatientClient(self.network, self.nodes, self._begin, self.trace, self._on_call)
         self.checks: list[Callable[[], None]] = []
         self.changed = asyncio.Event()
         self.failure: BaseException | None = None
@@ -112,7 +111,7 @@ class ScenarioSimulation(Cluster):
     @property
     def now(self) -> float:
         """Seconds since the run began, with the skipped ones."""
-        return self.world.now + self.client.process.loop.ahead
+        return self.world.now + self.client.process.ahead
 
     @property
     def has_begun(self) -> bool:
@@ -123,7 +122,7 @@ class ScenarioSimulation(Cluster):
         __tracebackhide__ = True
         with quiet(self.world.broken, self.world, (Exception,)), repeatable(self), self._surroundings():
             logging.getLogger("orbit_lite").propagate = True  # pytest shows the tracebacks of the user's methods
-            task = self.client.begin(test)
+            task = self.client.process.create_task(test, name="test")
             self.world.after(_LOOK, self._look)
             try:
                 while not task.done():
@@ -134,7 +133,7 @@ class ScenarioSimulation(Cluster):
             finally:
                 self.trace.is_closed = True
                 self._chance = 0.0
-                self._clean_up()
+                self.world.clean_up()
                 for member in self._members:
                     if member.threads is not None:
                         member.threads.end()
@@ -182,28 +181,17 @@ class ScenarioSimulation(Cluster):
 
     def _begin(self) -> None:
         if not self.has_begun:
-            for node_id in self._nodes:
-                self._start(node_id)
+            for node_id in self.nodes:
+                self.start(node_id)
             self._log.elect()
 
-    def _new_member(self, node_id: NodeId, *, incarnation: int, replayed: int) -> Member:
-        member = _Node(
-            node_id,
-            self._network,
-            self._log,
-            incarnation=incarnation,
-            replayed=replayed,
-            registry=self.registry,
-            resources={},
-            placement={},
-            around_steps=self._around_step,
-        )
+    def _new_member(self, node_id: NodeId, **options: Any) -> Member:
+        member = _Node(node_id, registry=self.registry, around_steps=self._around_step, **options)
         self._members.append(member)
         return member
 
-    def _note(self, what: str, node_id: NodeId | None = None) -> None:
-        if node_id is not None:
-            self.trace.add(node_id.key, what)
+    def _note(self, what: str, node_id: NodeId) -> None:
+        self.trace.add(node_id.key, what)
 
     # ------------------------------------------------------------ faults
 
@@ -211,17 +199,16 @@ class ScenarioSimulation(Cluster):
         """Perhaps strike a node as soon as its running callback has ended. Return the fault, if any."""
         self._moments[when] += 1
         luck = self._luck
-        if self._is_healing or not member.process.runs or luck.random() >= self._chance / self._moments[when]:
+        if self.is_healing or not member.process.runs or luck.random() >= self._chance / self._moments[when]:
             return ""
         [kind] = luck.choices(list(_FAULTS), [weight for weight, _ in _FAULTS.values()])
         seconds = duration(luck.random() ** 0.5, _LONGEST)
-        if member.process.loop.is_running():
-            member.process.loop.stop()
+        member.process.stop()
         self.world.after(delay, self._fault, kind, member, seconds, when)
         return kind
 
     def _fault(self, kind: str, member: Member, seconds: float, when: str) -> None:
-        if member.process.is_alive and not self._is_healing:
+        if member.process.is_alive and not self.is_healing:
             self.faults += 1
             words = _FAULTS[kind][1].format(node=member.node_id.key, seconds=seconds, when=when)
             self.trace.add("FAULT", words, is_fault=True)
@@ -229,7 +216,7 @@ class ScenarioSimulation(Cluster):
             self._strike(kind, member, seconds, 0.0)
 
     def _any_member(self) -> Member:
-        return self._hosts[self._luck.choice(self._nodes)]
+        return self.hosts[self._luck.choice(self.nodes)]
 
     def _on_call(self, name: str) -> None:
         self._begin()
@@ -252,7 +239,7 @@ class ScenarioSimulation(Cluster):
         if not changes:
             return False
         when = f"before a commit of {changes[0].actor.addressable_type}"
-        return self._moment(self._hosts[proposal.replica.node_id], when).startswith("kill")
+        return self._moment(self.hosts[proposal.replica.node_id], when).startswith("kill")
 
     def _witness_entry(self, index: int, machine: str, data: bytes) -> None:
         if machine == ACTORS and (changes := self._commits.apply(index, data)):
@@ -261,7 +248,7 @@ class ScenarioSimulation(Cluster):
             self._busy_until = max(self._busy_until, self.world.now + _LOOK)
             self.client.process.post(self.changed.set)
             when = f"after a commit of {changes[0].actor.addressable_type}"
-            self._log.ambush = lambda author: self._moment(self._hosts[author], when)
+            self._log.ambush = lambda author: self._moment(self.hosts[author], when)
 
     # ------------------------------------------------------------ time
 
@@ -278,11 +265,11 @@ class ScenarioSimulation(Cluster):
             self._moment(self._any_member(), "at random", delay=self._luck.random() * _LOOK)
         if self.client.open > 0 or (seconds := self._until_due(with_repeating=True)) < _LEAST_SKIP:
             return
-        seconds = min(seconds, self.client.process.until_timer) - _LOOK
+        seconds = min(seconds, self.client.process.next_timer() - self.world.now) - _LOOK
         if _LEAST_SKIP < seconds < inf:
             self.trace.add("", f"{time_of(seconds)} pass")
-            self.client.process.skip(seconds)
-            for member in self._hosts.values():
+            self.client.process.set_clock(jump=seconds)
+            for member in self.hosts.values():
                 member.process.post(member.machines[ACTORS].on_recorded)  # the leader looks at the clock
 
     async def settle(self) -> None:

@@ -6,7 +6,7 @@ import threading
 import time
 from typing import Any
 
-from orbit_lite._actors.threads import Job, Threads, busy_loops, current_job
+from orbit_lite._actors.threads import Job, Threads, current_job
 from orbit_lite.testing.simulation._kernel.process import Process
 
 __all__ = ["SteppedThreads", "sleep"]
@@ -34,17 +34,13 @@ class SteppedThreads(Threads):
     def __init__(self, size: int, process: Process) -> None:
         super().__init__(size)
         self._process = process
-        self._world = process._world
+        self._world = process.world
         self._home = threading.get_ident()
         self._asleep: dict[Job, threading.Event] = {}
 
     def is_job(self) -> bool:
         """Return whether another thread than the world's asks."""
         return threading.get_ident() != self._home
-
-    def _dispatch(self) -> None:
-        super()._dispatch()
-        busy_loops.pop(self, None)  # else the loop would wait in real time for threads that sleep
 
     def _start(self, job: Job) -> None:
         gate, work = self._plan(job, _START), job._work
@@ -73,13 +69,13 @@ class SteppedThreads(Threads):
 
     def _wake(self, job: Job) -> None:
         if self._process.is_alive:
-            before = len(self._process.loop._ready)  # type: ignore[attr-defined]  # private to asyncio
+            before = len(self._process.ready)
             self._asleep.pop(job).set()
             self.wait(before)
 
     def wait(self, before: int = 0) -> None:
         """Wait until no thread works, or one has given its loop more to do than `before` callbacks."""
-        ready, deadline = self._process.loop._ready, time.perf_counter() + _LONGEST  # type: ignore[attr-defined]
+        ready, deadline = self._process.ready, time.perf_counter() + _LONGEST
         while len(ready) <= before and (awake := [job for job in self._working if job not in self._asleep]):
             if time.perf_counter() > deadline:
                 self._world.fail("liveness", f"the thread of {awake[0].call} has worked for {_LONGEST:g} real seconds")

@@ -15,6 +15,7 @@ from typing import Any, Protocol
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AppendEntriesResponse, NodeId
 from orbit_lite.raft import RaftConfig, Response, Role
+from orbit_lite.testing.simulation._kernel.network import between, links
 from orbit_lite.testing.simulation.client import SimulatedClient
 from orbit_lite.testing.simulation.faults import Cluster, Faults
 from orbit_lite.testing.simulation.invariants import Invariants
@@ -52,7 +53,6 @@ class Run(Cluster, Protocol):
     faults: Faults
     invariants: Invariants
     workload: Workload[Any]
-    is_healing: bool
     clients: list[SimulatedClient]
 
     def restart(self, node: SimulatedNode, incarnation: int) -> None: ...
@@ -101,7 +101,7 @@ class Adversary:
         if self.simulation.is_healing:
             return
         leader = self.simulation.leader()
-        if leader is not None and not leader.is_paused:
+        if leader is not None and leader.process.runs:
             name = self._random.choice(self._attacks)
             if getattr(self, f"_{name.replace(' ', '_').replace('-', '_')}")(leader):
                 self.world.step(ATTACKED, leader.number, len(name))
@@ -118,11 +118,11 @@ class Adversary:
     def _cut_off_leader(self, leader: SimulatedNode) -> bool:
         """Isolate the leader until another one is elected while the old one may still believe that it leads."""
         span = self.simulation.raft.election_timeout_min * (0.9 + 1.6 * self._random.random())
-        self.simulation.faults.cut(lambda a, b: leader.number in (a, b), span)
+        self.simulation.faults.isolate(leader, span)
         if self.simulation.raft.lease_reads:
             bound = self.simulation.raft.max_clock_drift / 2 * 0.95
             for node in self.simulation.nodes:
-                node.set_clock(rate=1 - bound if node is leader else 1 + bound)
+                node.process.set_clock(rate=1 - bound if node is leader else 1 + bound)
         return True
 
     def _lost_link(self, leader: SimulatedNode) -> bool:
@@ -150,13 +150,13 @@ class Adversary:
 
     def _deafen(self, deaf: SimulatedNode, leader: SimulatedNode) -> None:
         """Cut the link between two nodes, and stop clients from writing, so that the deaf one's log can win."""
-        pair, span = {deaf.number, leader.number}, 2 * self.simulation.raft.election_timeout_max
+        span = 2 * self.simulation.raft.election_timeout_max
         for client in self.simulation.clients:
             client.quiet_until = self.world.now + _LULL + span
-        self.world.after(_LULL, self.simulation.faults.cut, lambda a, b: {a, b} == pair, span)
+        self.world.after(_LULL, self.simulation.network.cut, between([deaf.name], [leader.name]), span)
 
     def _restart(self, node: SimulatedNode) -> None:
-        if node.is_up and not node.is_paused and not self.simulation.is_healing:
+        if node.process.runs and not self.simulation.is_healing:
             node.kill("dies for an instant")
             self.world.after(0.02 + 0.1 * self._random.random(), self.simulation.restart, node, node.incarnation)
 
@@ -170,7 +170,7 @@ class Adversary:
             return False
         span = self.simulation.raft.election_timeout_min * (0.3 + self._random.random())
         delay = 0.02 * self._random.random()
-        self.world.after(delay, self.simulation.faults.cut, lambda a, b: leader.number in (a, b), span)
+        self.world.after(delay, self.simulation.faults.isolate, leader, span)
         return True
 
     def _late_votes(self, leader: SimulatedNode) -> bool:
@@ -178,7 +178,7 @@ class Adversary:
         if not (others := self._others(leader)):
             return False
         longest = self.simulation.raft.election_timeout_max
-        self.simulation.faults.cut(lambda a, b: leader.number in (a, b), 4 * longest)
+        self.simulation.faults.isolate(leader, 4 * longest)
         number = self._random.choice(others).number
         self.simulation.network.tardy[number] = longest * (0.3 + self._random.random())
         self.world.after(4 * longest, self.simulation.network.tardy.pop, number, None)
@@ -186,13 +186,9 @@ class Adversary:
 
     def _old_orders(self, leader: SimulatedNode) -> bool:
         """Hold back the leader's requests until another node leads."""
-        network = self.simulation.network
         span = self.simulation.raft.election_timeout_max * (1 + 2 * self._random.random())
-        for node in self._others(leader):
-            link = (leader.number, node.number)
-            if link not in network.held:
-                network.held[link] = []
-                self.world.after(span, network.release, link)
+        held = links([leader.name], [node.name for node in self._others(leader)])
+        self.simulation.network.hold(held, span, spread=0.05)
         return True
 
     # ---------------------------------------------------------------- legal, and at its worst
@@ -212,7 +208,7 @@ class _LeadersClient(SimulatedClient):
         self._reads = reads
 
     def begin(self) -> None:
-        leaders = [node for node in self.nodes if node.is_up and not node.is_paused and node.core.role is Role.LEADER]
+        leaders = [node for node in self.nodes if node.process.runs and node.core.role is Role.LEADER]
         if len(leaders) < 2:
             self.world.after(_GLANCE, self.begin)
             return

@@ -7,47 +7,23 @@ their frequency (swarm testing, Groce et al. 2012), because faults hide each oth
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator
 from itertools import combinations
-from random import Random
 from typing import Protocol
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft import ChangeRefused, Member, NotLeader, RaftConfig, TransferFailed
+from orbit_lite.testing.simulation._kernel.driver import Action, draw_weighted, duration
+from orbit_lite.testing.simulation._kernel.network import Link, Weather, between, links
 from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.disk import SimulatedDisk
-from orbit_lite.testing.simulation.network import Link, Network, Weather
+from orbit_lite.testing.simulation.network import Network
 from orbit_lite.testing.simulation.node import TRAPS, SimulatedNode
 from orbit_lite.testing.simulation.simulation_config import KINDS, SimulationConfig
 
 __all__ = ["KINDS", "Action", "Cluster", "Faults", "draw_actions", "draw_weighted"]
 
 ACTED = 8  # kind of step
-
-
-@dataclass(frozen=True, slots=True)
-class Action:
-    """Something done to the cluster. time: virtual seconds. draws: numbers that decide the details."""
-
-    time: float
-    kind: str
-    draws: tuple[float, float, float]
-
-    def __str__(self) -> str:
-        return f"{self.time:9.4f}  {self.kind} {' '.join(f'{draw:.3f}' for draw in self.draws)}"
-
-
-def draw_weighted(
-    random: Random, weights: Mapping[str, float], intervals: Sequence[float], begin: float, end: float
-) -> Iterator[Action]:
-    """Yield the faults of a seed: some of the kinds, at one of the average intervals."""
-    kinds = [kind for kind in weights if random.random() < 0.6] or ["kill"]
-    interval, time = random.choice(intervals), begin
-    while (time := time + random.expovariate(1 / interval)) < end:
-        kind = random.choices(kinds, [weights[kind] for kind in kinds])[0]
-        yield Action(time, kind, (random.random(), random.random(), random.random()))
 
 
 class Cluster(Protocol):
@@ -59,13 +35,9 @@ class Cluster(Protocol):
     network: Network
     nodes: list[SimulatedNode]
     by_id: dict[NodeId, SimulatedNode]
+    is_healing: bool
 
     def leader(self) -> SimulatedNode | None: ...
-
-
-def duration(draw: float, longest: float = 6.0) -> float:
-    """Return 50 ms to `longest` seconds, evenly distributed over the orders of magnitude."""
-    return 0.05 * math.pow(longest / 0.05, draw)
 
 
 def draw_actions(simulation: Cluster) -> Iterator[Action]:
@@ -94,7 +66,7 @@ class Faults:
         self.network = simulation.network
         self.nodes = simulation.nodes
         self.wiped: list[SimulatedNode] = []
-        self._cuts: list[frozenset[Link]] = []
+        self.names = [node.name for node in self.nodes]
         self._stores = 0
         self._does = {kind: getattr(self, "_" + kind.replace(" ", "_").replace("-", "_")) for kind in KINDS}
 
@@ -117,7 +89,7 @@ class Faults:
 
     def _running(self, draw: float) -> SimulatedNode | None:
         node = self._node(draw)
-        return node if node.is_up and not node.is_paused else None
+        return node if node.process.runs else None
 
     # ---------------------------------------------------------------- processes
 
@@ -125,7 +97,7 @@ class Faults:
         if (node := self._running(who)) is None:
             return ""
         node.kill()
-        return node.node_id.key
+        return node.name
 
     def _kill_all(self, *_: float) -> str:
         for node in self.nodes:
@@ -136,20 +108,13 @@ class Faults:
         if (node := self._running(who)) is None:
             return ""
         node.trap = (TRAPS[int(where * len(TRAPS))], int(when * 4))
-        return f"{node.node_id.key} will die {node.trap[0]}, time {node.trap[1] + 1}"
+        return f"{node.name} will die {node.trap[0]}, time {node.trap[1] + 1}"
 
     def _pause(self, who: float, length: float, _: float) -> str:
         if (node := self._running(who)) is None:
             return ""
-        node.pause()
-        self.world.after(duration(length), self._resume, node, node.incarnation)
-        return f"{node.node_id.key} for {duration(length):.2f} s"
-
-    def _resume(self, node: SimulatedNode, incarnation: int) -> None:
-        if node.is_paused and node.incarnation == incarnation:
-            if self.world.trace is not None:
-                self.world.note(node.node_id.key, "goes on")
-            node.resume()
+        node.process.pause(duration(length))
+        return f"{node.name} for {duration(length):.2f} s"
 
     # ---------------------------------------------------------------- disks
 
@@ -157,7 +122,7 @@ class Faults:
         node = self._node(who)
         node.maximum_write = max(node.write_seconds[0], duration(how, 4.0))
         self.world.after(duration(length), self._fast_disk, node)
-        return f"{node.node_id.key}: writes take up to {node.maximum_write:.2f} s"
+        return f"{node.name}: writes take up to {node.maximum_write:.2f} s"
 
     def _fast_disk(self, node: SimulatedNode) -> None:
         node.maximum_write = node.write_seconds[1]
@@ -172,73 +137,53 @@ class Faults:
         if (node := self._running(who)) is None:
             return ""
         node.disk.fails_next = why
-        return f"{node.node_id.key}: the next write fails"
+        return f"{node.name}: the next write fails"
 
     # ---------------------------------------------------------------- network
 
     def _partition(self, groups: float, length: float, _: float) -> str:
         """Split the cluster into two sides that do not hear each other."""
-        sides = int(groups * ((1 << len(self.nodes)) - 2)) + 1
-        return self._cut_between(lambda a, b: (sides >> a & 1) != (sides >> b & 1), length)
+        return self._split(self.names, int(groups * ((1 << len(self.nodes)) - 2)) + 1, length)
 
     def _isolation(self, who: float, length: float, _: float) -> str:
-        alone = self._node(who).number
-        return self._cut_between(lambda a, b: alone in (a, b), length)
+        return self._cut(between([self._node(who).name], self.names), length)
 
     def _one_way_partition(self, who: float, length: float, which: float) -> str:
         """Cut a node's links in one direction."""
-        one = self._node(who).number
-        if which < 0.4:
-            return self._cut_between(lambda a, _: a == one, length)
-        if which < 0.8:
-            return self._cut_between(lambda _, b: b == one, length)
-        other = int(which * 1000) % len(self.nodes)
-        return self._cut_between(lambda a, b: (a, b) == (one, other), length)
+        one = [self._node(who).name]
+        others = self.names if which < 0.8 else [self.names[int(which * 1000) % len(self.nodes)]]
+        return self._cut(links(others, one) if 0.4 <= which < 0.8 else links(one, others), length)
 
     def _bridge(self, who: float, length: float, groups: float) -> str:
         """Split the cluster into two sides, which only one node still connects."""
-        bridge, sides = self._node(who).number, int(groups * (1 << len(self.nodes)))
-        return self._cut_between(lambda a, b: bridge not in (a, b) and (sides >> a & 1) != (sides >> b & 1), length)
+        others = [name for name in self.names if name != self._node(who).name]
+        return self._split(others, int(groups * (1 << len(others))), length)
 
     def _flapping(self, who: float, length: float, often: float) -> str:
-        node, times = self._node(who).number, 2 + int(often * 6)
+        node, times = self._node(who), 2 + int(often * 6)
         span = duration(length, 2.0)
         for turn in range(times):
-            self.world.after(turn * 2 * span, self._cut_between, lambda a, b: node in (a, b), 0.0, span)
-        return f"{self.nodes[node].node_id.key}, {times} times for {span:.2f} s"
+            self.world.after(turn * 2 * span, self.isolate, node, span)
+        return f"{node.name}, {times} times for {span:.2f} s"
 
-    def _cut_between(self, is_cut: Callable[[int, int], bool], length: float, exactly: float | None = None) -> str:
-        everyone = range(len(self.nodes))
-        cut = frozenset((a, b) for a in everyone for b in everyone if a != b and is_cut(a, b))
-        if not cut:
-            return ""
-        self._cuts.append(cut)
-        self._join_cuts()
-        span = duration(length, 8.0) if exactly is None else exactly
-        self.world.after(span, self._heal, cut)
-        name = [node.node_id.key for node in self.nodes]
-        return f"{' '.join(f'{name[a]}→{name[b]}' for a, b in sorted(cut))} for {span:.2f} s"
+    def isolate(self, node: SimulatedNode, seconds: float) -> None:
+        """Cut all links of a node."""
+        self.network.cut(between([node.name], self.names), seconds)
 
-    def cut(self, is_cut: Callable[[int, int], bool], span: float) -> None:
-        """Cut the links between nodes with these numbers for `span` seconds."""
-        self._cut_between(is_cut, 0.0, span)
+    def _split(self, names: list[str], sides: int, length: float) -> str:
+        """Cut the links between two sides. sides: has a bit for each name."""
+        side = [name for place, name in enumerate(names) if sides >> place & 1]
+        return self._cut(between(side, [name for name in names if name not in side]), length)
 
-    def _heal(self, cut: frozenset[Link]) -> None:
-        if cut in self._cuts:
-            self._cuts.remove(cut)
-            self._join_cuts()
-
-    def _join_cuts(self) -> None:
-        self.network.cut = set().union(*self._cuts)
+    def _cut(self, cut: list[Link], length: float) -> str:
+        self.network.cut(cut, span := duration(length, 8.0))
+        return _describe(cut, span)
 
     def _held_link(self, one: float, other: float, length: float) -> str:
         """Hold back the messages of a link, and deliver them later in any order."""
-        link = (self._node(one).number, int(other * len(self.nodes)))
-        if link[0] == link[1] or link in self.network.held:
-            return ""
-        self.network.held[link] = []
-        self.world.after(duration(length), self.network.release, link)
-        return f"{self.nodes[link[0]].node_id.key}→{self.nodes[link[1]].node_id.key} for {duration(length):.2f} s"
+        held = links([self._node(one).name], [self.names[int(other * len(self.nodes))]])
+        self.network.hold(held, duration(length), spread=0.05)
+        return _describe(held, duration(length))
 
     def _weather_change(self, bad: float, slow: float, late: float) -> str:
         self.network.weather = weather(bad, slow, late)
@@ -251,7 +196,7 @@ class Faults:
         node = self._node(who)
         node.damage = share * 0.5
         self.world.after(2.0, self._sound_snapshots, node)
-        return node.node_id.key
+        return node.name
 
     def _sound_snapshots(self, node: SimulatedNode) -> None:
         node.damage = 0.0
@@ -263,35 +208,49 @@ class Faults:
         if self.simulation.raft.lease_reads:
             return ""
         node = self._node(who)
-        node.set_clock(jump=duration(length, 3600.0))
-        return f"{node.node_id.key}: {duration(length, 3600.0):.2f} s ahead"
+        node.process.set_clock(jump=duration(length, 3600.0))
+        return f"{node.name}: {duration(length, 3600.0):.2f} s ahead"
 
     def _clock_drift(self, who: float, how: float, _: float) -> str:
         """Make a clock fast or slow. With lease reads, two clocks differ by at most the configured share."""
         node = self._node(who)
         bound = self.simulation.raft.max_clock_drift / 2 * 0.95 if self.simulation.raft.lease_reads else 0.6
-        node.set_clock(rate=1 + (how * 2 - 1) * bound)
-        return f"{node.node_id.key}: {node.clock_rate:.3f}"
+        node.process.set_clock(rate=1 + (how * 2 - 1) * bound)
+        return f"{node.name}: {node.process.rate:.3f}"
 
     # ---------------------------------------------------------------- membership
 
     def _add_learner(self, who: float, *_: float) -> str:
-        return self._add(who, voter=False)
+        leader = self._settled_leader()
+        return self._change(leader, self._outsiders(leader), who, False) if leader else ""
 
     def _add_voter(self, who: float, *_: float) -> str:
-        return self._add(who, voter=True)
-
-    def _add(self, who: float, *, voter: bool) -> str:
+        """Ask for a new voter, which the leader must refuse. Then add a learner, and promote it as soon as possible."""
         if (leader := self._settled_leader()) is None:
             return ""
-        outside = [node for node in self.nodes if leader.core.configuration.member(node.node_id) is None]
-        return self._change(leader, outside, who, voter) if outside else ""
+        outsiders = self._outsiders(leader)
+        if done := self._change(leader, outsiders, who, True):
+            return done
+        if self._change(leader, outsiders, who, False):
+            self._promote_soon(outsiders[int(who * len(outsiders))], attempts=30)
+        return ""  # it counts once the node votes
+
+    def _promote_soon(self, node: SimulatedNode, attempts: int) -> None:
+        leader = None if self.simulation.is_healing else self._settled_leader()
+        if leader and node.node_id in leader.core.configuration.learners and self._change(leader, [node], 0.0, True):
+            self.world.coverage["add voter"] += 1
+            self.world.note("fault", f"add voter: {node.name}, says {leader.name}")
+        elif attempts:
+            self.world.after(0.1, self._promote_soon, node, attempts - 1)
+
+    def _outsiders(self, leader: SimulatedNode) -> list[SimulatedNode]:
+        return [node for node in self.nodes if leader.core.configuration.member(node.node_id) is None]
 
     def _promotion(self, who: float, *_: float) -> str:
         if (leader := self._settled_leader()) is None:
             return ""
         learners = [node for node in self.nodes if node.node_id in leader.core.configuration.learners]
-        return self._change(leader, learners, who, True) if learners else ""
+        return self._change(leader, learners, who, True)
 
     def _demotion(self, who: float, *_: float) -> str:
         if (leader := self._settled_leader()) is None or len(leader.core.configuration.voters) < 3:
@@ -301,7 +260,7 @@ class Faults:
 
     def _removal(self, who: float, rarely: float, _: float) -> str:
         leader = self.simulation.leader()
-        if leader is None or leader.is_paused:
+        if leader is None or not leader.process.runs:
             return ""
         members = leader.core.configuration.members
         if self.wiped:
@@ -316,9 +275,11 @@ class Faults:
     def _settled_leader(self) -> SimulatedNode | None:
         """Return the leader, unless a member that lost its store waits for its removal."""
         leader = self.simulation.leader()
-        return leader if leader is not None and not leader.is_paused and not self.wiped else None
+        return leader if leader is not None and leader.process.runs and not self.wiped else None
 
     def _change(self, leader: SimulatedNode, candidates: list[SimulatedNode], who: float, voter: bool | None) -> str:
+        if not candidates:
+            return ""
         node = candidates[int(who * len(candidates))]
         member = None if voter is None else Member(node.node_id, voter=voter)
         try:
@@ -326,13 +287,13 @@ class Faults:
         except (ChangeRefused, NotLeader) as error:
             self.world.coverage["change of membership refused"] += 1
             if self.world.trace is not None:
-                self.world.note(leader.node_id.key, f"refuses {member or node.node_id.key}: {error}")
+                self.world.note(leader.name, f"refuses {member or node.name}: {error}")
             return ""
-        return f"{node.node_id.key}, says {leader.node_id.key}"
+        return f"{node.name}, says {leader.name}"
 
     def _transfer(self, who: float, *_: float) -> str:
         leader = self.simulation.leader()
-        if leader is None or leader.is_paused:
+        if leader is None or not leader.process.runs:
             return ""
         target = self.nodes[int(who * len(self.nodes))]
         try:
@@ -340,7 +301,7 @@ class Faults:
         except (TransferFailed, NotLeader):
             self.world.coverage["transfer refused"] += 1
             return ""
-        return f"{leader.node_id.key} → {target.node_id.key}"
+        return f"{leader.name} → {target.name}"
 
     def _lost_store(self, who: float, *_: float) -> str:
         """Restart a node under its id without its store, but only while a majority remembers everything."""
@@ -369,24 +330,18 @@ class Faults:
         node.wipe(SimulatedDisk(f"store {node.number}.{self._stores}"))
         if is_member:
             self.wiped.append(node)
-        return node.node_id.key
+        return node.name
 
     # ---------------------------------------------------------------- the end of all faults
 
     def end(self) -> None:
         """Revert all faults: network, disks and clocks are right again, and every process runs."""
-        self._cuts.clear()
-        self.network.cut.clear()
-        self.network.weather = Weather()
-        self.network.tardy.clear()
-        for link in list(self.network.held):
-            self.network.release(link)
+        self.network.heal()
         for node in self.nodes:
             node.damage, node.trap, node.disk.fails_next = 0.0, None, None
             self._fast_disk(node)
-            node.set_clock(rate=1.0)
-            if node.is_paused:
-                node.resume()
+            node.process.set_clock(rate=1.0)
+            node.process.resume()
             if not node.is_up:
                 node.start()
         for one, other in combinations(self.nodes, 2):  # as an operator makes sure that stores are known
@@ -394,8 +349,9 @@ class Faults:
                 if peer not in self.wiped and peer.node_id in node.disk.peers():
                     node.disk.remember_peer(peer.node_id, peer.disk.store_id)
 
-    def is_known_wiped(self, node: SimulatedNode) -> bool:
-        return node in self.wiped
+
+def _describe(hit: list[Link], seconds: float) -> str:
+    return f"{' '.join(f'{a}→{b}' for a, b, _ in sorted(hit))} for {seconds:.2f} s" if hit else ""
 
 
 def weather(bad: float, slow: float, late: float) -> Weather:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any, Protocol
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft import RaftCore
+from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation.disk import SimulatedDisk
 
 __all__ = ["Host"]
@@ -17,10 +18,9 @@ class Host(Protocol):
 
     node_id: NodeId
     number: int
-    incarnation: int
+    name: str
+    process: Process
     is_up: bool
-    is_paused: bool
-    backlog: list[tuple[Callable[..., object], tuple[Any, ...]]]
     core: RaftCore
     disk: SimulatedDisk
     former_disks: list[SimulatedDisk]
@@ -28,10 +28,7 @@ class Host(Protocol):
 
     @property
     def nodes(self) -> Mapping[NodeId, Any]: ...
-    def accepts(self, peer: Any) -> bool: ...
-    def admits(self, peer: Any) -> bool: ...
     def knows(self, peer: Any) -> bool: ...
-    def receive(self, rpc: Any, carried: Any) -> None: ...
+    def receive(self, rpc: Any) -> None: ...
     def receive_response(self, rpc: Any, response: Any) -> None: ...
-    def unreachable(self, rpc: Any) -> None: ...
     def serve(self, attempt: Any) -> None: ...

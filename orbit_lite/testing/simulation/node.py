@@ -13,6 +13,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
+from orbit_lite.errors import OrbitError
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
 from orbit_lite.raft import (
     Configuration,
@@ -35,16 +36,18 @@ from orbit_lite.raft import (
 )
 from orbit_lite.raft._members.vouching import Vouching
 from orbit_lite.raft.trust import Introduction
+from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation._kernel.world import Violation, World
 from orbit_lite.testing.simulation.client import LATENCY, Attempt
 from orbit_lite.testing.simulation.disk import SimulatedDisk, Write, checksum
+from orbit_lite.testing.simulation.host import Host
 from orbit_lite.testing.simulation.invariants import Invariants
 from orbit_lite.testing.simulation.machine import Replica, Workload
-from orbit_lite.testing.simulation.network import Network, Rpc
+from orbit_lite.testing.simulation.network import Network, Rpc, describe
 
 __all__ = ["CLUSTER", "TRAPS", "SimulatedNode"]
 
-TIMER, WRITTEN, SERVED = 5, 6, 7  # kinds of steps
+DELIVERED, ANSWERED, TIMER, WRITTEN, SERVED = 1, 2, 5, 6, 7  # kinds of steps
 
 CLUSTER = "simulation"
 
@@ -53,7 +56,7 @@ TRAPS = ("before a write", "during a write", "after a write", "between sends", "
 
 
 class SimulatedNode:
-    """One process and its disk. number: identifies the node in the digest and in links."""
+    """One process and its disk. number: identifies the node in the digest."""
 
     def __init__(
         self,
@@ -74,6 +77,7 @@ class SimulatedNode:
     ) -> None:
         self.died = died
         self.node_id = node_id
+        self.name = node_id.key
         self.number = number
         self.is_founder = is_founder
         self.disk = disk
@@ -86,17 +90,13 @@ class SimulatedNode:
         self.state_machine = state_machine
         self.workload = workload
         self.is_up = False
-        self.is_paused = False
         self.incarnation = 0
-        self.backlog: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
         self.trap: tuple[str, int] | None = None
         self.damage = 0.0  # share of the snapshot chunks that it damages while sending
         self.write_seconds = write_seconds
         self.maximum_write = write_seconds[1]  # the current maximum
         self._random: Random = world.stream(f"node {node_id.key}")
-        self._clock = self._random.random() * 1000.0  # local seconds at _clock_at
-        self._clock_at = 0.0
-        self.clock_rate = 1.0
+        self.process = Process(world, ahead=self._random.random() * 1000.0)  # each start takes its clock over
         self.core: RaftCore = None  # type: ignore[assignment]  # set by start()
         self._forget()
 
@@ -114,7 +114,6 @@ class SimulatedNode:
         self._timer_at = float("inf")
         self._snapshot_index = 0
         self._is_snapshotting = False
-        self.backlog.clear()
         self.trap = None
         self._vouching = Vouching(CLUSTER)
 
@@ -124,12 +123,14 @@ class SimulatedNode:
         """Start the process from the content of its disk."""
         self._forget()
         self.is_up = True
+        self.process = Process(self.world, self.name, rate=self.process.rate, ahead=self.process.ahead)
+        self.process.set_exception_handler(lambda _, context: self.world.broken.append(context["exception"]))
         stored = self.disk.load()
-        self.core = RaftCore(self.node_id, self.config, stored, now=self.clock(), random=self._random.random)
+        self.core = RaftCore(self.node_id, self.config, stored, now=self.process.time(), random=self._random.random)
         self.core._is_thrifty = True
         self.invariants.started(self, stored)
         if self.world.trace is not None:
-            self.world.note(self.node_id.key, f"starts: {self._shown()} log …{self.core.last_index}")
+            self.world.note(self.name, f"starts: {self._shown()} log …{self.core.last_index}")
         self.pump()
 
     def kill(self, why: str = "killed") -> None:
@@ -142,40 +143,15 @@ class SimulatedNode:
         if self.core.snapshot is not None and self.disk.incoming is not None:
             self.world.coverage["snapshot installation interrupted"] += 1
         if self.world.trace is not None:
-            self.world.note(self.node_id.key, why + (f"; the write on the way was {fate}" if fate else ""))
-        self.is_up = self.is_paused = False
+            self.world.note(self.name, why + (f"; the write on the way was {fate}" if fate else ""))
+        self.is_up = False
+        self.process.kill()
         self.incarnation += 1
         for _, attempt in [*self.proposals.values(), *self.reads]:
             self._refuse(attempt, None, may_have_run=True)  # connection reset
         self.proposals.clear()
         self.reads.clear()
-        self.backlog.clear()
         self.died(self)
-
-    def pause(self) -> None:
-        """Suspend the process (SIGSTOP) while the world and its clock go on."""
-        self.is_paused = True
-
-    def resume(self) -> None:
-        self.is_paused = False
-        backlog, self.backlog[:] = list(self.backlog), []
-        for call, arguments in backlog:
-            if self.is_up:
-                call(*arguments)
-        if self.is_up:
-            self._timer(self.incarnation)
-
-    def clock(self) -> float:
-        """Return the time of the node's monotonic clock."""
-        return self._clock + (self.world.now - self._clock_at) * self.clock_rate
-
-    def set_clock(self, *, rate: float | None = None, jump: float = 0.0) -> None:
-        """Change the speed of the clock, or set it ahead."""
-        self._clock, self._clock_at = self.clock() + jump, self.world.now
-        self.clock_rate = self.clock_rate if rate is None else rate
-        self._timer_at = float("inf")
-        if self.is_up:
-            self._arm()
 
     def _trapped(self, point: str) -> bool:
         """Kill the process if it should die at this point. Return whether it did."""
@@ -190,26 +166,24 @@ class SimulatedNode:
 
     # ---------------------------------------------------------------- peers
 
-    def admits(self, peer: SimulatedNode) -> bool:
+    def admits(self, peer: Host) -> bool:
         """Return whether the peer may send requests, as real servers do: it is a member, or members vouch for it."""
         if self.core.is_member(peer.node_id) or self._vouching.counts(peer.node_id, peer.disk.store_id):
             return True
         self.world.coverage["stranger refused"] += 1
         if self._vouching.begin(self.world.now):
-            self.world.after(LATENCY, self._ask_around, self.incarnation)
+            self.process.call_later(LATENCY, self._ask_around)
         return False
 
-    def _ask_around(self, incarnation: int) -> None:
+    def _ask_around(self) -> None:
         """Ask the known nodes for the members: its own members and, as an operator would configure, the founders."""
-        if incarnation != self.incarnation or not self.is_up:
-            return
-        cut = self.network.cut
         answers = [
             peer.introduction()
             for peer in self.nodes.values()
             if (peer.is_founder or self.core.is_member(peer.node_id))
             and peer.is_up
-            and not {(self.number, peer.number), (peer.number, self.number)} & cut
+            and self.network.connects(self.name, peer.name)
+            and self.network.connects(peer.name, self.name)
         ]
         self._vouching.end(answers, self.disk.peers(), "", self.world.now)
 
@@ -218,7 +192,7 @@ class SimulatedNode:
         members = {str(member.node_id): "" for member in self.core.configuration.members}
         return Introduction(CLUSTER, str(self.node_id), self.disk.store_id, members=members)
 
-    def accepts(self, peer: SimulatedNode) -> bool:
+    def accepts(self, peer: Host) -> bool:
         """Return whether both nodes have the stores that they know each other by; otherwise messages are dropped.
 
         The first contact with a member decides, and is remembered durably, as after a transport's handshake.
@@ -228,7 +202,7 @@ class SimulatedNode:
         self.world.coverage["message of a wiped node refused"] += 1
         return False
 
-    def knows(self, peer: SimulatedNode) -> bool:
+    def knows(self, peer: Host) -> bool:
         """Return whether the peer has the store that this node remembers, if it remembers one."""
         known = self.disk.peers().get(peer.node_id)
         if known is not None:
@@ -237,43 +211,54 @@ class SimulatedNode:
             self.disk.remember_peer(peer.node_id, peer.disk.store_id)
         return True
 
-    def receive(self, rpc: Rpc, carried: Outgoing) -> None:
-        self.core.receive(carried.request, token=rpc, now=self.clock(), transfer=carried.transfer)
+    def receive(self, rpc: Rpc) -> None:
+        if self.is_up and not self.process.runs:
+            self.process.post(self.receive, rpc)
+        elif self.is_up and self.accepts(rpc.source) and self.admits(rpc.source):
+            self.world.step(DELIVERED, self.number, rpc.source.number, rpc.sent.request.term)
+            if self.world.trace is not None:
+                self.world.note(self.name, f"< {rpc.source.name} {describe(rpc.carried.request)}")
+            self.core.receive(rpc.carried.request, token=rpc, now=self.process.time(), transfer=rpc.sent.transfer)
+            self.pump()
+        else:
+            self.world.after(self.network.weather.minimum_delay, rpc.expire)  # connection refused
+
+    def receive_response(self, rpc: Rpc, result: Response | OrbitError) -> None:
+        response = None if isinstance(result, OrbitError) or not self.accepts(rpc.target) else result
+        self.world.step(ANSWERED, self.number, rpc.target.number, response.term if response else -1)
+        if response and self.world.trace is not None:
+            self.world.note(self.name, f"< {rpc.target.name} {describe(response)}")
+        if rpc.attempt is not None:
+            index = response.index if isinstance(response, ReadIndexResponse) else None
+            self.world.coverage["read at a follower"] += index is not None
+            self._answer_read(rpc.attempt, index)
+        elif response is None:
+            self._unreachable(rpc.sent)
+        else:
+            self.core.receive_response(rpc.sent, response, self.process.time())
+            self.pump()
+
+    def _unreachable(self, sent: Outgoing) -> None:
+        self.core.unreachable(sent, self.process.time())
         self.pump()
-
-    def receive_response(self, rpc: Rpc, response: Response) -> None:
-        if isinstance(response, ReadIndexResponse):
-            self._answer_follower_read(rpc, response.index)
-        else:
-            self.core.receive_response(rpc.sent, response, self.clock())
-            self.pump()
-
-    def unreachable(self, rpc: Rpc) -> None:
-        if isinstance(rpc.sent.request, ReadIndexRequest):
-            self._answer_follower_read(rpc, None)
-        else:
-            self.core.unreachable(rpc.sent, self.clock())
-            self.pump()
 
     # ---------------------------------------------------------------- time
 
     def _arm(self) -> None:
         """Schedule `_timer` for the core's deadline."""
-        due = self._clock_at + (self.core.next_deadline - self._clock) / self.clock_rate
-        if due < self._timer_at:
-            self._timer_at = due = max(due, self.world.now)
-            self.world.at(due, self._timer, self.incarnation)
+        if (due := self.core.next_deadline) < self._timer_at:
+            self._timer_at = due
+            self.process.call_at(due, self._timer, due)
 
-    def _timer(self, incarnation: int) -> None:
-        if incarnation != self.incarnation or not self.is_up or self.is_paused:
+    def _timer(self, due: float) -> None:
+        if due != self._timer_at:
             return
         self._timer_at = float("inf")
-        now = self.clock()
-        if now + 1e-9 >= self.core.next_deadline:
+        if (now := self.process.time()) >= self.core.next_deadline:
             self.world.step(TIMER, self.number)
             if self.world.trace is not None:
-                self.world.note(self.node_id.key, f"time is up: {self._shown()}")
-            self.core.handle_timer(max(now, self.core.next_deadline))
+                self.world.note(self.name, f"time is up: {self._shown()}")
+            self.core.handle_timer(now)
             self.pump()
         else:
             self._arm()
@@ -291,11 +276,11 @@ class SimulatedNode:
                 self._send(sent)
             if ready.must_persist:
                 if self.saving is not None:
-                    raise Violation("one write at a time", f"{self.node_id.key}: two Readies to persist")
+                    raise Violation("one write at a time", f"{self.name}: two Readies to persist")
                 self.saving = ready
                 self._write(ready, Write(ready.hard_state, ready.entries, ready.chunk, ready.install))
             else:
-                core.persisted(ready, self.clock())
+                core.persisted(ready, self.process.time())
                 self._finish(ready, intact=True)
             if not self.is_up:
                 return
@@ -326,27 +311,24 @@ class SimulatedNode:
         self.invariants.sends(self, sent)
         target = self.nodes.get(sent.to)
         if target is None:
-            raise Violation("known peers", f"{self.node_id.key}: a request to {sent.to}, which never was a member")
-        carried = sent
-        if isinstance(request := sent.request, InstallSnapshotRequest):
-            try:
-                data = self.disk.read_snapshot(request.meta, request.offset, self.config.snapshot_chunk_bytes)
-            except LookupError:
-                self.world.coverage["snapshot replaced while it was sent"] += 1
-                self.world.after(0.0, self._gone, Rpc(self, target, sent, self.world.now))
-                return
-            if self._random.random() < self.damage:
-                self.world.coverage["snapshot damaged on the way"] += 1
-                data = data[:-1] + bytes([data[-1] ^ 1]) if data else data
-            carried = replace(sent, request=replace(request, data=data))
-        self.network.send(self, target, sent, carried)
+            raise Violation("known peers", f"{self.name}: a request to {sent.to}, which never was a member")
+        if isinstance(sent.request, InstallSnapshotRequest):
+            wait = self._random.random() * self.maximum_write * len(self._jobs)  # the read shares the disk with writes
+            self.process.call_later(wait, self._send_chunk, target, sent, sent.request)
+        else:
+            Rpc(self.network, self, target, sent, sent)
 
-    def _gone(self, rpc: Rpc) -> None:
-        if self.incarnation == rpc.incarnation:
-            if self.is_paused:
-                self.backlog.append((self._gone, (rpc,)))
-            else:
-                self.unreachable(rpc)
+    def _send_chunk(self, target: SimulatedNode, sent: Outgoing, request: InstallSnapshotRequest) -> None:
+        try:
+            data = self.disk.read_snapshot(request.meta, request.offset, self.config.snapshot_chunk_bytes)
+        except LookupError:
+            self.world.coverage["snapshot replaced while it was sent"] += 1
+            self._unreachable(sent)
+            return
+        if self._random.random() < self.damage:
+            self.world.coverage["snapshot damaged on the way"] += 1
+            data = data[:-1] + bytes([data[-1] ^ 1]) if data else data
+        Rpc(self.network, self, target, sent, replace(sent, request=replace(request, data=data)))
 
     # ---------------------------------------------------------------- the disk
 
@@ -385,16 +367,10 @@ class SimulatedNode:
             self.kill(f"stops: {error}")
             return
         self.world.step(WRITTEN, self.number, self.disk.last_index, self.disk.hard_state.term)
-        if self._trapped("after a write"):
-            return
-        if self.is_paused:
-            self.backlog.append((self._saved, (incarnation, intact)))
-        else:
-            self._saved(incarnation, intact)
+        if not self._trapped("after a write"):
+            self.process.call_now(self._saved, intact)
 
-    def _saved(self, incarnation: int, intact: bool) -> None:
-        if incarnation != self.incarnation:
-            return
+    def _saved(self, intact: bool) -> None:
         ready, write = self._jobs.popleft()
         if self._jobs:
             self._begin()
@@ -405,7 +381,7 @@ class SimulatedNode:
             self.invariants.saved(self, ready, intact)
             if ready.install is not None:
                 self.world.coverage["snapshot installed" if intact else "snapshot found damaged"] += 1
-            self.core.persisted(ready, self.clock(), snapshot_intact=intact)
+            self.core.persisted(ready, self.process.time(), snapshot_intact=intact)
             self.invariants.observe(self)
             self._finish(ready, intact=intact)
             if not self.is_up:
@@ -431,9 +407,7 @@ class SimulatedNode:
             return True
         for entry in entries:
             if entry.index != self.applied + 1:
-                raise Violation(
-                    "state machine safety", f"{self.node_id.key} applies {entry.index} after {self.applied}"
-                )
+                raise Violation("state machine safety", f"{self.name} applies {entry.index} after {self.applied}")
             command = entry.command
             result: bytes | None = b""
             if isinstance(command, LiteCommand):
@@ -466,7 +440,7 @@ class SimulatedNode:
 
     def _take_snapshot(self) -> None:
         if self.configuration is None:
-            raise Violation("snapshot", f"{self.node_id.key}: entries were applied before any configuration")
+            raise Violation("snapshot", f"{self.name}: entries were applied before any configuration")
         data = self.replica.snapshot()
         meta = SnapshotMeta(self.applied, self.applied_term, self.configuration, len(data), checksum(data))
         self.invariants.snapshot(self, meta)
@@ -493,16 +467,16 @@ class SimulatedNode:
         if not self.is_up:
             self._refuse(attempt, None, may_have_run=False)
             return
-        if self.is_paused:
-            self.backlog.append((self.serve, (attempt,)))
+        if not self.process.runs:
+            self.process.post(self.serve, attempt)
             return
         self.world.step(SERVED, self.number, attempt.number)
         if self.world.trace is not None:
-            self.world.note(self.node_id.key, f"< {attempt.client.name} {attempt.operation}")
+            self.world.note(self.name, f"< {attempt.client.name} {attempt.operation}")
         try:
             if attempt.command is not None:
                 command = LiteCommand(LiteKind.DATA, attempt.client.name, attempt.seq, attempt.command)
-                term, index = self.core.propose([command], self.clock())
+                term, index = self.core.propose([command], self.process.time())
                 before = self.proposals.get(index)
                 self.proposals[index] = (term, attempt)
                 if before is not None:
@@ -512,7 +486,7 @@ class SimulatedNode:
             ):
                 self._read_as_follower(attempt, self.nodes[leader])
             else:
-                self.core.read(attempt, self.clock())
+                self.core.read(attempt, self.process.time())
         except NotLeader as error:
             self._refuse(attempt, error.leader, may_have_run=False)
         except ProposalDropped:
@@ -522,19 +496,13 @@ class SimulatedNode:
 
     def _read_as_follower(self, attempt: Attempt, leader: SimulatedNode) -> None:
         sent = Outgoing(leader.node_id, ReadIndexRequest(self.core.term, self.node_id))
-        rpc = self.network.send(self, leader, sent, sent)
-        rpc.attempt = attempt
-
-    def _answer_follower_read(self, rpc: Rpc, index: int | None) -> None:
-        if index is not None:
-            self.world.coverage["read at a follower"] += 1
-        self._answer_read(rpc.attempt, index)
+        Rpc(self.network, self, leader, sent, sent).attempt = attempt
 
     def _answer_read(self, attempt: object, index: int | None) -> None:
         """Handle the core's answer to a read: apply everything up to index first. None means that the client must
         retry."""
         if isinstance(attempt, Rpc) or not isinstance(attempt, Attempt):
-            raise Violation("reads", f"{self.node_id.key}: an answer to a read that nobody asked for")
+            raise Violation("reads", f"{self.name}: an answer to a read that nobody asked for")
         if index is None:
             self._refuse(attempt, self.core.leader, may_have_run=False)
             return
@@ -567,11 +535,11 @@ class SimulatedNode:
 
     def change(self, member: Member | None, node_id: NodeId) -> None:
         """Ask the core for a change of the membership. Raises as the core does."""
-        self.core.change(member, node_id, self.clock())
+        self.core.change(member, node_id, self.process.time())
         self.pump()
 
     def transfer(self, target: NodeId) -> None:
-        self.core.transfer(target, self.clock())
+        self.core.transfer(target, self.process.time())
         self.pump()
 
     def wipe(self, disk: SimulatedDisk) -> None:

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
 from random import Random
 from typing import Any
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft import Configuration, Member, RaftConfig, Role, StateMachine, bootstrap_state
-from orbit_lite.testing.simulation._kernel.world import Violation, World
+from orbit_lite.testing.simulation._kernel.driver import Action, Driver, Plan, Report, duration
+from orbit_lite.testing.simulation._kernel.world import Violation
 from orbit_lite.testing.simulation.adversary import Adversary, worst_config
 from orbit_lite.testing.simulation.client import SimulatedClient
 from orbit_lite.testing.simulation.disk import SimulatedDisk
-from orbit_lite.testing.simulation.faults import Action, Faults, draw_actions, duration, weather
+from orbit_lite.testing.simulation.faults import Faults, draw_actions, weather
 from orbit_lite.testing.simulation.invariants import Invariants
 from orbit_lite.testing.simulation.linearizability import Call, check_linearizability
 from orbit_lite.testing.simulation.machine import KeyValueMachine, KeyValueWorkload, Workload
@@ -27,74 +28,7 @@ __all__ = ["Plan", "Report", "Simulation"]
 _MOST_ACTIONS = 2_000  # the limit for one run; runs of ordinary length have fewer
 
 
-@dataclass(frozen=True, slots=True)
-class Plan:
-    """The part of a seed's draws to use. The full plan is the seed's run; shrinking leaves parts out.
-
-    actions: None for all. steps: when the faults end. clients: how many take part. calm: the network begins without
-    loss, and there is no adversary.
-    """
-
-    steps: int
-    clients: int
-    actions: tuple[Action, ...] | None = None
-    calm: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """The result of a run.
-
-    time: virtual seconds. rule, problem: the broken rule and the details, or empty. digest: equal in equal runs.
-    actions: what was done to the cluster. coverage: how often each fault and effect occurred.
-    """
-
-    seed: int
-    nodes: int
-    steps: int
-    time: float
-    digest: int
-    plan: Plan
-    rule: str = ""
-    problem: str = ""
-    actions: tuple[Action, ...] = ()
-    coverage: dict[str, int] = field(default_factory=dict)
-    calls: int = 0
-    trace: tuple[str, ...] = ()
-
-    @property
-    def ok(self) -> bool:
-        return not self.rule
-
-
-def reported(
-    world: World, nodes: int, plan: Plan, play: Callable[[], None], *, done: list[Action], calls: Callable[[], int]
-) -> Report:
-    """Call `play`, which raises Violation for a broken rule, and report the run. done: gets its actions."""
-    rule = problem = ""
-    try:
-        play()
-    except Violation as violation:
-        rule, problem = violation.rule, violation.message
-    except Exception as error:  # noqa: BLE001  (code that fails is a finding, and the report needs its seed)
-        rule, problem = "no crash", f"{type(error).__name__}: {error} ({_place(error)})"
-    return Report(
-        seed=world.seed,
-        nodes=nodes,
-        steps=world.steps,
-        time=world.now,
-        digest=world.digest,
-        plan=plan,
-        rule=rule,
-        problem=problem,
-        actions=tuple(done),
-        coverage=dict(sorted((+world.coverage).items())),
-        calls=calls(),
-        trace=tuple(world.trace or ()),
-    )
-
-
-class Simulation:
+class Simulation(Driver):
     """A cluster in virtual time. Call `run` once.
 
     nodes: number of founders. state_machine: creates one replica of the machine under test. workload: what clients do
@@ -113,9 +47,9 @@ class Simulation:
         traced: bool = False,
     ) -> None:
         self.config = config = config or SimulationConfig()
-        self.plan = plan = plan or Plan(config.steps, config.clients)
-        self.founders = nodes
-        self.world = world = World(seed, traced=traced)
+        plan = plan or Plan(config.steps, config.clients)
+        super().__init__(seed, nodes, plan, traced=traced)
+        world = self.world
         self.raft = config.raft or draw_raft_config(world.stream("raft config"))
         luck = world.stream("luck").random
         has_adversary = luck() < config.adversary and bool(config.faults) and not plan.calm
@@ -125,9 +59,6 @@ class Simulation:
         self.invariants = Invariants(world)
         self.by_id: dict[NodeId, SimulatedNode] = {}
         self._random = world.stream("cluster")
-        self.is_healing = False
-        self._ended = False
-        self._done: list[Action] = []
         if workload is None:
             workload = KeyValueWorkload()
         ids = [NodeId(f"n{number}") for number in range(1, nodes + config.spares + 1)]
@@ -185,15 +116,8 @@ class Simulation:
 
     # ---------------------------------------------------------------- the run
 
-    def run(self) -> Report:
-        """Run to the end, or to the first broken rule."""
-        return reported(self.world, self.founders, self.plan, self._play, done=self._done, calls=self._count_calls)
-
-    def _play(self) -> None:
-        self._begin()
-        self.world.run_until(lambda: self.world.steps >= self.plan.steps)
-        self._recover()
-        self._check_history()
+    def _surroundings(self) -> AbstractContextManager[None]:
+        return nullcontext()  # the core has no tasks, and gets its time and chance as arguments
 
     def _count_calls(self) -> int:
         return sum(len(client.calls) for client in self._everybody())
@@ -206,33 +130,22 @@ class Simulation:
             node.start()
         for client in self.clients:
             self.world.after(0.5 + self._random.random(), client.begin)
-        actions: Iterable[Action] = draw_actions(self) if self.plan.actions is None else self.plan.actions
         if self.adversary is not None:
             self.adversary.begin()
-            if self.adversary.is_alone:
-                actions = ()
-        self._actions = islice(actions, _MOST_ACTIONS)
-        self._next_action()
 
-    def _next_action(self) -> None:
-        if (action := next(self._actions, None)) is not None:
-            self.world.at(max(action.time, self.world.now), self._act, action)
+    def _draw_actions(self) -> Iterable[Action]:
+        is_alone = self.adversary is not None and self.adversary.is_alone
+        return () if is_alone else islice(draw_actions(self), _MOST_ACTIONS)
 
     def _act(self, action: Action) -> None:
-        if not self.is_healing:
-            self._done.append(action)
-            self.faults.act(action)
-            self._next_action()
+        self.faults.act(action)
 
     # ---------------------------------------------------------------- the end
 
     def _recover(self) -> None:
         """End all faults, and check that a leader, a write and equal states follow in time."""
         world, invariants = self.world, self.invariants
-        self.is_healing = True
         self.faults.end()
-        if self.world.trace is not None:
-            self.world.note("fault", "all faults end")
         patience = self.config.recovery * self.raft.election_timeout_max
         deadline, done = world.now + patience, len(invariants.acknowledgements)
         world.run_until(lambda: len(invariants.acknowledgements) > done or world.now > deadline)
@@ -244,13 +157,14 @@ class Simulation:
             raise Violation("convergence", f"not in {patience:g} s without faults: {self._state()}", time=world.now)
         invariants.check_acknowledged()
         self._check_replicas()
+        self._check_history()
 
     def _has_converged(self, index: int) -> bool:
         leader = self.leader()
         return leader is not None and all(
             node.applied >= index
             for member in leader.core.configuration.members
-            if not self.faults.is_known_wiped(node := self.by_id[member.node_id])
+            if (node := self.by_id[member.node_id]) not in self.faults.wiped
         )
 
     def _check_replicas(self) -> None:
@@ -309,11 +223,3 @@ def draw_raft_config(random: Random) -> RaftConfig:
         snapshot_bytes=random.choice((1_000, 5_000, 1_000_000)),
         snapshot_trailing_bytes=random.choice((0, 1_000, 1_000_000)),
     )
-
-
-def _place(error: BaseException) -> str:
-    """Return the file and line where an exception was raised."""
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    return f"{trace.tb_frame.f_code.co_filename.rpartition('/')[2]}:{trace.tb_lineno}" if trace is not None else "?"

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from orbit_lite.testing.simulation.faults import Action
-from orbit_lite.testing.simulation.run import Plan, Report
+from orbit_lite.testing.simulation._kernel.driver import Action, Plan, Report
 
 __all__ = ["shrink"]
 

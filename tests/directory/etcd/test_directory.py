@@ -12,6 +12,7 @@ from orbit_lite.directory import PlacementUnavailable
 from orbit_lite.directory.etcd.keys import COUNTER_BITS, OWNERS, member_key
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.testing.clock import virtual_time
+from orbit_lite.testing.simulation._kernel.network import between
 from orbit_lite.testing.simulation.directory.network import ETCD, Network
 from orbit_lite.testing.simulation.directory.node import Node
 
@@ -150,7 +151,7 @@ async def test_a_node_without_etcd_ends_its_actors_and_says_why() -> None:
     cluster = await running()
     await cluster.homes()
     node = cluster.nodes["b"]
-    cluster.network.cut.add(frozenset((node.url, ETCD)))
+    cluster.network.cut(between([node.url], [ETCD]))
     await asyncio.sleep(LEASE)
     assert not node.actors
     with pytest.raises(PlacementUnavailable, match="etcd"):
@@ -173,7 +174,7 @@ async def test_invalid_owners_are_replaced_and_no_actor_ends(value: bytes | None
 async def test_a_node_that_no_other_reaches_is_ejected_rather_than_blocking_new_owners() -> None:
     cluster = await running()
     silent, new = cluster.nodes["b"], cluster.start("d")
-    cluster.network.cut |= {frozenset((silent.url, node.url)) for node in cluster.nodes.values()}
+    cluster.network.cut(between([silent.url], cluster.network.hosts))
     await asyncio.sleep(LEASE)
     assert ["(default:b) at http://b:1" in table.waits for table in new.directory.partitions.tables.values()] == [True]
     await asyncio.sleep(5 * LEASE)
@@ -184,7 +185,7 @@ async def test_a_node_that_no_other_reaches_is_ejected_rather_than_blocking_new_
 @virtual_time
 async def test_such_a_node_is_also_ejected_after_all_nodes_have_lost_their_leases() -> None:
     cluster = await running()
-    cluster.network.cut |= {frozenset((cluster.nodes["b"].url, node.url)) for node in cluster.nodes.values()}
+    cluster.network.cut(between([cluster.nodes["b"].url], cluster.network.hosts))
     cluster.etcd.stop()
     await asyncio.sleep(LEASE)
     cluster.etcd.start()
@@ -195,7 +196,7 @@ async def test_such_a_node_is_also_ejected_after_all_nodes_have_lost_their_lease
 @virtual_time
 async def test_two_nodes_that_do_not_reach_each_other_do_not_eject_each_other_by_turns() -> None:
     cluster = await running()
-    cluster.network.cut.add(frozenset((cluster.nodes["b"].url, cluster.start("d").url)))
+    cluster.network.cut(between([cluster.nodes["b"].url], [cluster.start("d").url]))
     await asyncio.sleep(10 * LEASE)
     assert cluster.total("leases_lost_total") == 1
 
@@ -209,7 +210,7 @@ async def test_a_new_node_waits_for_the_longer_lease_of_a_node_that_it_has_never
     cluster.start("a")
     await asyncio.sleep(11 * LEASE)
     await cluster.homes()
-    cluster.network.cut.add(frozenset((old.url, ETCD)))
+    cluster.network.cut(between([old.url], [ETCD]))
     cluster.etcd.revoke(old.directory.session.holdings.life)
     cluster.start("c")
     await asyncio.sleep(1)
@@ -275,10 +276,10 @@ async def test_a_release_that_does_not_reach_the_owner_is_repeated() -> None:
     homes = zip(ACTORS, await cluster.homes(), strict=True)
     await asyncio.sleep(2 * LEASE)
     nodes = cluster.nodes
-    cluster.network.cut |= {frozenset((one.url, other.url)) for one in nodes.values() for other in nodes.values()}
+    cluster.network.cut(between(cluster.network.hosts, cluster.network.hosts))
     await asyncio.gather(*(nodes[at].directory.release(one, nodes[at].actors.pop(one)) for one, (at, _) in homes))
     assert cluster.total("placements")
-    cluster.network.cut.clear()
+    cluster.network.heal()
     await asyncio.sleep(4 * LEASE)
     assert cluster.total("placements") == 0
 

@@ -1,4 +1,4 @@
-"""Processes of a simulated cluster: each has an event loop of its own, and all share the world's time.
+"""Processes of a simulated cluster: each is an event loop, and all share the world's time.
 
 So a process can be killed between two of its steps, without any of its code running afterwards, and suspended while the
 others go on.
@@ -14,17 +14,22 @@ import random
 import secrets
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
+from contextvars import Context
 from functools import partial
-from typing import Any, Protocol
+from heapq import heappop, heappush
+from typing import Any, Protocol, TypeVarTuple
 from unittest.mock import patch
 
+from orbit_lite._runtime.internals import ManualLoop, run_handle
 from orbit_lite.errors import OrbitError
-from orbit_lite.testing.clock import VirtualTimeLoop
+from orbit_lite.testing.clock import VirtualLoop, on_tick
 from orbit_lite.testing.simulation._kernel.world import Violation, World
 
 __all__ = ["Process", "quiet", "repeatable"]
+
+_Ts = TypeVarTuple("_Ts")
 
 #: Unix time when a run begins.
 _BEGIN = 1_800_000_000
@@ -45,115 +50,166 @@ class _Task(asyncio.Task[Any]):
         return self._number
 
 
-class _Loop(VirtualTimeLoop):
-    _waits_for_new_threads = False
+class Process(VirtualLoop, ManualLoop):
+    """An event loop that gets a turn from the world whenever it has something to do.
 
-    def __init__(self, world: World) -> None:
-        self._world = world
-        self.ahead = 0.0  # seconds by which its clock has jumped
-        self.rounds = 0
+    name: its address in a network. rate: seconds of its clock in a second of the world. ahead: what its clock adds to
+    these. runs: it is neither dead nor paused.
+    """
+
+    def __init__(self, world: World, name: str = "", *, rate: float = 1.0, ahead: float = 0.0) -> None:
         super().__init__()
+        self.world = world
+        self.name = name
+        self.rate = rate
+        self.ahead = ahead
+        self.is_alive = self.runs = True
+        self._numbers = itertools.count()
+        self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
+        self._next = math.inf  # the world's time of the next turn
+        self._is_in_turn = False
+        self._paused_until = 0.0
+        self._timers_last = True
+        self.set_debug(False)
         self.set_task_factory(partial(_Task, itertools.count()))
+        world.clean_ups.append(self.clean_up)
 
-    def time(self) -> float:
-        return self._world.now + self.ahead
-
-    def jump(self, seconds: float) -> None:
-        self.ahead += seconds
-        self._clock_resolution = 1e-6  # more than the rounding errors of `ahead`
-
-    def wait(self) -> None:
-        """Return to the world, which runs the next process."""
-        self.stop()
-
-    def _run_once(self) -> None:
-        self.rounds += 1
-        if self.rounds == _MOST_ROUNDS:
-            self.rounds = 0
-            raise Violation("liveness", "a task runs on and on, and never waits for anything", time=self._world.now)
-        super()._run_once()  # type: ignore[misc]  # private to asyncio
-        if not self._ready:  # type: ignore[attr-defined]
-            self.stop()  # here rather than in `wait`, which would take another round
-
-
-class Process:
-    """A program, which runs whenever there is something for it to do."""
-
-    def __init__(self, world: World) -> None:
-        self.loop = _Loop(world)
-        self.is_alive = True
-        self._is_paused = False
-        self._world = world
-        self._next = math.inf
+    # ------------------------------------------------------------ from outside
 
     def post(self, callback: Callable[..., object], *arguments: Any) -> None:
-        """Call back in the process, unless it is dead. A suspended one gets to it later."""
+        """Call back in the process, unless it is dead. A paused one gets to it later."""
         if self.is_alive:
-            self.loop.call_soon(callback, *arguments)
-            self._plan()
+            if not self._timers_last:
+                self._take_due_timers()
+            self.call_soon(callback, *arguments)
 
-    def pause(self) -> None:
-        """Suspend the process."""
-        self._is_paused = True
+    def call_now(self, callback: Callable[..., object], *arguments: Any) -> None:
+        """Like `post`, but without a turn if the process runs. For code that needs no running loop."""
+        if self.runs:
+            callback(*arguments)
+        else:
+            self.post(callback, *arguments)
+
+    def spawn(self, work: Coroutine[Any, Any, Any], name: str | None = None) -> asyncio.Task[Any]:
+        """Start a task that inherits no context from its caller."""
+        return self.create_task(work, name=name, context=Context())
+
+    def pause(self, seconds: float = math.inf, *, timers_last: bool = True) -> None:
+        """Run nothing for some time, from the next callback on. timers_last: then handle messages before timers."""
+        self.runs, self._timers_last = False, timers_last
+        self.stop()
+        self._paused_until = max(self._paused_until, self.world.now + seconds)
+        if seconds < math.inf:
+            self.world.after(seconds, self._end_pause)
+
+    def _end_pause(self) -> None:
+        if self.world.now >= self._paused_until:
+            self.resume()
 
     def resume(self) -> None:
-        """Let a suspended process go on. All timers that were due meanwhile fire now."""
-        self._is_paused = False
-        self._next = math.inf
-        if self.is_alive:
-            self._plan()
-
-    def notice(self) -> None:
-        """Let the process run if a thread or another process has given its loop something to do."""
-        if self.is_alive:
-            self._plan()
-
-    @property
-    def until_timer(self) -> float:
-        """Seconds until its next timer."""
-        timers: list[asyncio.TimerHandle] = self.loop._scheduled  # type: ignore[attr-defined]  # private to asyncio
-        return min((timer.when() for timer in timers if not timer.cancelled()), default=math.inf) - self.loop.time()
-
-    def skip(self, seconds: float) -> None:
-        """Put the clock of this process forward."""
-        self.loop.jump(seconds)
-        self._plan()
-
-    @property
-    def runs(self) -> bool:
-        return self.is_alive and not self._is_paused
-
-    def _plan(self) -> None:
-        loop: Any = self.loop
-        when = (
-            self._world.now if loop._ready else loop._scheduled[0].when() - loop.ahead if loop._scheduled else math.inf
-        )
-        if when < self._next:
-            self._next = max(when, self._world.now)
-            self._world.at(self._next, self._turn, self._next)
-
-    def _turn(self, planned: float) -> None:
-        if planned == self._next and self.runs:
-            self._next, self.loop.rounds = math.inf, 0
-            self.loop.run_forever()  # until nothing is left to do at this time
-            self._plan()
+        """Let a paused process go on. All timers that were due meanwhile fire now."""
+        if self.is_alive and not self.runs:
+            self.world.note(self.name, "goes on")
+            self.runs, self._timers_last, self._paused_until, self._next = True, True, 0.0, math.inf
+            self.notice()
 
     def kill(self) -> None:
-        """End the process: nothing of it runs any more."""
-        self.is_alive = False
-        self.loop.stop()  # it may be in the middle of a turn
+        """End the process: no further callback of it runs."""
+        self.is_alive = self.runs = False
+        self.stop()
+
+    def set_clock(self, *, rate: float | None = None, jump: float = 0.0) -> None:
+        """Change the speed of the clock, or put it forward."""
+        before, self.rate = self.rate, self.rate if rate is None else rate
+        self.ahead += jump + self.world.now * (before - self.rate)
+        self.notice()
 
     def clean_up(self) -> None:
         """Free everything after the run, so that Python does not complain about tasks without an end."""
-        self.is_alive, self.loop.rounds = False, 0
-        self.loop.set_exception_handler(lambda *_: None)
+        self.kill()
+        self.set_exception_handler(lambda *_: None)
         for _ in range(_LAST_ROUNDS):
-            if not (tasks := asyncio.all_tasks(self.loop)):
+            if not (tasks := asyncio.all_tasks(self)):
                 break
             for task in tasks:
                 task.cancel()
-            self.loop.run_forever()
-        self.loop.close()
+            self.run_forever()
+        self.close()
+
+    def __del__(self) -> None:
+        """Do not warn of a process that was not closed: it holds no files."""
+
+    # ------------------------------------------------------------ as an event loop
+
+    def time(self) -> float:
+        return self.world.now * self.rate + self.ahead
+
+    def call_soon(
+        self, callback: Callable[[*_Ts], object], *args: *_Ts, context: Context | None = None
+    ) -> asyncio.Handle:
+        self.ready.append(handle := asyncio.Handle(callback, args, self, context))
+        if not self._is_in_turn:
+            self.notice()
+        return handle
+
+    def call_at(
+        self, when: float, callback: Callable[[*_Ts], object], *args: *_Ts, context: Context | None = None
+    ) -> asyncio.TimerHandle:
+        timer = asyncio.TimerHandle(when := on_tick(when), callback, args, self, context)
+        heappush(self._timers, (when, next(self._numbers), timer))
+        if not self._is_in_turn:
+            self.notice()
+        return timer
+
+    def stop(self) -> None:
+        """End the turn after the running callback, so that the world can act before the next one."""
+        self._is_in_turn = False
+
+    # ------------------------------------------------------------ turns
+
+    def next_timer(self) -> float:
+        """Return the world's time at which the next timer is due."""
+        timers = self._timers
+        while timers and timers[0][2].cancelled():
+            heappop(timers)
+        due = timers[0][0] if timers else math.inf
+        when = (due - self.ahead) / self.rate
+        while when * self.rate + self.ahead < due:  # a rounding error
+            when += math.ulp(when) + math.ulp(due)
+        return when
+
+    def notice(self) -> None:
+        """Plan the next turn. Call this after a thread has given the process something to do."""
+        now = self.world.now
+        if self.runs and (when := now if self.ready else max(now, self.next_timer())) < self._next:
+            self._next = when
+            self.world.at(when, self._turn, when)
+
+    def _turn(self, planned: float) -> None:
+        if planned == self._next and self.runs:
+            self.run_forever()
+            self._next = math.inf
+            self.notice()
+
+    def _take_due_timers(self) -> None:
+        timers, now = self._timers, self.time()
+        while timers and timers[0][0] <= now:
+            self.ready.append(heappop(timers)[2])
+
+    def run_callbacks(self) -> None:
+        """Run all that is due at this moment, in asyncio's order. Raises Violation if that has no end."""
+        ready, self._is_in_turn = self.ready, True
+        for _ in range(_MOST_ROUNDS):
+            self._take_due_timers()
+            for _ in range(len(ready)):
+                if not (handle := ready.popleft()).cancelled():
+                    run_handle(handle)
+                if not self._is_in_turn:
+                    return
+            if not ready:
+                self._is_in_turn = False
+                return
+        raise Violation("liveness", "a task runs on and on, and never waits for anything", time=self.world.now)
 
 
 class _Seeded(Protocol):
@@ -196,7 +252,7 @@ def repeatable(world: _Seeded) -> Iterator[None]:
 class _Defects(logging.Handler):
     """Reports a logged error as a broken rule, unless a peer or a fault can cause it."""
 
-    def __init__(self, broken: list[Violation], world: World, expected: tuple[type[BaseException], ...]) -> None:
+    def __init__(self, broken: list[Exception], world: World, expected: tuple[type[BaseException], ...]) -> None:
         super().__init__(logging.ERROR)
         self._expected: tuple[type[BaseException], ...] = (OrbitError, *expected)
         self._broken = broken
@@ -210,7 +266,7 @@ class _Defects(logging.Handler):
 
 
 @contextmanager
-def quiet(broken: list[Violation], world: World, expected: tuple[type[BaseException], ...] = ()) -> Iterator[None]:
+def quiet(broken: list[Exception], world: World, expected: tuple[type[BaseException], ...] = ()) -> Iterator[None]:
     """Keep the nodes' log to ourselves, and look for defects in it. expected: errors that actors raise on purpose."""
     log, asyncios = logging.getLogger("orbit_lite"), logging.getLogger("asyncio")
     before = [(logger, logger.level, logger.propagate) for logger in (log, asyncios)]
@@ -226,3 +282,13 @@ def quiet(broken: list[Violation], world: World, expected: tuple[type[BaseExcept
             logger.removeHandler(defects)
             logger.setLevel(level)
             logger.propagate = propagate
+
+
+@contextmanager
+def running(world: World, expected: tuple[type[BaseException], ...] = ()) -> Iterator[None]:
+    """Surround a run of real nodes: it is quiet and repeatable, and its processes are freed in the end."""
+    with quiet(world.broken, world, expected), repeatable(world):
+        try:
+            yield
+        finally:
+            world.clean_up()

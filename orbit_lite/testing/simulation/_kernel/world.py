@@ -32,9 +32,10 @@ class World:
     now: virtual seconds. steps: number of events with an effect. digest: a hash of all steps; equal in equal runs.
     trace: lines for people, or None if nobody reads them. coverage: how often each fault took effect.
     broken: the violations that `run_until` raises; the code under test would catch them where they are seen.
+    clean_ups: free the processes after the run.
     """
 
-    __slots__ = ("_number", "_queue", "broken", "coverage", "digest", "now", "seed", "steps", "trace")
+    __slots__ = ("_number", "_queue", "broken", "clean_ups", "coverage", "digest", "now", "seed", "steps", "trace")
 
     def __init__(self, seed: int, *, traced: bool = False) -> None:
         self.seed = seed
@@ -43,7 +44,8 @@ class World:
         self.digest = 0
         self.trace: list[str] | None = [] if traced else None
         self.coverage: Counter[str] = Counter()
-        self.broken: list[Violation] = []
+        self.broken: list[Exception] = []
+        self.clean_ups: list[Callable[[], None]] = []
         self._queue: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._number = 0
 
@@ -86,6 +88,19 @@ class World:
         """Let time pass. Raises Violation."""
         self.at(end := self.now + seconds, lambda: None)
         self.run_until(lambda: self.now >= end)
+
+    def wait(self, missing: Callable[[], str], seconds: float, *, every: float = 0.1) -> None:
+        """Let time pass until `missing` names nothing more. Raises Violation if that takes longer than `seconds`."""
+        end = self.now + seconds
+        while problem := missing():
+            if self.now > end:
+                self.fail("liveness", f"after {seconds:g} s without faults: {problem}")
+            self.sleep(every)
+
+    def clean_up(self) -> None:
+        """End the run: free its processes, the latest first."""
+        while self.clean_ups:
+            self.clean_ups.pop()()
 
     def fail(self, rule: str, problem: str) -> None:
         """Note a broken rule, which ends the run after this event."""

@@ -5,24 +5,21 @@ These rules know nothing of leases. They compare what the nodes let their actors
 
 from __future__ import annotations
 
-import contextlib
 from collections import Counter
-from collections.abc import Callable, Iterator
-from functools import lru_cache, partial
-from unittest.mock import patch
+from collections.abc import Callable
+from functools import partial
+from itertools import count
 
 from orbit_lite.directory import NodeChange
 from orbit_lite.directory.lease import CLOCK_DRIFT
-from orbit_lite.directory.replicated import commands, machine
 from orbit_lite.directory.replicated._leases import held_by, is_expiry, is_suspected, length_of
 from orbit_lite.directory.replicated.machine import Change, PlacementChange
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.raft import Configuration, Member, bootstrap_state
-from orbit_lite.testing.simulation._kernel.process import quiet, repeatable
+from orbit_lite.testing.simulation._kernel.network import Network, Weather
+from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation._kernel.world import World
-from orbit_lite.testing.simulation._leases.log import Log
-from orbit_lite.testing.simulation._leases.loop import Loop
-from orbit_lite.testing.simulation._leases.network import Network
+from orbit_lite.testing.simulation._leases.log import TIMEOUT, Log
 from orbit_lite.testing.simulation._leases.node import FAILOVER, Activation, Node
 from orbit_lite.testing.simulation._leases.promises import Promises
 
@@ -31,18 +28,17 @@ __all__ = ["Cluster"]
 _ACTORS = [AddressableReference.of("Account", number) for number in range(4)]
 #: Seconds between two calls to each actor on a node.
 _CALL_INTERVAL = 1.0
-#: Each replica reads each entry, and reads it again after a restart.
-_decoded = lru_cache(4096)(commands.decode_command)
 
 
 class Cluster:
-    """Voters and learners, which all host actors. Use it within `running`."""
+    """Voters and learners, which all host actors."""
 
     def __init__(self, world: World, voters: int, learners: int) -> None:
         self.world = world
-        self.network = Network(world)
+        self.network = Network[Node](world.after, world.stream("network"), world.coverage)
+        self.network.weather = Weather(minimum_delay=0.0, maximum_delay=0.002, late_by=TIMEOUT)
         #: The latest process of each node, by name.
-        self.nodes: dict[str, Node] = self.network.stations
+        self.nodes = self.network.hosts
         self.names = [f"n{number + 1}" for number in range(voters + learners)]
         #: Called with a node and what has just happened there.
         self.watch: Callable[[Node, str], None] = lambda *_: None
@@ -54,38 +50,23 @@ class Cluster:
         self.lease_duration = self._random.choice((FAILOVER, 2 * FAILOVER, 2 * FAILOVER, 15.0, 15.0))
         members = tuple(Member(NodeId(name), voter=number < voters) for number, name in enumerate(self.names))
         self._founding = bootstrap_state(Configuration("simulation", members))
-        self._processes: list[Node] = []
+        self._lives = count(1)
         self._saved = Counter[AddressableReference]()
         self._epochs = Counter[AddressableReference]()
         self._applied = 0
         self._promises = Promises(world, self.nodes)
 
-    @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
-        with (
-            quiet(self.world.broken, self.world),
-            repeatable(self.world),
-            patch.object(machine, "decode_command", _decoded),
-        ):
-            try:
-                yield
-            finally:
-                self.watch = lambda *_: None
-                for node in self._processes:
-                    node.is_leaving = True
-                    node.loop.clean_up()
-
     def start(self, name: str, *, is_old: bool, replay: float = 0.0) -> None:
         """Start a process on the node's disk, and kill the one before. replay: seconds until it applies its log."""
         luck, stored = self._random, self._founding
         if before := self.nodes.get(name):
-            before.loop.is_alive, stored = False, before.log.stored
+            before.process.kill()
+            stored = before.log.stored
         rate = 1 - CLOCK_DRIFT * luck.choice((0.0, 1.0, luck.random()))
-        loop = Loop(self.world, rate, luck.uniform(0.0, 1000.0))
+        process = Process(self.world, name, rate=rate, ahead=luck.uniform(0.0, 1000.0))
         node = self.nodes[name] = Node(
-            Log(NodeId(name), stored, loop, self.network, luck.random),
-            self.network,
-            incarnation=(len(self._processes) + 1) << 10,
+            Log(NodeId(name), stored, process, self.network, luck.random),
+            incarnation=next(self._lives) << 10,
             lease_duration=self.lease_duration,
             is_old=is_old,
             run=self._run,
@@ -93,28 +74,24 @@ class Cluster:
             answered=self._promises.answered,
             tell=self._tell,
         )
-        self._processes.append(node)
         self.world.note(name, f"starts{' as an earlier release' * is_old}, its clock runs at {rate:.3f}")
         node.log.machine.listen(partial(self._follow, node))
         node.log.apply_time = replay
-        loop.post(node.start)
-        node.log.apply_time = 0.0
-        loop.call_later(luck.random() * _CALL_INTERVAL, self._keep_calling, node)
+        process.post(node.start)
+        process.post(setattr, node.log, "apply_time", 0.0)
+        process.call_later(luck.random() * _CALL_INTERVAL, self._keep_calling, node)
 
     @property
     def leader(self) -> Node | None:
-        leaders = [node for node in self.nodes.values() if node.loop.is_alive and node.log.is_leader()]
+        leaders = [node for node in self.nodes.values() if node.process.is_alive and node.log.is_leader()]
         return max(leaders, key=lambda node: node.log.core.term, default=None)
 
     def await_answers(self, seconds: float) -> None:
         """Let time pass until each actor has run a method. Raises Violation."""
-        self.unanswered, end = set(_ACTORS), self.world.now + seconds
+        silent = self.unanswered = set(_ACTORS)
         for node in self.nodes.values():
-            node.loop.post(self._call_all, node)
-        while self.unanswered:
-            if self.world.now > end:
-                self.world.fail("liveness", f"{min(self.unanswered)} does not answer for {seconds:g} s")
-            self.world.sleep(0.1)
+            node.process.post(self._call_all, node)
+        self.world.wait(lambda: f"{min(silent)} does not answer" if silent else "", seconds)
 
     def _tell(self, node: Node, event: str) -> None:
         self.world.coverage[event] += 1
@@ -124,11 +101,11 @@ class Cluster:
     def _follow(self, node: Node, change: Change) -> None:
         """Call the actors as soon as a node learns that they have moved, and count what the cluster decides."""
         if isinstance(change, PlacementChange):
-            node.loop.call_soon(node.call, change.reference)
+            node.process.call_soon(node.call, change.reference)
         if not isinstance(change, NodeChange):
             return
         if node.log.is_leader():
-            node.loop.call_soon(self._call_all, node)
+            node.process.call_soon(self._call_all, node)
         if change.index <= self._applied:
             return
         self._applied = change.index
@@ -149,7 +126,7 @@ class Cluster:
 
     def _keep_calling(self, node: Node) -> None:
         self._call_all(node)
-        node.loop.call_later(_CALL_INTERVAL, self._keep_calling, node)
+        node.process.call_later(_CALL_INTERVAL, self._keep_calling, node)
 
     def _call_all(self, node: Node) -> None:
         for actor in _ACTORS:

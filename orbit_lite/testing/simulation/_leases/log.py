@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from orbit_lite.directory import DirectoryMachine
 from orbit_lite.errors import OrbitError
@@ -26,11 +26,15 @@ from orbit_lite.raft import (
     Role,
     Stored,
 )
-from orbit_lite.testing.simulation._leases.loop import Loop
-from orbit_lite.testing.simulation._leases.network import RAFT, Network, Reply
+from orbit_lite.testing.simulation._kernel.network import Call, Network
+from orbit_lite.testing.simulation._kernel.process import Process
 
 __all__ = ["Log"]
 
+_Result = TypeVar("_Result")
+
+#: The two connections between nodes, and the seconds that a call on them may take.
+RAFT, LEASES, TIMEOUT = "raft", "leases", 2.0
 #: Fewer heartbeats than real nodes send, since they take most of a run's time.
 _CONFIG = RaftConfig(heartbeat_interval=0.5, election_timeout_min=1.0, election_timeout_max=1.5)
 #: Seconds before a refused proposal is made again.
@@ -43,13 +47,13 @@ class Log:
     failure = None
 
     def __init__(
-        self, node_id: NodeId, stored: Stored, loop: Loop, network: Network, random: Callable[[], float]
+        self, node_id: NodeId, stored: Stored, process: Process, network: Network[Any], random: Callable[[], float]
     ) -> None:
         self.node_id = node_id
         self.name = node_id.key
         self.stored = stored
-        self.loop = loop
-        self.core = RaftCore(node_id, _CONFIG, stored, now=loop.time(), random=random)
+        self.process = process
+        self.core = RaftCore(node_id, _CONFIG, stored, now=process.time(), random=random)
         self.core._is_thrifty = True
         self.machine = DirectoryMachine()
         self.write_time = self.apply_time = 0.0
@@ -71,21 +75,21 @@ class Log:
             if ready.committed:
                 self._committed += ready.committed
                 if self.apply_time:
-                    self.loop.call_later(self.apply_time, self._apply, ready.committed[-1].index)
+                    self.process.call_later(self.apply_time, self._apply, ready.committed[-1].index)
                 else:
-                    self._apply(ready.committed[-1].index)
+                    self.process.call_soon(self._apply, ready.committed[-1].index)
             if ready.must_persist and self.write_time:
-                self.loop.call_later(self.write_time, self._save_late, ready)
+                self.process.call_later(self.write_time, self._save_late, ready)
             else:
                 self._save(ready)
         if core.next_deadline < self._due:
             self._due = core.next_deadline
-            self.loop.call_at(self._due, self._wake, self._due)
+            self.process.call_at(self._due, self._wake, self._due)
 
     def _wake(self, due: float) -> None:
         if due == self._due:
             self._due = math.inf
-            self.core.handle_timer(self.loop.time())
+            self.core.handle_timer(self.process.time())
             self.pump()
 
     def _save_late(self, ready: Ready) -> None:
@@ -98,12 +102,12 @@ class Log:
             if ready.entries:
                 entries = entries[: ready.entries[0].index - 1] + ready.entries
             self.stored = replace(self.stored, hard_state=ready.hard_state or self.stored.hard_state, entries=entries)
-        self.core.persisted(ready, self.loop.time())
+        self.core.persisted(ready, self.process.time())
         for sent in ready.requests:
             self._send(sent)
         for answer in ready.answers:
-            reply: Any = answer.token
-            reply(answer.response)
+            call: Any = answer.token
+            call.reply(answer.response)
 
     def _apply(self, last: int) -> None:
         while self._committed and self._committed[0].index <= last:
@@ -115,19 +119,42 @@ class Log:
         self._applied.clear()
 
     def _send(self, sent: Outgoing) -> None:
-        self._network.call(RAFT, self, sent.to, partial(_receive, sent), partial(self._answered, sent))
+        def arrive(call: Call) -> None:
+            log = self._network.hosts[sent.to.key].log
+            log.process.call_now(log.receive, sent, call)
+
+        done = partial(self.process.call_now, self._answered, sent)
+        Call(self._network, (self.name, sent.to.key, RAFT), arrive, done, TIMEOUT)
+
+    def receive(self, sent: Outgoing, call: Call) -> None:
+        self.core.receive(sent.request, token=call, now=self.process.time(), transfer=sent.transfer)
+        self.pump()
+
+    def ask(self, way: str, to: NodeId, answer: Callable[[Any], _Result]) -> asyncio.Future[_Result]:
+        """Return what `answer` returns in the other node, for that node. Raises OrbitError."""
+
+        def serve(call: Call) -> None:
+            try:
+                call.reply(answer(self._network.hosts[to.key]))
+            except OrbitError as error:
+                call.reply(error)
+
+        def arrive(call: Call) -> None:
+            self._network.hosts[to.key].process.call_now(serve, call)
+
+        return self._network.ask((self.name, to.key, way), arrive, self.process.call_now, TIMEOUT)
 
     def _answered(self, sent: Outgoing, response: Response | OrbitError) -> None:
         if isinstance(response, OrbitError):
-            self.core.unreachable(sent, self.loop.time())
+            self.core.unreachable(sent, self.process.time())
         else:
-            self.core.receive_response(sent, response, self.loop.time())
+            self.core.receive_response(sent, response, self.process.time())
         self.pump()
 
     def append(self, command: LiteCommand) -> tuple[int, int]:
         """Return the term and index of the new entry. Raises NotLeader, ProposalDropped."""
-        position = self.core.propose([command], self.loop.time())
-        self.loop.call_soon(self.pump)
+        position = self.core.propose([command], self.process.time())
+        self.process.call_soon(self.pump)
         return position
 
     # ------------------------------------------------------------ as RaftConsensus
@@ -149,15 +176,11 @@ class Log:
             try:
                 if (leader := self.core.leader) is None or leader == self.node_id:
                     return self.append(command)
-                position: tuple[int, int] = await self._network.ask(
-                    RAFT, self, leader, lambda at: at.log.append(command)
-                )
+                return await self.ask(RAFT, leader, lambda at: at.log.append(command))
             except (NotLeader, ProposalDropped):
                 await asyncio.sleep(_PAUSE)
             except OrbitError as error:
                 raise ProposalLost("the leader did not say whether it took the proposal") from error
-            else:
-                return position
 
     async def read(self, timeout: float | None = None) -> None:
         await self.propose(LiteKind.DATA, b"", timeout=timeout)
@@ -176,9 +199,3 @@ class Log:
 
     def get_current_term(self) -> int:
         return self.core.term
-
-
-def _receive(sent: Outgoing, node: Any, reply: Reply) -> None:
-    log: Log = node.log
-    log.core.receive(sent.request, token=reply, now=log.loop.time(), transfer=sent.transfer)
-    log.pump()

@@ -12,8 +12,7 @@ from orbit_lite.directory import ReplicatedDirectory
 from orbit_lite.directory.replicated._leases import Answer, Renew, Testify
 from orbit_lite.errors import ClusterError, OrbitError, Status
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
-from orbit_lite.testing.simulation._leases.log import Log
-from orbit_lite.testing.simulation._leases.network import LEASES, Network
+from orbit_lite.testing.simulation._leases.log import LEASES, Log
 
 __all__ = ["FAILOVER", "GRACE", "Activation", "Node"]
 
@@ -38,7 +37,6 @@ class Node:
     def __init__(
         self,
         log: Log,
-        network: Network,
         *,
         incarnation: int,
         lease_duration: float,
@@ -48,7 +46,7 @@ class Node:
         answered: Callable[[Node, Renew | Testify, Answer], None],
         tell: Callable[[Node, str], None],
     ) -> None:
-        self.log, self.loop, self.name = log, log.loop, log.name
+        self.log, self.process, self.name = log, log.process, log.name
         self.is_old = is_old
         self.is_leaving = False
         self.actors: dict[AddressableReference, Activation] = {}
@@ -66,7 +64,6 @@ class Node:
             witnesses=None if is_old else self._ask_witness,
             failover_timeout=FAILOVER,
         )
-        self._network = network
         self._run = run
         self._asks = asks
         self._answered = answered
@@ -95,8 +92,7 @@ class Node:
 
     async def _ask_witness(self, witness: NodeId, request: Renew | Testify) -> Answer:
         self._asks(self)
-        answer: Answer = await self._network.ask(LEASES, self, witness, lambda node: node.witness(request))
-        return answer
+        return await self.log.ask(LEASES, witness, lambda node: node.witness(request))
 
     def witness(self, request: Renew | Testify) -> Answer:
         if self.is_old:
@@ -119,7 +115,7 @@ class Node:
     @property
     def is_ending(self) -> bool:
         """Whether work of a lost lease may still run."""
-        return self.loop.time() < self._vacant_from
+        return self.process.time() < self._vacant_from
 
     @property
     def support(self) -> tuple[int, float]:
@@ -128,7 +124,7 @@ class Node:
 
     def _lease_lost(self, left: float) -> None:
         if not self.is_leaving:
-            self._ending, self._vacant_from = set(self.actors), max(self.loop.time() + left, self._promised + GRACE)
+            self._ending, self._vacant_from = set(self.actors), max(self.process.time() + left, self._promised + GRACE)
         self.actors.clear()
         self._tell(self, "lease lost")
 
@@ -158,9 +154,9 @@ class Node:
 
     def runs(self, actor: AddressableReference) -> bool:
         """Return whether the actor could run a method here now, or may still be in `on_deactivate`."""
-        if not self.loop.is_alive:
+        if not self.process.is_alive:
             return False
-        now, activation = self.loop.time(), self.actors.get(actor)
+        now, activation = self.process.time(), self.actors.get(actor)
         is_active = activation is not None and (
             now < self._promised or self.directory.epoch_of(actor) == activation.epoch
         )

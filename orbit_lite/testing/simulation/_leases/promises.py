@@ -38,7 +38,7 @@ class Promises:
             self._voters, self._voters_since = core.configuration.voters, now
             self._voters_index = core.log.configuration_index
         incarnation, since = node.support
-        since = now - (node.loop.time() - since) / node.loop.rate - _ROUNDING
+        since = now - (node.process.time() - since) / node.process.rate - _ROUNDING
         if since > self._voters_since:
             others = [voter.key for voter in self._voters if voter.key != node.name]
             silent = [name for name in others if self._supported.get((name, node.name, incarnation), 0.0) < since]
@@ -72,15 +72,15 @@ class Promises:
         before, self._entries[node.name] = self._entries.get(node.name), entry
         if entry is not None and before is not None and is_expiry(entry) and not is_suspected(before):
             self._world.fail("verdict", f"{node.name} expires, although it has registered again")
-        if not node.loop.is_alive:
+        if not node.process.is_alive:
             return
-        left = (node.works_until - node.loop.time()) / node.loop.rate
+        left = (node.works_until - node.process.time()) / node.process.rate
         if left > _ROUNDING and (entry is None or is_expiry(entry)):
             self._world.fail("verdict", f"{node.name} expires, although it counts on {left:.2f} s more")
         is_new_life = entry is not None and before is not None and entry.incarnation > before.incarnation
         if node.is_ending and (is_new_life or (entry is not None and entry.info.status is NodeStatus.STOPPED)):
             self._world.fail("vacancy", f"{node.name} frees its actors, which may run for {left:.2f} s more")
-        left = (node.lease_ends + GRACE - node.loop.time()) / node.loop.rate
+        left = (node.lease_ends + GRACE - node.process.time()) / node.process.rate
         for each in (before, entry):
             if each is not None and left > length_of(each) + _ROUNDING:
                 self._world.fail(

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable
-from functools import partial
-from itertools import product
+from collections.abc import Callable, Iterator
+from functools import lru_cache, partial
 from random import Random
+from unittest.mock import patch
 
+from orbit_lite.directory.replicated import commands, machine
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.raft import Member
-from orbit_lite.testing.simulation._kernel.world import World
+from orbit_lite.testing.simulation._kernel.driver import Action, Driver, Plan, Report, draw_weighted, full_plan
+from orbit_lite.testing.simulation._kernel.network import Link, between, links
 from orbit_lite.testing.simulation._leases.cluster import Cluster
-from orbit_lite.testing.simulation._leases.network import LEASES, RAFT, Link
+from orbit_lite.testing.simulation._leases.log import LEASES, RAFT
 from orbit_lite.testing.simulation._leases.node import FAILOVER, GRACE, Node
-from orbit_lite.testing.simulation.faults import Action, draw_weighted
-from orbit_lite.testing.simulation.run import Plan, Report, reported
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
 __all__ = ["LEASE_EFFECTS", "LEASE_RULES", "run_leases"]
@@ -81,6 +81,8 @@ _BEGIN, _END = 2.0, 5.5
 _WRITES = 12
 #: Seconds until a stalled loop is reported, and between two reports.
 _FIRST_REPORT, _REPORT_INTERVAL = 1.0, 0.5
+#: Each replica reads each entry, and reads it again after a restart.
+_decoded = lru_cache(4096)(commands.decode_command)
 
 
 def run_leases(
@@ -92,52 +94,49 @@ def run_leases(
     traced: bool = False,
 ) -> Report:
     """Run one seed. nodes: the voters at first; None: 5 for every eighth seed, else 3. config: its `steps` count."""
-    config = config or SimulationConfig()
-    world, plan = World(seed, traced=traced), plan or Plan(config.steps, 1)
-    nodes = nodes or (3 if seed % 8 else 5)
-    cluster = Cluster(world, nodes, learners=world.stream("learners").choice((0, 0, 0, 0, 1, 2)) if nodes < 5 else 0)
-    schedule = _Schedule(cluster, plan)
-    with cluster.running():
-        return reported(world, nodes, plan, schedule.play, done=schedule.done, calls=lambda: cluster.calls)
+    plan = plan or Plan(full_plan(config).steps, 1)
+    with patch.object(machine, "decode_command", _decoded):
+        return _LeaseSimulation(seed, nodes or (3 if seed % 8 else 5), plan, traced=traced).run()
 
 
-class _Schedule:
-    def __init__(self, cluster: Cluster, plan: Plan) -> None:
-        self.done: list[Action] = []
-        self._cluster = cluster
-        self._world, self._network = cluster.world, cluster.network
-        self._plan = plan
+class _LeaseSimulation(Driver):
+    _end = _END + 1.25 * FAILOVER
+
+    def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:
+        super().__init__(seed, nodes, plan, traced=traced)
+        learners = self.world.stream("learners").choice((0, 0, 0, 0, 1, 2)) if nodes < 5 else 0
+        self._cluster = Cluster(self.world, nodes, learners)
+        self._network = self._cluster.network
         self._ambushes: list[Action] = []
         self._traps: dict[tuple[str, str], tuple[float, Callable[[], None]]] = {}  # by node and event, with a delay
         self._is_intact = True  # no process or connection has failed yet
-        self._is_healing = False
         self._slowest = 0.0  # seconds of a write
-        self._end = _END + 1.25 * FAILOVER
 
-    def play(self) -> None:
-        cluster, world, plan = self._cluster, self._world, self._plan
-        luck = world.stream("setup")
+    def _begin(self) -> None:
+        cluster, luck = self._cluster, self.world.stream("setup")
         old = luck.choice((0.0,) * 7 + (0.4,))
         for name in cluster.names:
             cluster.start(name, is_old=luck.random() < old)
         cluster.watch = self._watch
-        drawn = draw_weighted(world.stream("faults"), _FAULTS, (0.3, 0.6, 1.2), _BEGIN, _END)
-        for action in drawn if plan.actions is None else plan.actions:
-            world.at(action.time, self._prepare, action)
-        world.sleep(_BEGIN)
-        if not plan.calm and luck.random() < 0.2:
-            self._network.late, self._is_intact = 0.1, False
-        while world.now < self._end and world.steps < plan.steps:
-            world.sleep(0.5)
-        self._is_healing = True
+        self.world.sleep(_BEGIN)
+        if not self.plan.calm and luck.random() < 0.2:
+            self._network.weather.late, self._is_intact = 0.1, False
+
+    def _draw_actions(self) -> Iterator[Action]:
+        return draw_weighted(self.world.stream("faults"), _FAULTS, (0.3, 0.6, 1.2), _BEGIN, _END)
+
+    def _count_calls(self) -> int:
+        return self._cluster.calls
+
+    def _recover(self) -> None:
+        cluster = self._cluster
         self._network.heal()
         for node in list(cluster.nodes.values()):
             self._revive(node)
         cluster.await_answers(4 * cluster.lease_duration + 10 * FAILOVER + _WRITES * self._slowest)
 
-    def _prepare(self, action: Action) -> None:
+    def _act(self, action: Action) -> None:
         """Strike now, or at the next step of a failover, where a fault does most harm."""
-        self.done.append(action)
         if action.draws[0] < 0.3:
             self._ambushes.append(action)
         else:
@@ -145,22 +144,22 @@ class _Schedule:
 
     def _watch(self, node: Node, event: str) -> None:
         # A last voter has only the lease in the log, and the shortest of those does not outlast an election.
-        may_lose = self._cluster.lease_duration == FAILOVER and self._world.coverage["voter removed"]
+        may_lose = self._cluster.lease_duration == FAILOVER and self.world.coverage["voter removed"]
         if event == "lease lost" and self._is_intact and not may_lose:
-            self._world.fail("no false failover", f"{node.name} has lost its lease")
-        if (node.name, event) in self._traps and not self._is_healing:
-            self._world.after(*self._traps.pop((node.name, event)))
+            self.world.fail("no false failover", f"{node.name} has lost its lease")
+        if (node.name, event) in self._traps and not self.is_healing:
+            self.world.after(*self._traps.pop((node.name, event)))
         if self._ambushes:
             action = self._ambushes.pop()
             if action.kind == "pause":  # between two callbacks
                 self._strike(action, node)
             else:
-                self._world.after(0.0, self._strike, action, node)
+                self.world.after(0.0, self._strike, action, node)
 
     def _strike(self, action: Action, involved: Node | None) -> None:
-        if self._is_healing:
+        if self.is_healing:
             return
-        cluster, world, kind = self._cluster, self._world, action.kind
+        cluster, world, kind = self._cluster, self.world, action.kind
         if cluster.reported and kind != "leader changes":
             return  # the voters might miss a report
         luck, seconds = Random(action.draws[1]), 0.1 + 3 * FAILOVER * action.draws[2]
@@ -174,17 +173,17 @@ class _Schedule:
         self._is_intact &= kind in _HARMLESS
         match kind:
             case "kill":
-                node.loop.is_alive = False
+                node.process.kill()
                 world.after(seconds, self._revive, node)
             case "restart" | "other release":
                 cluster.start(node.name, is_old=node.is_old != (kind == "other release"))
             case "clean stop":
                 self._stop(node, seconds)
             case "stop without a lease":
-                self._network.delay(product([LEASES], cluster.names, [node.name]), math.inf, FAILOVER)
+                self._network.cut(links(cluster.names, [node.name], LEASES), FAILOVER)
                 self._traps[node.name, "lease lost"] = luck.uniform(0.0, GRACE), partial(self._stop, node, seconds)
             case "pause":
-                node.loop.pause(seconds, timers_last=luck.random() < 0.5)
+                node.process.pause(seconds, timers_last=luck.random() < 0.5)
             case "slow disk" | "slow replica":
                 step = "write_time" if kind == "slow disk" else "apply_time"
                 self._slow_down(node, step, seconds * luck.random(), seconds)
@@ -194,9 +193,8 @@ class _Schedule:
                 self._change_voters(luck.sample(cluster.names, luck.randint(1, len(cluster.names))))
             case "heartbeats fade":
                 others, by = [name for name in cluster.names if name != node.name], luck.uniform(0.2, 0.5) * FAILOVER
-                self._network.delay(product([LEASES], others, [node.name]), by, FAILOVER)
-                links = list(product((RAFT, LEASES), [node.name], others))
-                world.after(by, self._network.delay, links, math.inf, FAILOVER + seconds)
+                self._network.delay(links(others, [node.name], LEASES), by, FAILOVER)
+                world.after(by, self._network.cut, links([node.name], others, RAFT, LEASES), FAILOVER + seconds)
             case "late registration":
                 self._delay_registration(node, seconds, luck)
             case "outvoted":
@@ -210,11 +208,11 @@ class _Schedule:
                 self._network.delay(self._links(kind, node.name, luck), by, seconds)
 
     def _stop(self, node: Node, seconds: float) -> None:
-        node.loop.post(node.leave)
-        node.loop.post(self._world.after, seconds, self._revive, node)  # a paused node leaves later
+        node.process.post(node.leave)
+        node.process.post(self.world.after, seconds, self._revive, node)  # a paused node leaves later
 
     def _revive(self, node: Node) -> None:
-        if self._cluster.nodes[node.name] is node and (node.is_leaving or not node.loop.is_alive):
+        if self._cluster.nodes[node.name] is node and (node.is_leaving or not node.process.is_alive):
             self._cluster.start(node.name, is_old=node.is_old)
 
     def _links(self, kind: str, name: str, luck: Random) -> list[Link]:
@@ -224,15 +222,13 @@ class _Schedule:
         near = luck.randrange(len(others) or 1)
         side, rest = [name, *(others[:near] if "partition" in kind else ())], others[near:]
         ways = (RAFT, LEASES) if "partition" in kind else (RAFT,) if kind == "log cut off" else (LEASES,)
-        out, back = list(product(ways, side, rest)), list(product(ways, rest, side))
+        out, back = links(side, rest, *ways), links(rest, side, *ways)
         return out + back if kind == "partition" else luck.choice((out, back))
 
     def _isolate(self, name: str, near: list[str], seconds: float) -> None:
         """Cut a node off from the log, and let its heartbeats reach only these witnesses."""
-        others = [other for other in self._cluster.names if other != name]
-        far = [other for other in others if other not in near]
-        links = [*product([RAFT], [name], others), *product([RAFT], others, [name]), *product([LEASES], [name], far)]
-        self._network.delay(links, math.inf, seconds)
+        far = [other for other in self._cluster.names if other not in near]
+        self._network.cut(between([name], self._cluster.names, RAFT) + links([name], far, LEASES), seconds)
 
     def _followers(self, luck: Random) -> list[str]:
         """Return the voters except the leader, shuffled; none without a leader."""
@@ -266,7 +262,7 @@ class _Schedule:
 
     def _restart(self, name: str, seconds: float) -> None:
         """Restart a node, which needs some seconds to apply its log again and to hear of the leader."""
-        self._network.delay(product([RAFT], self._cluster.names, [name]), math.inf, seconds)
+        self._network.cut(links(self._cluster.names, [name], RAFT), seconds)
         self._cluster.start(name, is_old=self._cluster.nodes[name].is_old, replay=seconds)
 
     def _outvote(self, node: Node, seconds: float, luck: Random) -> None:
@@ -278,11 +274,11 @@ class _Schedule:
 
     def _elect_old_leader(self, luck: Random) -> None:
         """Let an earlier release lead. It ends a lease by the log's clock, although a majority supports the node."""
-        cluster, world, followers = self._cluster, self._world, self._followers(luck)
+        cluster, world, followers = self._cluster, self.world, self._followers(luck)
         if len(followers) < 2:
             return
         name, old = followers[:2]
-        self._network.delay([(LEASES, name, old)], math.inf, 1.0)
+        self._network.cut([(name, old, LEASES)], 1.0)
         cluster.start(old, is_old=True)
         world.after(0.6, self._hand_over, old)
         world.after(0.7, self._isolate, name, [other for other in cluster.names if other != old], 4 * FAILOVER)
@@ -290,10 +286,9 @@ class _Schedule:
 
     def _delay_registration(self, node: Node, seconds: float, luck: Random) -> None:
         """Let the node's last registration reach the leader between a testimony and the expiry."""
-        self._network.hold(product([RAFT], [node.name], self._cluster.names))
-        node.loop.post(node.register_anew)
-        node.loop.pause(FAILOVER + seconds, timers_last=False)
-        self._world.after(FAILOVER + seconds, self._network.release)
+        self._network.hold(links([node.name], self._cluster.names, RAFT), FAILOVER + seconds)
+        node.process.post(node.register_anew)
+        self.world.after(0.0, partial(node.process.pause, FAILOVER + seconds, timers_last=False))  # once it is sent
         for name in self._followers(luck):
             self._release_at(name, luck.randint(1, 2))
 
@@ -306,14 +301,14 @@ class _Schedule:
     def _slow_down(self, node: Node, step: str, by: float, seconds: float) -> None:
         setattr(node.log, step, by)
         self._slowest = max(self._slowest, node.log.write_time)
-        self._world.after(seconds, setattr, node.log, step, 0.0)
+        self.world.after(seconds, setattr, node.log, step, 0.0)
 
     # ------------------------------------------------------------ stalled loops
 
     def _stall(self, node: Node, seconds: float, luck: Random) -> None:
         """Let a method block the node's loop, while a thread reports it."""
-        cluster, world = self._cluster, self._world
-        actors = [actor for actor in node.actors if node.loop.runs and node.runs(actor)][:1]
+        cluster, world = self._cluster, self.world
+        actors = [actor for actor in node.actors if node.process.runs and node.runs(actor)][:1]
         if (
             self._is_intact
             and not world.coverage["voters change"]
@@ -321,48 +316,48 @@ class _Schedule:
         ):
             cluster.reported = dict.fromkeys(actors, node)
             self._end = max(self._end, world.now + seconds)
-        node.loop.pause(seconds, timers_last=luck.random() < 0.5)
+        node.process.pause(seconds, timers_last=luck.random() < 0.5)
         if not node.is_old:
             world.after(_FIRST_REPORT, self._report, node, actors, world.now + seconds)
         world.after(seconds, cluster.reported.clear)
 
     def _report(self, node: Node, actors: list[AddressableReference], until: float) -> None:
-        if node.loop.is_alive and self._world.now < until:
+        if node.process.is_alive and self.world.now < until:
             for voter in sorted(node.log.core.configuration.voters - {node.log.node_id}):
-                self._network.send((LEASES, node.name, voter.key), self._take_report, voter.key, node, actors)
-            self._world.after(_REPORT_INTERVAL, self._report, node, actors, until)
+                self._network.send((node.name, voter.key, LEASES), self._take_report, voter.key, node, actors)
+            self.world.after(_REPORT_INTERVAL, self._report, node, actors, until)
 
     def _take_report(self, name: str, stuck: Node, actors: list[AddressableReference]) -> None:
         voter = self._cluster.nodes[name]
-        voter.loop.post(voter.directory._note_stuck, stuck.log.node_id, actors)
+        voter.process.post(voter.directory._note_stuck, stuck.log.node_id, actors)
 
     # ------------------------------------------------------------ the operator
 
     def _hand_over(self, name: str) -> None:
         def transfer(leader: Node) -> None:
             with contextlib.suppress(OrbitError):
-                leader.log.core.transfer(NodeId(name), leader.loop.time())
+                leader.log.core.transfer(NodeId(name), leader.process.time())
             leader.log.pump()
 
         if (leader := self._cluster.leader) is not None:
-            leader.loop.post(transfer, leader)
+            leader.process.post(transfer, leader)
 
     def _change_voters(self, names: list[str], attempts: int = 20) -> None:
         """Turn these voters into learners and these learners into voters, as fast as the cluster allows."""
-        if names and attempts and not self._is_healing:
-            if (leader := self._cluster.leader) is not None and leader.loop.runs:
-                leader.loop.post(self._change_voter, leader, names)
-            self._world.after(0.01 if attempts % 4 else 0.2, self._change_voters, names, attempts - 1)
+        if names and attempts and not self.is_healing:
+            if (leader := self._cluster.leader) is not None and leader.process.runs:
+                self._change_voter(leader, names)
+            self.world.after(0.01 if attempts % 4 else 0.2, self._change_voters, names, attempts - 1)
 
     def _change_voter(self, leader: Node, names: list[str]) -> None:
         node_id, core = NodeId(names[0]), leader.log.core
         is_voter = node_id in core.configuration.voters
         try:
-            core.change(Member(node_id, voter=not is_voter), node_id, leader.loop.time())
+            core.change(Member(node_id, voter=not is_voter), node_id, leader.process.time())
         except OrbitError:
             names.append(names.pop(0))
         else:
             del names[0]
-            self._world.coverage["voter removed" if is_voter else "voter added"] += 1
-            self._world.note(node_id.key, "votes no more" if is_voter else "votes")
-        leader.log.pump()
+            self.world.coverage["voter removed" if is_voter else "voter added"] += 1
+            self.world.note(node_id.key, "votes no more" if is_voter else "votes")
+        leader.process.post(leader.log.pump)

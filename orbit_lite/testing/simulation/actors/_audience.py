@@ -60,11 +60,7 @@ class Audience:
             for name in ACCOUNTS
             for number, method in enumerate(["", "", "length"])
         }
-        self._tasks: list[asyncio.Task[None]] = []
-        host.process.post(self._begin)
-
-    def _begin(self) -> None:
-        self._tasks += [asyncio.create_task(self._listen(*subscriber)) for subscriber in self._seen]
+        self._tasks = [host.process.spawn(self._listen(*subscriber)) for subscriber in self._seen]
 
     def behind(self) -> str:
         """Return a subscriber that has not seen all that is committed; empty: there is none."""

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from abc import abstractmethod
+from contextlib import AbstractContextManager
+from typing import Any
 
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._two_phase.ledger import DECISIONS
+from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import LiteKind, NodeId
-from orbit_lite.testing.simulation._kernel.process import quiet, repeatable
+from orbit_lite.testing.simulation._kernel.driver import Action, Driver, Plan, duration
+from orbit_lite.testing.simulation._kernel.network import between
+from orbit_lite.testing.simulation._kernel.process import running
 from orbit_lite.testing.simulation._kernel.world import Violation, World
 from orbit_lite.testing.simulation.actors.log import Log
 from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.actors.network import Host, Network
-from orbit_lite.testing.simulation.faults import Action, duration
-from orbit_lite.testing.simulation.run import Plan, Report, reported
 
 __all__ = ["FAULTS", "TROUBLE", "Cluster", "ClusterSimulation"]
 
@@ -39,80 +41,80 @@ _LONGEST = 10.0
 _LOOK = 0.5
 
 
-class Cluster(ABC):
-    """Nodes in virtual time, and the faults that they can have."""
+class Cluster:
+    """Nodes in virtual time, and the faults that they can have.
+
+    registry: the actors that they host. hosts: the latest member of each node. members: those of all starts.
+    """
 
     #: The process outside the cluster that calls its actors.
     _callers: Host
 
-    def __init__(self, seed: int, nodes: int, *, traced: bool = False) -> None:
-        self.world = world = World(seed, traced=traced)
-        self._nodes = [NodeId(f"n{number}") for number in range(1, nodes + 1)]
+    def __init__(self, world: World, nodes: int) -> None:
+        self.world = world
+        self.registry = ActorRegistry()
+        self.nodes = [NodeId(f"n{number}") for number in range(1, nodes + 1)]
+        self.hosts: dict[NodeId, Member] = {}
+        self.members: list[Member] = []
+        self.is_healing = False
+        self.network = Network[Member](world)
         self._random = world.stream("cluster")
-        self._hosts: dict[NodeId, Member] = {}
-        self._all: list[Member] = []
-        self._is_healing = False
-        self._network: Network[Member] = Network(world, self._hosts)
-        self._log = Log(self._network, self._nodes, self._witness_entry)
-        self._logs = dict.fromkeys(self._nodes, self._log)
+        self._log = Log(self.network, self.nodes, self._witness_entry)
+        self._logs = dict.fromkeys(self.nodes, self._log)
 
-    @abstractmethod
-    def _new_member(self, node_id: NodeId, *, incarnation: int, replayed: int) -> Member:
-        """Return a node that starts; see `Member`."""
+    def _new_member(self, node_id: NodeId, **options: Any) -> Member:
+        """Return a node that starts. options: those of `Member`, to which subclasses add."""
+        return Member(node_id, registry=self.registry, **options)
 
-    @abstractmethod
     def _witness_entry(self, index: int, machine: str, data: bytes) -> None:
         """Take an entry of the log that was committed."""
 
-    def _start(self, node_id: NodeId) -> None:
-        """Start a node, which finds a part of the log in its store."""
+    def start(self, node_id: NodeId, *, lags: bool = True) -> None:
+        """Start a node. lags: it finds only a part of the log in its store."""
         log = self._logs[node_id]
         log.restarted(node_id)
-        replayed = self._random.randint(0, len(log.entries))
-        member = self._hosts[node_id] = self._new_member(node_id, incarnation=len(self._all) + 1, replayed=replayed)
-        self._all.append(member)
-
-    def _kill(self, member: Member, seconds: float) -> None:
-        if member.process.is_alive:
-            member.kill()
-            self._look_soon()
-            self.world.after(seconds, self._restart, member.node_id)
+        replayed = self._random.randint(0, len(log.entries)) if lags else len(log.entries)
+        member = self.hosts[node_id] = self._new_member(
+            node_id, network=self.network, log=log, incarnation=len(self.members) + 1, replayed=replayed
+        )
+        self.members.append(member)
 
     def _restart(self, node_id: NodeId) -> None:
-        if not self._hosts[node_id].process.is_alive:
+        if not self.hosts[node_id].process.is_alive:
             self._note("starts again", node_id)
-            self._start(node_id)
+            self.start(node_id)
 
-    def _note(self, what: str, node_id: NodeId | None = None) -> None:
-        if self.world.trace is not None:
-            self.world.note("fault" if node_id is None else node_id.key, what)
-
-    def _clean_up(self) -> None:
-        for process in (*(member.process for member in self._all), self._callers.process):
-            process.clean_up()
+    def _note(self, what: str, node_id: NodeId) -> None:
+        self.world.note(node_id.key, what)
 
     # ------------------------------------------------------------ faults
+
+    def kill(self, member: Member, seconds: float | None = None) -> None:
+        """Kill a node. seconds: until it starts again, if it does."""
+        if member.process.is_alive:
+            self.network.kill(member.process)
+            self.look_soon()
+            if seconds is not None:
+                self.world.after(seconds, self._restart, member.node_id)
 
     def _strike(self, kind: str, member: Member, seconds: float, how: float) -> None:
         match kind:
             case "kill":
-                self._kill(member, seconds)
+                self.kill(member, seconds)
             case "ambush":
-                self._log.ambush = lambda node_id: self._kill(self._hosts[node_id], seconds)
+                self._log.ambush = lambda node_id: self.kill(self.hosts[node_id], seconds)
             case "kill all":
-                for one in list(self._hosts.values()):
-                    self._kill(one, seconds * (1 + how))
+                for one in list(self.hosts.values()):
+                    self.kill(one, seconds * (1 + how))
             case "pause":
                 member.process.pause()
-                self._look_soon()
+                self.look_soon()
                 self.world.after(seconds, self._resume, member)
             case "isolation" | "partition":
-                group = [*self._hosts, *([self._callers.node_id] if kind == "isolation" else [])]
-                others = [node_id for node_id in group if node_id != member.node_id]
-                cut = {frozenset((member.node_id, other)) for other in others}
-                self._network.cut |= cut
-                self._look_soon()
-                self.world.after(seconds, self._heal, cut)
+                others = [*self.network.hosts, *([self._callers.process.name] if kind == "isolation" else [])]
+                self.network.cut(between([member.node_id.key], others), seconds)
+                self.look_soon()
+                self.world.after(seconds, self.look_soon)
             case "moves":
                 for step in range(10):
                     self.world.after(seconds * step / 10, member.process.post, member.move_actors)
@@ -125,50 +127,39 @@ class Cluster(ABC):
     def _running(self) -> Member:
         """Return the node whose code runs now."""
         loop = asyncio.get_running_loop()
-        return next(member for member in self._all if member.process.loop is loop)
+        return next(member for member in self.members if member.process is loop)
 
     def _resume(self, member: Member) -> None:
         self._note("resumes", member.node_id)
         member.process.resume()
-        self._look_soon()
+        self.look_soon()
 
-    def _heal(self, cut: set[frozenset[NodeId]]) -> None:
-        self._network.cut -= cut
-        self._look_soon()
-
-    def _look_soon(self) -> None:
+    def look_soon(self) -> None:
+        """Let each log find another leader, if a change in the cluster makes that necessary."""
         for log in dict.fromkeys(self._logs.values()):
             log.look_soon()
 
     def _end_faults(self) -> None:
-        self._is_healing = True
+        self.is_healing = True
         self._log.ambush = None
-        self._note("all faults end")
-        self._network.cut.clear()
-        self._network.loss = self._log.trouble = 0.0
-        self._network.delay, self._log.delay = 0.0005, 0.001
-        for node_id, member in list(self._hosts.items()):
-            if member.process.is_alive:
-                member.process.resume()
-            else:
-                self._restart(node_id)
-        self._look_soon()
+        self.network.heal()
+        self.network.mean_delay, self._log.delay, self._log.trouble = 0.0005, 0.001, 0.0
+        for node_id, member in list(self.hosts.items()):
+            member.process.resume()
+            self._restart(node_id)
+        self.look_soon()
 
 
-class ClusterSimulation(Cluster):
+class ClusterSimulation(Cluster, Driver):
     """A cluster with the faults that its seed draws. Call `run` once."""
 
     #: Errors that actors raise on purpose, and so are no defect if a node logs them.
     _expected: tuple[type[BaseException], ...] = ()
+    _end = TROUBLE
 
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool = False) -> None:
-        super().__init__(seed, nodes, traced=traced)
-        self.plan = plan
-        self._done: list[Action] = []
-
-    @abstractmethod
-    def _draw_actions(self) -> Iterable[Action]:
-        """Return all that the seed does to the cluster."""
+        Driver.__init__(self, seed, nodes, plan, traced=traced)
+        Cluster.__init__(self, self.world, nodes)
 
     @abstractmethod
     def _open_work(self) -> str:
@@ -178,51 +169,29 @@ class ClusterSimulation(Cluster):
     def _check_results(self) -> None:
         """Raise Violation if the finished work has broken a rule."""
 
-    @abstractmethod
-    def _count_calls(self) -> int:
-        """Return how much the callers have asked for."""
-
     def _count_lasting_calls(self) -> int:
         """Return how many scheduled calls are due long after the end of the run."""
         return 0
 
-    def run(self) -> Report:
-        """Run to the end, or to the first broken rule."""
-        with quiet(self.world.broken, self.world, self._expected), repeatable(self.world):
-            try:
-                return reported(
-                    self.world, len(self._nodes), self.plan, self._play, done=self._done, calls=self._count_calls
-                )
-            finally:
-                self._clean_up()
-
-    def _play(self) -> None:
-        self._begin()
-        self.world.run_until(lambda: self.world.now >= TROUBLE or self.world.steps >= self.plan.steps)
-        self._recover()
-        self._check_end()
+    def _surroundings(self) -> AbstractContextManager[None]:
+        return running(self.world, self._expected)
 
     def _begin(self) -> None:
         for node_id in self._logs:
-            self._start(node_id)
+            self.start(node_id)
         luck = self._random
         if not self.plan.calm:
-            self._network.delay = luck.choice((0.0005, 0.002, 0.01))
-            self._network.loss = luck.choice((0.0, 0.002, 0.02))
+            self.network.mean_delay = luck.choice((0.0005, 0.002, 0.01))
+            self.network.weather.lost = luck.choice((0.0, 0.002, 0.02))
             self._log.trouble = luck.choice((0.0, 0.05, 0.3))
             self._log.delay = luck.choice((0.001, 0.005, 0.05))
-        for action in self._draw_actions() if self.plan.actions is None else self.plan.actions:
-            self.world.at(action.time, self._act, action)
 
     def _act(self, action: Action) -> None:
-        if self._is_healing:
-            return
-        self._done.append(action)
         self.world.coverage[action.kind] += 1
         who, how, when = action.draws
-        member = list(self._hosts.values())[int(who * len(self._hosts))]
+        member = list(self.hosts.values())[int(who * len(self.hosts))]
         if who < 0.3 and self._log.leader is not None:
-            member = self._hosts[self._log.leader]
+            member = self.hosts[self._log.leader]
         seconds = duration(when, _LONGEST)
         self._note(f"{action.kind} for {seconds:.2f} s", member.node_id)
         self._strike(action.kind, member, seconds, how)
@@ -230,21 +199,17 @@ class ClusterSimulation(Cluster):
     # ------------------------------------------------------------ the end
 
     def _recover(self) -> None:
-        """End all faults, and wait until all is answered and done."""
         self._end_faults()
-        deadline = self.world.now + _PATIENCE
-        while waits := self._waits_for():
-            if self.world.now > deadline:
-                raise Violation("liveness", f"after {_PATIENCE:g} s without faults: {waits}", time=self.world.now)
-            if (first := self._hosts[self._nodes[0]]).machines[ACTORS].state.head.parked:
-                first.process.post(first.retry_parked)
-            self.world.sleep(_LOOK)
+        self.world.wait(self._waits_for, _PATIENCE, every=_LOOK)
+        self._check_end()
 
     def _waits_for(self) -> str:
-        """Return what has not ended yet."""
+        """Return what has not ended yet, and retry the scheduled calls that were given up."""
+        if (first := self.hosts[self.nodes[0]]).machines[ACTORS].state.head.parked:
+            first.retry_parked()
         if work := self._open_work():
             return work
-        for member in self._hosts.values():
+        for member in self.hosts.values():
             if not hasattr(member, "system"):
                 return f"{member.node_id} starts"
             if (locks := len(member.system.transactions.locks)) or member.system.in_flight:
@@ -260,10 +225,10 @@ class ClusterSimulation(Cluster):
 
     def _check_end(self) -> None:
         self._check_results()
-        states = {node_id: _state_of(self._hosts[node_id]) for node_id in self._nodes}
+        states = {node_id: _state_of(self.hosts[node_id]) for node_id in self.nodes}
         for node_id, state in states.items():
-            if state != states[self._nodes[0]]:
-                raise Violation("convergence", f"{node_id} and {self._nodes[0]} differ", time=self.world.now)
+            if state != states[self.nodes[0]]:
+                raise Violation("convergence", f"{node_id} and {self.nodes[0]} differ", time=self.world.now)
 
 
 def _state_of(member: Member) -> tuple[object, ...]:

@@ -19,7 +19,7 @@ from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, N
 from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation.actors.bank import BOOK, KINDS, Operation, draw_operation
 from orbit_lite.testing.simulation.actors.member import Member, call_actor
-from orbit_lite.testing.simulation.actors.network import Carried, Network
+from orbit_lite.testing.simulation.actors.network import Network
 
 __all__ = ["TILL", "VAULT", "Customers"]
 
@@ -51,9 +51,7 @@ class Customers:
         *,
         has_indexes: bool,
     ) -> None:
-        self.node_id = NodeId("customers")
-        self.process = Process(network.world)
-        self.serving: dict[Carried[Any, Any], None] = {}
+        self.process = Process(network.world, "customers")
         #: Set when the customers begin nothing new.
         self.is_closing = False
         self.at_work = 0
@@ -70,7 +68,7 @@ class Customers:
         """Let the customers come."""
         self.at_work = count
         for _ in range(count):
-            self.process.post(lambda: self.process.loop.create_task(self._work()))
+            self.process.spawn(self._work())
 
     async def _work(self) -> None:
         while not self.is_closing:

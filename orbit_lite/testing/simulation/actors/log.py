@@ -17,8 +17,9 @@ from orbit_lite._store.machine import ACTORS
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import NotLeader, ProposalLost
+from orbit_lite.testing.simulation._kernel.network import settle
 from orbit_lite.testing.simulation._kernel.process import Process
-from orbit_lite.testing.simulation.actors.network import Network, fail, succeed
+from orbit_lite.testing.simulation.actors.network import Network
 
 __all__ = ["Log", "Replica"]
 
@@ -56,7 +57,7 @@ class Proposal:
     def fail(self, error: OrbitError) -> None:
         """Tell the author that there is no result."""
         if self.answer is not None:
-            self.replica.process.post(fail, self.answer, error)
+            self.replica.process.post(settle, self.answer, error)
 
 
 class Log:
@@ -91,14 +92,15 @@ class Log:
         if not self.replicas[node_id].process.runs:
             return False
         heard = sum(
-            self.replicas[member].process.runs and self.network.connects(node_id, member) for member in self.members
+            self.replicas[member].process.runs and self.network.connects(node_id.key, member.key)
+            for member in self.members
         )
         return heard * 2 > len(self.members)
 
     def leader_for(self, node_id: NodeId) -> NodeId | None:
         """Return the leader if it can work and the node reaches it."""
         leader = self.leader
-        if leader is None or not self._reaches_majority(leader) or not self.network.connects(leader, node_id):
+        if leader is None or not self._reaches_majority(leader) or not self.network.connects(leader.key, node_id.key):
             return None
         return leader
 
@@ -186,15 +188,15 @@ class Log:
             strike(proposal.replica.node_id)
 
     def _tell(self, replica: Replica, index: int) -> None:
-        if self.leader is not None and self.network.connects(self.leader, replica.node_id):
+        if self.leader is not None and self.network.connects(self.leader.key, replica.node_id.key):
             replica.process.post(replica.catch_up, index, self.term)
 
     def read(self, replica: Replica, answer: asyncio.Future[int]) -> None:
         """Answer with the index up to which the replica must apply the log before it reads."""
         if self.leader_for(replica.node_id) is None:
-            replica.process.post(fail, answer, NotLeader("nobody leads the cluster"))
+            replica.process.post(settle, answer, NotLeader("nobody leads the cluster"))
         else:
-            replica.process.post(succeed, answer, len(self.entries))
+            replica.process.post(settle, answer, len(self.entries))
 
 
 class Replica:
@@ -229,10 +231,10 @@ class Replica:
             result = self.machines[machine].apply(self.applied, data)
             if (answer := self.waiting.pop(self.applied, None)) is not None:
                 is_lost = machine == ACTORS and self._log.trouble and self.applied % 50 == 0
-                succeed(answer, b"" if is_lost else result)
+                settle(answer, b"" if is_lost else result)
         for wanted, reader in self._readers:
             if wanted <= self.applied:
-                succeed(reader, None)
+                settle(reader, None)
         self._readers = [waits for waits in self._readers if waits[0] > self.applied]
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = 30.0) -> bytes:

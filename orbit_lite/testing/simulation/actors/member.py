@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import contextvars
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, aclosing, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
@@ -45,7 +44,7 @@ from orbit_lite.services._subscriptions import for_subscriber
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation.actors.log import Log, Replica
-from orbit_lite.testing.simulation.actors.network import Carried, Host, Network
+from orbit_lite.testing.simulation.actors.network import Host, Network
 
 __all__ = ["Member", "call_actor", "stream_actor", "subscribe_at_any"]
 
@@ -263,8 +262,8 @@ class Member(LocalNode):
         incarnation: int,
         replayed: int,
         registry: ActorRegistry,
-        resources: Mapping[str, Resource],
-        placement: Mapping[str, NodeId],
+        resources: Mapping[str, Resource] = {},
+        placement: Mapping[str, NodeId] = {},
         partners: Iterable[NodeId] = (),
         records: RecordsMachine | None = None,
         around_steps: Callable[[Member, AddressableReference, str], AbstractContextManager[None]] = lambda *_: (
@@ -276,21 +275,17 @@ class Member(LocalNode):
         config = NodeConfig(lease_duration=LEASE, announce_interval=LEASE / 2, placement=placement, partners=addresses)
         super().__init__(node_id, config, registry, ConnectionPool(), incarnation)  # the pool never dials
         self.state, self._url, self._port = NodeState.ACTIVE, _url_of(node_id), 1
-        self.process = Process(network.world)
-        self.serving: dict[Carried[Any, Any], None] = {}
+        self.process = Process(network.world, node_id.key)
         raft = ReplicatedState(records or RecordsMachine())
         self.machines: Mapping[str, Any] = raft.machines
         self.replica = Replica(log, node_id, self.process, self.machines)
         self.replica.catch_up(replayed, log.term)
         raft.consensus = cast(RaftConsensus, self.replica)
         self.calls = Calls(self, network)
-        before = network.hosts.get(node_id)
+        before, network.hosts[node_id.key] = network.hosts.get(node_id.key), self
         #: Returns what a real node has in its file of attempts.
         self._evidence: Callable[[], tuple[list[str], list[str]]] = before._evidence if before else lambda: ([], [])
-        self.process.post(self._spawn, partial(self._start, raft, resources), "start")
-
-    def _spawn(self, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
-        self.process.loop.create_task(work(), name=name, context=contextvars.Context())
+        self.process.spawn(self._start(raft, resources), "start")
 
     def move_actors(self) -> None:
         """Give up all actors, as rebalancing gives up some."""
@@ -299,7 +294,7 @@ class Member(LocalNode):
             for name in self.registry.types if hasattr(self, "system") else ():
                 await self.system.move(await self.system.references(name))
 
-        self._spawn(move, "move actors")
+        self.process.spawn(move(), "move actors")
 
     def retry_parked(self) -> None:
         """Retry the scheduled calls that were given up, as an operator does."""
@@ -310,7 +305,7 @@ class Member(LocalNode):
                     if call.at is None:
                         await self.wiring.kept.retry(actor, call.call.name, only_parked=True)
 
-        self._spawn(retry, "retry parked calls")
+        self.process.spawn(retry(), "retry parked calls")
 
     async def _start(self, raft: ReplicatedState, resources: Mapping[str, Resource]) -> None:
         calls = self.calls
@@ -337,12 +332,6 @@ class Member(LocalNode):
                 yield
 
         observer.attempt = attempt  # type: ignore[method-assign,assignment]
-
-    def kill(self) -> None:
-        """End the process. Callers that wait for its answers learn that it is gone."""
-        self.process.kill()
-        for call in self.serving:
-            call.lose()
 
 
 def _url_of(node_id: NodeId) -> str:

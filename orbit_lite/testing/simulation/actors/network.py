@@ -1,4 +1,4 @@
-"""Calls between the processes of a simulated cluster, which the network may delay or lose.
+"""Calls on the simulated network that behave as those of gRPC.
 
 A call is lost before or after it ran, and its caller learns only that the connection is gone. Errors travel as in gRPC,
 so the caller gets what the wire leaves of them.
@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import builtins
-import contextvars
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from typing import Any, Generic, Protocol, TypeVar
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from functools import partial
+from typing import Generic, Protocol, TypeVar
 
 from orbit_lite._actors.calls.handoff import values_of
 from orbit_lite.errors import ConnectError, ConnectionLost, Executed, OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.rpc import status_of
 from orbit_lite.rpc.wire.errors import DeadlineExceeded, rpc_error
+from orbit_lite.testing.simulation._kernel import network as kernel
+from orbit_lite.testing.simulation._kernel.network import Call, settle
 from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation._kernel.world import World
 
@@ -30,65 +33,43 @@ CARRIED = 1  # kind of step
 #: Seconds until a caller notices that the other side does not answer any more: between these two.
 _SILENCE = 0.5, 3.0
 
-
-def succeed(answer: asyncio.Future[Any], result: object) -> None:
-    """Give a result to whoever still waits."""
-    if not answer.done():
-        answer.set_result(result)
-
-
-def fail(answer: asyncio.Future[Any], error: OrbitError) -> None:
-    """Give an error to whoever still waits."""
-    if not answer.done():
-        answer.set_exception(error)
-        answer.exception()
+#: The released names of `settle`.
+succeed = fail = settle
 
 
 class Host(Protocol):
-    """A process with an address."""
+    """A node or a client. Its process has its address as name."""
 
-    node_id: NodeId
     process: Process
-    serving: dict[Carried[Any, Any], None]
 
 
-class Network(Generic[_Host]):
-    """hosts: name → host; hosts that restart are replaced. delay: mean seconds that a message takes. loss: the share of
-    messages that get lost. cut: pairs of hosts that do not hear each other."""
+class Network(kernel.Network[_Host]):
+    """mean_delay: seconds that a message takes. serving: the open calls of each process, with their tasks."""
 
-    def __init__(self, world: World, hosts: Mapping[NodeId, _Host]) -> None:
+    def __init__(self, world: World) -> None:
+        super().__init__(world.after, world.stream("network"), world.coverage)
         self.world = world
-        self.hosts = hosts
-        self.delay = 0.001
-        self.loss = 0.0
-        self.cut: set[frozenset[NodeId]] = set()
-        self._random = world.stream("network")
-
-    def connects(self, one: NodeId, other: NodeId) -> bool:
-        """Return whether two hosts hear each other."""
-        return frozenset((one, other)) not in self.cut
+        self.mean_delay = 0.001
+        self.serving = defaultdict[Process, dict[Call, asyncio.Task[None]]](dict)
 
     def latency(self) -> float:
-        """Draw the time that a message takes."""
-        return self._random.expovariate(1 / self.delay)
+        return self.random.expovariate(1 / self.mean_delay)
 
     def silence(self) -> float:
         """Draw the time until a lost connection is noticed."""
-        return self._random.uniform(*_SILENCE)
+        return self.random.uniform(*_SILENCE)
 
-    def loses(self, source: NodeId, target: NodeId) -> bool:
-        """Return whether a message is lost."""
-        if self.connects(source, target) and self._random.random() >= self.loss:
-            return False
-        self.world.coverage["message lost"] += 1
-        return True
+    def kill(self, process: Process) -> None:
+        """End a process. Callers that wait for its answers learn that it is gone."""
+        process.kill()
+        for call in self.serving[process]:
+            self.after(self.latency(), call.finish, ConnectionLost(f"{process.name} died", executed=Executed.MAYBE))
 
     async def call(
         self, source: Host, target: NodeId, work: Callable[[_Host], Awaitable[_Result]], *, timeout: float
     ) -> _Result:
         """Let another host do something, and return the result. Raises what a caller of gRPC gets."""
-        call = Carried(self, source, target, work)
-        self.world.after(self.latency(), call.arrive)
+        call = _Carried(self, source.process, target, work)
         try:
             async with asyncio.timeout(timeout):
                 return await call.answer
@@ -116,8 +97,8 @@ class Network(Generic[_Host]):
 
             async def send(value: _Result) -> None:
                 await asyncio.sleep(self.latency())  # the sender waits, which keeps the order
-                if self.loses(target, source.node_id):
-                    raise ConnectionLost(f"{source.node_id} went away")
+                if not self.connects(target.key, source.process.name) or self.random.random() < self.weather.lost:
+                    raise ConnectionLost(f"{source.process.name} went away")
                 source.process.post(arrived.put_nowait, value)
 
             call = asyncio.ensure_future(self.call(source, target, lambda host: work(host, send), timeout=timeout))
@@ -132,73 +113,48 @@ class Network(Generic[_Host]):
         return values_of(receive)
 
 
-class Carried(Generic[_Host, _Result]):
-    """One call on its way."""
+class _Carried(Call, Generic[_Host, _Result]):
+    """A call that a task of its host serves."""
+
+    network: Network[_Host]
 
     def __init__(
-        self, network: Network[_Host], source: Host, target: NodeId, work: Callable[[_Host], Awaitable[_Result]]
+        self, network: Network[_Host], source: Process, target: NodeId, work: Callable[[_Host], Awaitable[_Result]]
     ) -> None:
         self.answer: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
-        self._network = network
-        self._source = source
         self._target = target
         self._work = work
-        self._task: asyncio.Task[None] | None = None
-        self._has_arrived = False
+        self._is_on_its_way = True
+        done = partial(source.post, settle, self.answer)
+        super().__init__(network, (source.name, target.key, ""), _Carried._arrive, done)
 
-    def arrive(self) -> None:
-        """Begin to serve the call at its target."""
-        network, target = self._network, self._target
+    def _arrive(self) -> None:
+        network, self._is_on_its_way = self.network, False
         network.world.step(CARRIED)
-        host, self._has_arrived = network.hosts[target], True
-        if network.loses(self._source.node_id, target):
-            self._fail_later(ConnectionLost(f"{target} does not answer"))
-        elif not host.process.is_alive:
-            self._fail_later(ConnectError(f"{target} refuses the connection"), network.latency())
+        if (host := network.hosts[self._target.key]).process.is_alive:
+            network.serving[host.process][self] = host.process.spawn(self._serve(host))
         else:
-            host.serving[self] = None
-            host.process.post(self._begin, host)
-
-    def _begin(self, host: _Host) -> None:
-        if self in host.serving:  # else the caller has left
-            work = self._serve(host)
-            self._task = host.process.loop.create_task(work, context=contextvars.Context())
+            network.after(network.latency(), self.finish, ConnectError(f"{self._target} refuses the connection"))
 
     async def _serve(self, host: _Host) -> None:
         try:
-            result = await self._work(host)
+            self.reply(await self._work(host))
         except OrbitError as error:
             reply = status_of(error)
             failure = rpc_error(reply.status, reply.message, details=reply.details, metadata=reply.metadata)
             failure.at(peer=str(self._target))
-            self._reply(fail, failure)
-        else:
-            self._reply(succeed, result)
+            self.reply(failure)
         finally:
-            host.serving.pop(self, None)
+            self.network.serving[host.process].pop(self, None)
 
-    def _reply(self, tell: Callable[..., None], what: object) -> None:
-        network = self._network
-        if network.loses(self._target, self._source.node_id):
-            self._fail_later(ConnectionLost(f"{self._target} went away before its answer came"))
-        else:
-            network.world.after(network.latency(), self._source.process.post, tell, self.answer, what)
-
-    def _fail_later(self, error: OrbitError, delay: float | None = None) -> None:
-        network = self._network
-        delay = network.silence() if delay is None else delay
-        network.world.after(delay, self._source.process.post, fail, self.answer, error)
-
-    def lose(self) -> None:
-        """Tell the caller that the host has died."""
-        error = ConnectionLost(f"{self._target} died", executed=Executed.MAYBE)
-        self._fail_later(error, self._network.latency())
+    def on_lost(self) -> None:
+        self._is_on_its_way = False
+        self.network.after(self.network.silence(), self.finish, ConnectionLost(f"{self._target} does not answer"))
 
     def abandon(self) -> None:
         """Tell the host that the caller has left. As on a real stream, this never overtakes the call."""
-        if not self._has_arrived:
-            self._network.world.after(self._network.latency(), self.abandon)
-            return
-        host = self._network.hosts[self._target]
-        if host.serving.pop(self, self) is None and self._task is not None:
-            host.process.post(self._task.cancel)
+        network, process = self.network, self.network.hosts[self._target.key].process
+        if self._is_on_its_way:
+            network.after(network.latency(), self.abandon)
+        elif process.is_alive and (task := network.serving[process].pop(self, None)) is not None:
+            task.cancel()

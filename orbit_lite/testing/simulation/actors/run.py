@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import NodeId
+from orbit_lite.testing.simulation._kernel.driver import Action, Plan, Report, draw_weighted, full_plan
 from orbit_lite.testing.simulation._kernel.world import Violation
 from orbit_lite.testing.simulation.actors._audience import Audience, LiveAccount
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
@@ -16,8 +18,6 @@ from orbit_lite.testing.simulation.actors.log import Log
 from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.actors.rules import Witness
 from orbit_lite.testing.simulation.actors.vault import Vault
-from orbit_lite.testing.simulation.faults import Action, draw_weighted
-from orbit_lite.testing.simulation.run import Plan, Report
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
 __all__ = ["BANK_FAULTS", "BankSimulation", "run_bank"]
@@ -41,8 +41,7 @@ def run_bank(
     traced: bool = False,
 ) -> Report:
     """Run one seed. nodes: None: 3. config: its `steps` and `clients` count, the rest is for Raft."""
-    config = config or SimulationConfig()
-    return BankSimulation(seed, nodes or 3, plan or Plan(config.steps, config.clients), traced=traced).run()
+    return BankSimulation(seed, nodes or 3, plan or full_plan(config), traced=traced).run()
 
 
 class BankSimulation(ClusterSimulation):
@@ -58,9 +57,9 @@ class BankSimulation(ClusterSimulation):
         self._audience: Audience | None = None
         abroad = NodeId("abroad") if self._random.random() < _ABROAD else None
         if abroad is not None:
-            self._logs[abroad] = Log(self._network, [abroad], lambda *_: None)
+            self._logs[abroad] = Log(self.network, [abroad], lambda *_: None)
         self._customers = Customers(
-            self._network, self._nodes, self._operations, self._answered, abroad, has_indexes=self._has_indexes
+            self.network, self.nodes, self._operations, self._answered, abroad, has_indexes=self._has_indexes
         )
         self._callers = self._customers
 
@@ -74,9 +73,9 @@ class BankSimulation(ClusterSimulation):
         super()._begin()
         self._customers.begin(self.plan.clients)
         if self._is_live:
-            self._audience = Audience(self._network, self._customers, self._nodes, self._witness.books)
+            self._audience = Audience(self.network, self._customers, self.nodes, self._witness.books)
 
-    def _new_member(self, node_id: NodeId, *, incarnation: int, replayed: int) -> Member:
+    def _new_member(self, node_id: NodeId, **options: Any) -> Member:
         log = self._logs[node_id]
         registry = ActorRegistry()
         if (is_ours := log is self._log) and self._has_indexes:
@@ -85,14 +84,11 @@ class BankSimulation(ClusterSimulation):
             registry.register(Account)
         return Member(
             node_id,
-            self._network,
-            log,
-            incarnation=incarnation,
-            replayed=replayed,
             registry=registry,
             resources={VAULT.addressable_type: self._vault} if is_ours else {TILL.addressable_type: self._till},
-            placement={} if is_ours else {BOOK: self._random.choice(self._nodes)},
+            placement={} if is_ours else {BOOK: self._random.choice(self.nodes)},
             partners=[other for other, theirs in self._logs.items() if theirs is not log],
+            **options,
         )
 
     def _draw_actions(self) -> Iterable[Action]:
@@ -100,7 +96,7 @@ class BankSimulation(ClusterSimulation):
 
     def _strike(self, kind: str, member: Member, seconds: float, how: float) -> None:
         if kind == "ambush at the vault":
-            self._vault.ambush = lambda: self._kill(self._running(), seconds)
+            self._vault.ambush = lambda: self.kill(self._running(), seconds)
         else:
             super()._strike(kind, member, seconds, how)
 

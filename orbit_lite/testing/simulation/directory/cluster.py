@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
 from functools import partial
 
 from orbit_lite._actors.calls.routing import MAX_FORWARDS
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
-from orbit_lite.testing.simulation._kernel.process import Process, quiet, repeatable
-from orbit_lite.testing.simulation._kernel.world import Violation, World
+from orbit_lite.testing.simulation._kernel.process import Process
+from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.directory.network import Network
 from orbit_lite.testing.simulation.directory.node import Node
 
@@ -20,11 +19,10 @@ __all__ = ["LEASE", "Cluster"]
 LEASE = 15.0
 
 _HOSTED = NodeCapabilities(("Account",), 100_000)
-_LOOK = 0.1
 
 
 class Cluster:
-    """Nodes in the time of a world. Use it within `running`."""
+    """Nodes in the time of a world."""
 
     def __init__(self, world: World, actors: int, *, batching: float = 0.0) -> None:
         self.world = world
@@ -34,25 +32,12 @@ class Cluster:
         #: The latest process of each node.
         self.nodes: dict[NodeId, Node] = {}
         self.calls = self.activations = 0
-        self._processes: dict[Process, None] = {}
         self._starts = 0
         self._latest: dict[AddressableReference, tuple[Node, int]] = {}
         self._unanswered: set[AddressableReference] = set()
 
-    @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
-        with quiet(self.world.broken, self.world), repeatable(self.world):
-            try:
-                yield
-            finally:
-                for process in self._processes:
-                    process.is_alive = False
-                for process in self._processes:
-                    process.clean_up()
-
     def start(self, node_id: NodeId, process: Process) -> Node:
         """Start a node. It takes the address over from an earlier process of this id, which may still run."""
-        self._processes[process] = None
         self._starts += 1
         info = NodeInfo(node_id, f"http://{node_id.key}:50051", 50051, _HOSTED)
         node = self.nodes[node_id] = Node(info, self.network, process.post, incarnation=self._starts << 10)
@@ -62,13 +47,9 @@ class Cluster:
     def alive(self) -> list[Node]:
         return [node for node in self.nodes.values() if node.is_alive]
 
-    def wait(self, missing: Callable[[], str], leases: float) -> None:
-        """Let time pass until nothing is missing. Raises Violation if that takes too long."""
-        end = self.world.now + leases * LEASE
-        while problem := missing():
-            if self.world.now > end:
-                raise Violation("liveness", f"after {leases:g} leases: {problem}", time=self.world.now)
-            self.world.sleep(_LOOK)
+    def await_agreement(self) -> None:
+        """Let time pass until the nodes agree. Raises Violation if that takes three leases."""
+        self.world.wait(self.disagreement, 3 * LEASE)
 
     def disagreement(self) -> str:
         """Return what is missing until all nodes know the same members and owners, and all owners serve."""
@@ -101,7 +82,7 @@ class Cluster:
                 self.call(self.random.choice(nodes), actor)
             return f"{min(self._unanswered)} does not answer" if self._unanswered else ""
 
-        self.wait(missing, leases)
+        self.world.wait(missing, leases * LEASE)
 
     async def _serve(self, node: Node, actor: AddressableReference, forwards: int) -> None:
         directory = node.directory

@@ -7,11 +7,10 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
 from orbit_lite.directory.etcd.keys import Entry
+from orbit_lite.testing.simulation._kernel.network import Schedule
 
 __all__ = ["Backup", "MemoryEtcd", "Schedule"]
 
-#: Takes seconds, a function and its arguments, as `World.after` and `loop.call_later` do.
-Schedule: TypeAlias = Callable[..., object]
 #: Takes changes; None: the stream has broken.
 Watcher: TypeAlias = Callable[[Sequence[Entry] | None], None]
 

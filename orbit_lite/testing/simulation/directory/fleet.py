@@ -15,7 +15,7 @@ from enum import Enum
 from functools import partial
 
 from orbit_lite.model import NodeId
-from orbit_lite.testing.simulation._kernel.process import Process
+from orbit_lite.testing.simulation._kernel.process import Process, running
 from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.directory.cluster import LEASE, Cluster
 from orbit_lite.testing.simulation.directory.network import ETCD
@@ -56,7 +56,7 @@ class Phase:
 def run_fleet(nodes: int = 1_000, seed: int = 0) -> Generator[Phase, None, None]:
     """Yield each phase as it ends. After each, every actor must answer. Raises Violation for a broken rule."""
     fleet = _Fleet(nodes, seed)
-    with fleet.cluster.running():
+    with running(fleet.cluster.world):
         yield fleet.measure("cold start", partial(fleet.start, fleet.names))
         yield fleet.measure("all actors start", partial(fleet.cluster.call_all, 1))
         fleet.keep_calling()
@@ -79,7 +79,7 @@ class _Fleet:
         self._world = World(seed)
         self.cluster = Cluster(self._world, nodes * _ACTORS_PER_NODE, batching=0.1)
         self.names = [NodeId(f"n{number}") for number in range(nodes)]
-        self._process = Process(self._world)  # one for all, since each event loop takes three file descriptors
+        self._process = Process(self._world)  # one for all, since none is paused
 
     def start(self, names: list[NodeId], seconds: float = 2.5) -> None:
         for name in names:
@@ -94,7 +94,7 @@ class _Fleet:
         """Restart a tenth of the nodes at a time."""
         cluster = self.cluster
         for wave in range(_WAVES):
-            cluster.wait(cluster.disagreement, 3)
+            cluster.await_agreement()
             for node in map(cluster.nodes.__getitem__, names := self.names[wave::_WAVES]):
                 node.spawn(partial(node.shut_down, 0.5))
             cluster.world.sleep(1.0)
@@ -114,7 +114,7 @@ class _Fleet:
         cluster, before = self.cluster, self._counts()
         event()
         began = self._world.now
-        cluster.wait(cluster.disagreement, 3)
+        cluster.await_agreement()
         seconds, counts = self._world.now - began, self._counts()
         counts.subtract(before)
         fullest = max(cluster.alive, key=_placements)

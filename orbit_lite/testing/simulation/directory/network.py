@@ -1,10 +1,11 @@
-"""The ways from a simulated node to etcd and to other nodes. Messages are delayed, reordered, lost and cut off."""
+"""The ways from a simulated node to etcd and to other nodes."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from functools import partial
 from random import Random
 from typing import Any, Protocol, TypeVar
 
@@ -12,7 +13,9 @@ from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.directory.etcd.keys import Entry, Owner
 from orbit_lite.directory.etcd.ports import Answer, Page, Peer
 from orbit_lite.directory.etcd.session import PATIENCE
-from orbit_lite.errors import ConnectionLost, OrbitError, TimeoutError
+from orbit_lite.errors import ConnectionLost, OrbitError
+from orbit_lite.testing.simulation._kernel import network as kernel
+from orbit_lite.testing.simulation._kernel.network import Call, Weather
 from orbit_lite.testing.simulation.directory.etcd import MemoryEtcd, Schedule
 
 __all__ = ["ETCD", "MemoryPeer", "MemoryStore", "Network"]
@@ -36,72 +39,41 @@ class Station(Protocol):
     def spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None: ...
 
 
-class Network:
+class Network(kernel.Network[Station]):
     """Carries calls. A dead or cut off peer is silent, so its callers wait for their time limit."""
 
     def __init__(self, after: Schedule, random: Random, lease_duration: float, *, batching: float = 0.0) -> None:
-        self.after = after
+        super().__init__(after, random, Counter())
+        self.weather = Weather(maximum_delay=0.001, late_by=lease_duration * PATIENCE)
         self.lease_duration = lease_duration
         self.etcd = MemoryEtcd(after, batching=batching)
-        self.stations: dict[str, Station] = {}
-        self.cut: set[frozenset[str]] = set()
-        #: Shares of the messages that are lost, and that are late by seconds.
-        self.loss = self.late = 0.0
         #: Seconds by which the answers to lookups are late.
         self.lookup_lag = 0.0
         #: Calls by kind.
         self.calls = Counter[str]()
-        self._random = random
 
     def is_open(self, station: Station, other: str) -> bool:
-        return station.is_alive and not (self.cut and frozenset((station.url, other)) in self.cut)
+        return station.is_alive and self.connects(station.url, other)
 
-    def _send(self, station: Station, other: str, deliver: Callable[..., object], *arguments: Any) -> None:
-        if self.is_open(station, other) and (draw := self._random.random()) >= self.loss:
-            delay = self._random.random() * self.lease_duration * PATIENCE if 1 - draw < self.late else 0.001
-            self.after(delay, deliver, *arguments)
-
-    def _call(
-        self, kind: str, caller: Station, url: str, serve: Callable[[Callable[[object], None]], None]
-    ) -> asyncio.Future[Any]:
+    def _call(self, kind: str, caller: Station, url: str, serve: Callable[[Call], None]) -> asyncio.Future[Any]:
         self.calls[kind] += 1
-        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-
-        def finish(result: object) -> None:
-            if future.done():
-                return
-            if isinstance(result, OrbitError):
-                future.set_exception(result)
-            else:
-                future.set_result(result)
-
-        def expire() -> None:
-            if not future.done():
-                caller.post(finish, TimeoutError(f"{url} does not answer"))
-
-        self._send(caller, url, serve, lambda result: self._send(caller, url, caller.post, finish, result))
-        self.after(self.lease_duration * PATIENCE, expire)
-        return future
+        arrive = serve if caller.is_alive else lambda _: None  # a killed node still ends its tasks
+        return self.ask((caller.url, url, ""), arrive, caller.post, self.lease_duration * PATIENCE)
 
     def call_etcd(self, caller: Station, method: Callable[..., _T], *arguments: Any) -> Awaitable[_T]:
-        return self._call(ETCD, caller, ETCD, lambda reply: reply(method(*arguments)) if self.etcd.is_up else None)
+        return self._call(ETCD, caller, ETCD, lambda call: call.reply(method(*arguments)) if self.etcd.is_up else None)
 
     def call_node(self, kind: str, caller: Station, url: str, ask: Callable[[Peer], Awaitable[_T]]) -> Awaitable[_T]:
-        def serve(reply: Callable[[object], None]) -> None:
-            station = self.stations[url]
+        async def serve(station: Station, call: Call) -> None:
+            try:
+                answer = await ask(station.directory.partitions)
+                if kind == "lookup" and self.lookup_lag:
+                    await asyncio.sleep(self.lookup_lag)
+                call.reply(answer)
+            except OrbitError as error:
+                call.reply(error)
 
-            async def handle() -> None:
-                try:
-                    answer = await ask(station.directory.partitions)
-                    if kind == "lookup" and self.lookup_lag:
-                        await asyncio.sleep(self.lookup_lag)
-                    reply(answer)
-                except OrbitError as error:
-                    reply(error)
-
-            station.spawn(handle)
-
-        return self._call(kind, caller, url, serve)
+        return self._call(kind, caller, url, lambda call: self.hosts[url].spawn(partial(serve, self.hosts[url], call)))
 
 
 class MemoryPeer:

@@ -39,7 +39,7 @@ class Node:
         self._post = post
         self._ending: tuple[dict[AddressableReference, int], float] = {}, 0.0
         self._tasks: dict[asyncio.Task[None], None] = {}
-        network.stations[self.url] = self
+        network.hosts[self.url] = self
         post(self.directory.start)
 
     def post(self, callback: Callable[..., object], *arguments: Any) -> None:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 
 from orbit_lite.directory.etcd.keys import OWNERS, member_key
 from orbit_lite.model import NodeId
+from orbit_lite.testing.simulation._kernel.driver import Action, Driver, Plan, Report, draw_weighted, full_plan
+from orbit_lite.testing.simulation._kernel.network import between
 from orbit_lite.testing.simulation._kernel.process import Process
-from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.directory.cluster import LEASE, Cluster
 from orbit_lite.testing.simulation.directory.network import ETCD
 from orbit_lite.testing.simulation.directory.node import Node
-from orbit_lite.testing.simulation.faults import Action, draw_weighted
-from orbit_lite.testing.simulation.run import Plan, Report, reported
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
 __all__ = ["DIRECTORY_FAULTS", "DIRECTORY_RULES", "run_directory"]
@@ -42,7 +42,6 @@ DIRECTORY_FAULTS = {
     "etcd restored": 2,
 }
 
-_TROUBLE = 8 * LEASE
 _ACTORS = 12
 
 
@@ -55,41 +54,38 @@ def run_directory(
     traced: bool = False,
 ) -> Report:
     """Run one seed. nodes: None: 3 and 5 by turns. config: its `steps` and `clients` count, the rest is for Raft."""
-    config = config or SimulationConfig()
-    world, plan = World(seed, traced=traced), plan or Plan(config.steps, config.clients)
-    cluster, nodes = Cluster(world, _ACTORS), nodes or (5 if seed % 2 else 3)
-    schedule = _Schedule(cluster, plan, nodes)
-    with cluster.running():
-        return reported(world, nodes, plan, schedule.play, done=schedule.done, calls=lambda: cluster.calls)
+    return _DirectorySimulation(seed, nodes or (5 if seed % 2 else 3), plan or full_plan(config), traced=traced).run()
 
 
-class _Schedule:
-    def __init__(self, cluster: Cluster, plan: Plan, size: int) -> None:
-        self._size = size
-        self.done: list[Action] = []
-        self._cluster = cluster
-        self._world, self._network, self._etcd = cluster.world, cluster.network, cluster.network.etcd
-        self._plan = plan
+class _DirectorySimulation(Driver):
+    _end = 8 * LEASE
+
+    def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:
+        super().__init__(seed, nodes, plan, traced=traced)
+        self._cluster = cluster = Cluster(self.world, _ACTORS)
+        self._network, self._etcd = cluster.network, cluster.network.etcd
         self._processes: dict[Node, Process] = {}
         self._backups = [self._etcd.backup()]
-        self._is_healing = False
         self._healed_at = 0.0
 
-    def play(self) -> None:
-        cluster, world, plan = self._cluster, self._world, self._plan
-        for number in range(1, self._size + 1):
+    def _begin(self) -> None:
+        for number in range(1, self.founders + 1):
             self._start(NodeId(f"n{number}"))
-        world.sleep(LEASE)
-        if not plan.calm:
-            self._network.loss = cluster.random.choice((0.0, 0.0, 0.01))
-            self._network.late = cluster.random.choice((0.0, 0.05, 0.15))
-        drawn = draw_weighted(world.stream("faults"), DIRECTORY_FAULTS, (3.0, 6.0, 12.0), LEASE, _TROUBLE)
-        for action in drawn if plan.actions is None else plan.actions:
-            world.at(action.time, self._act, action)
-        while world.now < _TROUBLE and world.steps < plan.steps:
-            self._use()
-            world.sleep(0.8 / plan.clients)
-        self._is_healing, self._network.loss, self._network.late = True, 0.0, 0.0
+        self.world.sleep(LEASE)
+        if not self.plan.calm:
+            self._network.weather.lost = self._cluster.random.choice((0.0, 0.0, 0.01))
+            self._network.weather.late = self._cluster.random.choice((0.0, 0.05, 0.15))
+        self._use()
+
+    def _draw_actions(self) -> Iterator[Action]:
+        return draw_weighted(self.world.stream("faults"), DIRECTORY_FAULTS, (3.0, 6.0, 12.0), LEASE, self._end)
+
+    def _count_calls(self) -> int:
+        return self._cluster.calls
+
+    def _recover(self) -> None:
+        cluster, world = self._cluster, self.world
+        self._network.weather.lost = self._network.weather.late = 0.0
         world.sleep(max(0.0, self._healed_at - world.now) + LEASE)
         for node in list(self._processes):
             if node is not cluster.nodes[node.info.id]:
@@ -98,7 +94,7 @@ class _Schedule:
         for node in cluster.alive:
             if node.directory.session.failure is not None:  # the other process of its id registered later
                 self._restart(node)
-        cluster.wait(cluster.disagreement, 3)
+        cluster.await_agreement()
         cluster.call_all(2)
 
     def _use(self) -> None:
@@ -108,10 +104,12 @@ class _Schedule:
             cluster.call(host, actor)  # races with the release
         elif nodes:
             cluster.call(luck.choice(nodes), actor)
+        if not self.is_healing:
+            self.world.after(0.8 / self.plan.clients, self._use)
 
     def _start(self, node_id: NodeId) -> Node:
-        self._world.note(node_id.key, "starts")
-        process = Process(self._world)
+        self.world.note(node_id.key, "starts")
+        process = Process(self.world, node_id.key)
         self._processes[node := self._cluster.start(node_id, process)] = process
         return node
 
@@ -119,13 +117,13 @@ class _Schedule:
         """Let a further node join for a while. It takes partitions over, and calls all actors."""
         node = self._start(NodeId(f"v{len(self._processes)}"))
         for actor in self._cluster.actors:
-            self._world.after(1.0, self._cluster.call, node, actor)
-        self._world.after(seconds + LEASE / 3, node.spawn, node.shut_down)
+            self.world.after(1.0, self._cluster.call, node, actor)
+        self.world.after(seconds + LEASE / 3, node.spawn, node.shut_down)
 
     def _delay_grants(self) -> None:
         """Let all actors ask for new grants, which arrive only after the next change of owners."""
         self._network.lookup_lag = LEASE / 5
-        self._world.after(0.1, setattr, self._network, "lookup_lag", 0.0)
+        self.world.after(0.1, setattr, self._network, "lookup_lag", 0.0)
         for actor in self._cluster.actors:
             if (host := self._cluster.deactivate(actor)) is not None:
                 self._cluster.call(host, actor)
@@ -136,14 +134,11 @@ class _Schedule:
             self._start(node.info.id)
 
     def _act(self, action: Action) -> None:
-        if self._is_healing:
-            return
         who, how, when = action.draws
-        nodes, world = list(self._cluster.nodes.values())[: self._size], self._world
+        nodes, world = list(self._cluster.nodes.values())[: self.founders], self.world
         node, seconds = nodes[int(who * len(nodes))], 1 + 2 * LEASE * when**2
         if is_abandoned := action.kind == "etcd wiped" and how < 0.5:  # only a new node finds the new etcd
             seconds += 1.5 * LEASE
-        self.done.append(action)
         self._backups.append(self._etcd.backup())
         self._healed_at = max(self._healed_at, world.now + seconds)
         world.coverage[action.kind] += 1
@@ -164,8 +159,7 @@ class _Schedule:
                 self._delay_grants()
                 world.after(0.1, self._visit, seconds)
             case "pause":
-                self._processes[node].pause()
-                world.after(seconds, self._processes[node].resume)
+                self._processes[node].pause(seconds)
             case "cut off from etcd":
                 self._cut(node, [ETCD], seconds)
             case "cut off from nodes":
@@ -181,12 +175,10 @@ class _Schedule:
                 self._hit_etcd(action.kind, node, how, seconds)
 
     def _cut(self, node: Node, others: list[str], seconds: float) -> None:
-        links = {frozenset((node.url, other)) for other in others}
-        self._network.cut |= links
-        self._world.after(seconds, self._network.cut.difference_update, links)
+        self._network.cut(between([node.url], others), seconds)
 
     def _hit_etcd(self, kind: str, node: Node, how: float, seconds: float) -> None:
-        etcd, luck = self._etcd, self._world.stream(str(how))
+        etcd, luck = self._etcd, self.world.stream(str(how))
         match kind:
             case "lease revoked":
                 etcd.revoke(node.directory.session.holdings.life)
@@ -196,9 +188,9 @@ class _Schedule:
                 etcd.break_watches()
             case "etcd outage":
                 etcd.stop()
-                self._world.after(seconds, etcd.start)
+                self.world.after(seconds, etcd.start)
             case "etcd wiped" | "etcd restored":
                 backup = self._backups[0] if kind == "etcd wiped" else luck.choice(self._backups[-4:])
                 # Other users of etcd, or `--bump-revision`, may hide that the revision went back.
                 etcd.restore(backup._replace(revision=luck.choice((backup.revision, etcd.revision + 1))))
-                self._world.after(1.0, etcd.start)
+                self.world.after(1.0, etcd.start)

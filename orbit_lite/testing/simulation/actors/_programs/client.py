@@ -22,7 +22,7 @@ from orbit_lite.services.transactions.coordination import TransactionsService
 from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.actors.member import Member, call_actor, stream_actor
-from orbit_lite.testing.simulation.actors.network import Carried, Network
+from orbit_lite.testing.simulation.actors.network import Network
 
 __all__ = ["Clients", "virtual_clock"]
 
@@ -43,9 +43,7 @@ class Clients:
     """A process with one client for each node."""
 
     def __init__(self, network: Network[Member]) -> None:
-        self.node_id = NodeId("clients")
-        self.process = Process(network.world)
-        self.serving: dict[Carried[Any, Any], None] = {}
+        self.process = Process(network.world, "clients")
         self.network = network
         self._clients: dict[NodeId, client.OrbitClient] = {}
         self._services: WeakKeyDictionary[Member, TransactionsService] = WeakKeyDictionary()

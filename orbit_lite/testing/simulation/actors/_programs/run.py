@@ -7,12 +7,14 @@ import contextvars
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from random import Random
+from typing import Any
 
 from orbit_lite._actors.reference import indexes_of
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry
 from orbit_lite.model import NodeId
 from orbit_lite.model._rows import Page, Question, RowPage
+from orbit_lite.testing.simulation._kernel.driver import Action, Plan, Report, draw_weighted, full_plan, in_order
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
 from orbit_lite.testing.simulation.actors._programs.client import Clients, virtual_clock
 from orbit_lite.testing.simulation.actors._programs.history import History
@@ -26,8 +28,6 @@ from orbit_lite.testing.simulation.actors._programs.interpreter import (
 from orbit_lite.testing.simulation.actors._programs.saved import Saved
 from orbit_lite.testing.simulation.actors._programs.steps import KEYS, Step, draw_program, draw_weights
 from orbit_lite.testing.simulation.actors.member import Member
-from orbit_lite.testing.simulation.faults import Action, draw_weighted
-from orbit_lite.testing.simulation.run import Plan, Report
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
 __all__ = ["PROGRAM_EFFECTS", "PROGRAM_RULES", "run_programs"]
@@ -82,7 +82,7 @@ def run_programs(
     traced: bool = False,
 ) -> Report:
     """Run one seed. nodes: None: 3. config: its `steps` count, the rest is for Raft."""
-    plan = plan or Plan(4 * (config or SimulationConfig()).steps, 1, calm=Random(seed).random() >= _FAULTY)
+    plan = plan or Plan(4 * full_plan(config).steps, 1, calm=Random(seed).random() >= _FAULTY)
     with virtual_clock((simulation := _ProgramSimulation(seed, nodes or 3, plan, traced=traced)).world):
         return simulation.run()
 
@@ -127,7 +127,7 @@ class _ProgramSimulation(ClusterSimulation):
         self._history = History(self.world)
         self._history.is_calm = plan.calm and all(action.kind in _HARMLESS for action in plan.actions or ())
         self._stage = Stage(self._history)
-        self._callers = self._clients = Clients(self._network)
+        self._callers = self._clients = Clients(self.network)
         self._weights = draw_weights(self.world.stream("weights"))
         self._history.erasable = KEYS[-1:] if "erase" in self._weights else ()
         self._saved = Saved(self.world, self._history, indexes_of(Performer).fields)
@@ -135,24 +135,18 @@ class _ProgramSimulation(ClusterSimulation):
         self._is_upgrade = not plan.calm and self.world.stream("upgrade").random() < _UPGRADES
         self._is_earlier: dict[NodeId, bool] = {}
 
-    def _new_member(self, node_id: NodeId, *, incarnation: int, replayed: int) -> Member:
-        share = 0.0 if self._is_healing else 0.3 if self.world.now else 0.8
+    def _new_member(self, node_id: NodeId, **options: Any) -> Member:
+        share = 0.0 if self.is_healing else 0.3 if self.world.now else 0.8
         is_earlier, registry = self._is_upgrade and self._random.random() < share, ActorRegistry()
         registry.register(EarlierPerformer if is_earlier else Performer, stage=self._stage)
         self._is_earlier[node_id] = is_earlier
-        return Member(
-            node_id,
-            self._network,
-            self._log,
-            incarnation=incarnation,
-            replayed=replayed,
-            registry=registry,
-            records=_SlowRecords(self.world.stream(f"reads of {incarnation}")),
-            resources={},
-            placement={},
-        )
+        records = _SlowRecords(self.world.stream(f"reads of {options['incarnation']}"))
+        return Member(node_id, registry=registry, records=records, **options)
 
-    def _draw_actions(self) -> Iterator[Action]:
+    def _draw_actions(self) -> list[Action]:
+        return in_order(self._draw_programs_and_faults())
+
+    def _draw_programs_and_faults(self) -> Iterator[Action]:
         random = self.world.stream("programs")
         spread, moves = random.choice((0.005, 0.03, 0.2)), random.choice((0.0, 0.5))
         for _ in range(_PROGRAMS // _BURST):
@@ -169,12 +163,11 @@ class _ProgramSimulation(ClusterSimulation):
     def _act(self, action: Action) -> None:
         if action.kind != "program":
             super()._act(action)
-        elif not self._is_healing:
-            self._done.append(action)
+        else:
             where, what, ids = action.draws
             program = draw_program(Random(what), self._weights, (f"x{ids * 1e6:.0f}", f"y{ids * 1e6:.0f}"))
-            number = int(where * 2 * len(self._nodes))
-            member, is_client = self._hosts[self._nodes[number // 2]], bool(number % 2)
+            number = int(where * 2 * len(self.nodes))
+            member, is_client = self.hosts[self.nodes[number // 2]], bool(number % 2)
             self.world.note(member.node_id.key, f"{'gets from a client' if is_client else 'runs'} {program}")
             (self._clients if is_client else member).process.post(self._perform, program, member, is_client)
 
@@ -190,7 +183,7 @@ class _ProgramSimulation(ClusterSimulation):
 
     def _check_locks(self) -> None:
         self.world.after(_AT_ONCE / 2, self._check_locks)
-        for member in self._hosts.values():
+        for member in self.hosts.values():
             for view in member.system.transactions.locks.views() if hasattr(member, "system") else ():
                 for key in (str(reference.key.value) for reference in view.actors):
                     if (seconds := self.world.now - self._history.free_since()[key]) > _AT_ONCE:
@@ -201,21 +194,19 @@ class _ProgramSimulation(ClusterSimulation):
             self._saved.apply(index, data)
 
     def _recover(self) -> None:
-        for member in self._hosts.values():
+        for member in self.hosts.values():
             if self._is_earlier[member.node_id]:
-                self._kill(member, 0.0)
+                self.kill(member, 0.0)
         super()._recover()
 
     def _open_work(self) -> str:
-        loops = [self._clients.process.loop, *(member.process.loop for member in self._hosts.values())]
+        loops = [self._clients.process, *(member.process for member in self.hosts.values())]
         if tasks := [task for task in self._stage.tasks if task.get_loop() in loops]:
             return f"{len(tasks)} tasks of programs wait"
         return f"{sorted(self._saved.lacking)} lack an index" if self._saved.lacking else ""
 
     def _check_results(self) -> None:
         self._history.check()
-        if self.world.broken:
-            raise self.world.broken[0]
 
     def _count_calls(self) -> int:
         return len(self._history.calls)

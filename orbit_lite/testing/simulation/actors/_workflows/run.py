@@ -7,23 +7,21 @@ import json
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from contextvars import Context
 from random import Random
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from orbit_lite._actors.workflows.runs import ENDED
 from orbit_lite._store.machine import ACTORS
-from orbit_lite.actors import ActorAccess, ActorRegistry
+from orbit_lite.actors import ActorAccess
 from orbit_lite.errors import InvocationFailed, OrbitError, WorkflowCancelled
 from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.testing.simulation._kernel.driver import Action, Plan, Report, draw_weighted, full_plan, in_order
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
 from orbit_lite.testing.simulation.actors._programs.client import Clients, virtual_clock
 from orbit_lite.testing.simulation.actors._stored import Commits
 from orbit_lite.testing.simulation.actors._workflows.model import Model
 from orbit_lite.testing.simulation.actors._workflows.program import KEYS, Refusal, Worker, draw_rounds, waits_in
 from orbit_lite.testing.simulation.actors.member import Member
-from orbit_lite.testing.simulation.faults import Action, draw_weighted
-from orbit_lite.testing.simulation.run import Plan, Report
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
 __all__ = ["WORKFLOW_EFFECTS", "run_workflows"]
@@ -57,7 +55,7 @@ def run_workflows(
     traced: bool = False,
 ) -> Report:
     """Run one seed. nodes: None: 3. config: its `steps` count, the rest is for Raft."""
-    plan = plan or Plan(4 * (config or SimulationConfig()).steps, 1)
+    plan = plan or Plan(4 * full_plan(config).steps, 1)
     with virtual_clock((simulation := _WorkflowSimulation(seed, nodes or 3, plan, traced=traced)).world):
         return simulation.run()
 
@@ -70,57 +68,41 @@ class _WorkflowSimulation(ClusterSimulation):
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:
         super().__init__(seed, nodes, plan, traced=traced)
         self._model = Model(self.world)
+        self.registry.register(Worker, model=self._model)
         self._commits = Commits()
-        self._callers = self._clients = Clients(self._network)
+        self._callers = self._clients = Clients(self.network)
         self._tasks: list[asyncio.Task[None]] = []
         self._ambush: Callable[[], None] | None = None  # strikes when the next step has ended
 
-    def _new_member(self, node_id: NodeId, *, incarnation: int, replayed: int) -> Member:
-        registry = ActorRegistry()
-        registry.register(Worker, model=self._model)
-        return Member(
-            node_id,
-            self._network,
-            self._log,
-            incarnation=incarnation,
-            replayed=replayed,
-            registry=registry,
-            resources={},
-            placement={},
-            around_steps=self._around_step,
-        )
+    def _new_member(self, node_id: NodeId, **options: Any) -> Member:
+        return super()._new_member(node_id, around_steps=self._around_step, **options)
 
     @contextmanager
     def _around_step(self, member: Member, actor: AddressableReference, name: str) -> Iterator[None]:
         yield
-        if self._ambush is not None and not self._is_healing:
+        if self._ambush is not None and not self.is_healing:
             (strike, self._ambush) = self._ambush, None
             self._note(f"is killed after {name}", member.node_id)
             strike()
 
-    def _draw_actions(self) -> Iterator[Action]:
+    def _draw_actions(self) -> list[Action]:
         random = self.world.stream("workflows")
-        for _ in range(_RUNS):
-            yield Action(random.uniform(1.0, TROUBLE - 3.0), "launch", (random.random(), 0.0, 0.0))
-        yield from draw_weighted(self.world.stream("faults"), _FAULTS, (0.5, 1.0, 2.0, 4.0), 1.0, TROUBLE)
+        runs = [Action(random.uniform(1.0, TROUBLE - 3.0), "launch", (random.random(), 0.0, 0.0)) for _ in range(_RUNS)]
+        faults = draw_weighted(self.world.stream("faults"), _FAULTS, (0.5, 1.0, 2.0, 4.0), 1.0, TROUBLE)
+        return in_order([*runs, *faults])
 
     def _strike(self, kind: str, member: Member, seconds: float, how: float) -> None:
         if kind == "ambush at a step":
-            self._ambush = lambda: self._kill(self._running(), seconds)
+            self._ambush = lambda: self.kill(self._running(), seconds)
         else:
             super()._strike(kind, member, seconds, how)
 
     def _act(self, action: Action) -> None:
         if action.kind != "launch":
             super()._act(action)
-        elif not self._is_healing:
-            self._done.append(action)
-            process, caller = (
-                self._clients.process,
-                self._call(f"r{action.draws[0] * 1e6:.0f}", Random(action.draws[0])),
-            )
-            self._tasks.append(process.loop.create_task(caller, context=Context()))
-            process.notice()
+        else:
+            caller = self._call(f"r{action.draws[0] * 1e6:.0f}", Random(action.draws[0]))
+            self._tasks.append(self._clients.process.spawn(caller))
 
     async def _call(self, id: str, random: Random) -> None:
         """Launch a run, send its signals, perhaps cancel it, and wait for its end."""
@@ -131,7 +113,7 @@ class _WorkflowSimulation(ClusterSimulation):
 
         async def ask(call: Callable[[ActorAccess, Worker], Awaitable[_Result]]) -> _Result:
             while True:
-                client = self._clients.of(random.choice(self._nodes))
+                client = self._clients.of(random.choice(self.nodes))
                 try:
                     return await call(client, client.actor(Worker, key))
                 except (InvocationFailed, WorkflowCancelled):

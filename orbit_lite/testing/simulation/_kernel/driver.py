@@ -1,0 +1,186 @@
+"""One run of any simulator, from a seed to a report: its nodes start, actions strike, and all must recover."""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
+from random import Random
+
+from orbit_lite.testing.simulation._kernel.process import running
+from orbit_lite.testing.simulation._kernel.world import Violation, World
+from orbit_lite.testing.simulation.simulation_config import SimulationConfig
+
+
+@dataclass(frozen=True, slots=True)
+class Action:
+    """Something done to the cluster. time: virtual seconds. draws: numbers that decide the details."""
+
+    time: float
+    kind: str
+    draws: tuple[float, float, float]
+
+    def __str__(self) -> str:
+        return f"{self.time:9.4f}  {self.kind} {' '.join(f'{draw:.3f}' for draw in self.draws)}"
+
+
+def draw_weighted(
+    random: Random, weights: Mapping[str, float], intervals: Sequence[float], begin: float, end: float
+) -> Iterator[Action]:
+    """Yield the faults of a seed: some of the kinds, at one of the average intervals."""
+    kinds = [kind for kind in weights if random.random() < 0.6] or ["kill"]
+    interval, time = random.choice(intervals), begin
+    while (time := time + random.expovariate(1 / interval)) < end:
+        kind = random.choices(kinds, [weights[kind] for kind in kinds])[0]
+        yield Action(time, kind, (random.random(), random.random(), random.random()))
+
+
+def duration(draw: float, longest: float = 6.0) -> float:
+    """Return 50 ms to `longest` seconds, evenly distributed over the orders of magnitude."""
+    return 0.05 * math.pow(longest / 0.05, draw)
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The part of a seed's draws to use. The full plan is the seed's run; shrinking leaves parts out.
+
+    actions: None for all. steps: when the faults end. clients: how many take part. calm: the network begins without
+    loss, and there is no adversary.
+    """
+
+    steps: int
+    clients: int
+    actions: tuple[Action, ...] | None = None
+    calm: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """The result of a run.
+
+    time: virtual seconds. rule, problem: the broken rule and the details, or empty. digest: equal in equal runs.
+    actions: what was done to the cluster. coverage: how often each fault and effect occurred.
+    """
+
+    seed: int
+    nodes: int
+    steps: int
+    time: float
+    digest: int
+    plan: Plan
+    rule: str = ""
+    problem: str = ""
+    actions: tuple[Action, ...] = ()
+    coverage: dict[str, int] = field(default_factory=dict)
+    calls: int = 0
+    trace: tuple[str, ...] = ()
+
+    @property
+    def ok(self) -> bool:
+        return not self.rule
+
+
+class Driver(ABC):
+    """The course of a run. Call `run` once. founders: the nodes at first. is_healing: the faults have ended."""
+
+    #: Virtual seconds after which the faults end, unless the plan's steps are over before.
+    _end = math.inf
+
+    def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool = False) -> None:
+        self.world = World(seed, traced=traced)
+        self.founders = nodes
+        self.plan = plan
+        self.is_healing = False
+        self._done: list[Action] = []
+
+    @abstractmethod
+    def _begin(self) -> None:
+        """Start the nodes and their callers."""
+
+    @abstractmethod
+    def _draw_actions(self) -> Iterable[Action]:
+        """Return all that the seed does to the cluster, in the order of time."""
+
+    @abstractmethod
+    def _act(self, action: Action) -> None:
+        """Carry out an action whose time has come."""
+
+    @abstractmethod
+    def _recover(self) -> None:
+        """End all faults, wait until the cluster works, and make the last checks. Raises Violation."""
+
+    @abstractmethod
+    def _count_calls(self) -> int:
+        """Return how much the callers have asked for."""
+
+    def _surroundings(self) -> AbstractContextManager[None]:
+        """Return the context in which the nodes run."""
+        return running(self.world)
+
+    def run(self) -> Report:
+        """Run to the end, or to the first broken rule."""
+        world, rule, problem = self.world, "", ""
+        with self._surroundings():
+            try:
+                self._play()
+            except Violation as violation:
+                rule, problem = violation.rule, violation.message
+            except Exception as error:  # noqa: BLE001  (code that fails is a finding, and the report needs its seed)
+                rule, problem = "no crash", f"{type(error).__name__}: {error} ({_place(error)})"
+            self.is_healing = True  # nothing strikes while the processes are freed
+            return Report(
+                seed=world.seed,
+                nodes=self.founders,
+                steps=world.steps,
+                time=world.now,
+                digest=world.digest,
+                plan=self.plan,
+                rule=rule,
+                problem=problem,
+                actions=tuple(self._done),
+                coverage=dict(sorted((+world.coverage).items())),
+                calls=self._count_calls(),
+                trace=tuple(world.trace or ()),
+            )
+
+    def _play(self) -> None:
+        world, plan = self.world, self.plan
+        self._begin()
+        self._plan_next(iter(self._draw_actions() if plan.actions is None else in_order(plan.actions)))
+        world.run_until(lambda: world.steps >= plan.steps or world.now >= self._end)
+        self.is_healing = True
+        world.note("fault", "all faults end")
+        self._recover()
+        if world.broken:
+            raise world.broken[0]
+
+    def _plan_next(self, actions: Iterator[Action]) -> None:
+        if (action := next(actions, None)) is not None:
+            self.world.at(max(action.time, self.world.now), self._take, action, actions)
+
+    def _take(self, action: Action, later: Iterator[Action]) -> None:
+        if not self.is_healing:
+            self._done.append(action)
+            self._act(action)
+            self._plan_next(later)
+
+
+def in_order(actions: Iterable[Action]) -> list[Action]:
+    """Return actions in the order of time."""
+    return sorted(actions, key=lambda action: action.time)
+
+
+def full_plan(config: SimulationConfig | None) -> Plan:
+    """Return the plan that leaves nothing of a seed out."""
+    config = config or SimulationConfig()
+    return Plan(config.steps, config.clients)
+
+
+def _place(error: BaseException) -> str:
+    """Return the file and line where an exception was raised."""
+    trace = error.__traceback__
+    while trace is not None and trace.tb_next is not None:
+        trace = trace.tb_next
+    return f"{trace.tb_frame.f_code.co_filename.rpartition('/')[2]}:{trace.tb_lineno}" if trace is not None else "?"

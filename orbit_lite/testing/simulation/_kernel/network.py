@@ -1,0 +1,187 @@
+"""The simulated network: a message can be lost, doubled, late, held back or overtaken.
+
+Links have a direction, so a cut can be one-way. A call ends once, by its answer or its time limit. Its request may
+arrive long after that, even at a node that was restarted meanwhile, as in a real network that holds back messages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
+from functools import partial
+from itertools import product
+from math import inf
+from random import Random
+from typing import Any, Generic, TypeAlias, TypeVar
+
+from orbit_lite.errors import OrbitError, TimeoutError
+
+_Host = TypeVar("_Host")
+
+#: The names of a sender and a receiver, and which of their connections is meant if they have several.
+Link: TypeAlias = tuple[str, str, str]
+#: Takes seconds, a function and its arguments, as `World.after` and `loop.call_later` do.
+Schedule: TypeAlias = Callable[..., object]
+
+
+def links(senders: Iterable[str], receivers: Iterable[str], *ways: str) -> list[Link]:
+    """Return the links from some hosts to others. ways: their connections, if they have several."""
+    return [link for link in product(senders, receivers, ways or ("",)) if link[0] != link[1]]
+
+
+def between(some: Collection[str], others: Collection[str], *ways: str) -> list[Link]:
+    """Return the links of both directions."""
+    return links(some, others, *ways) + links(others, some, *ways)
+
+
+def settle(answer: asyncio.Future[Any], result: object) -> None:
+    """Give a result or an OrbitError to whoever still waits."""
+    if answer.done():
+        return
+    if isinstance(result, OrbitError):
+        answer.set_exception(result)
+        answer.exception()  # so that asyncio does not log it if the caller has died
+    else:
+        answer.set_result(result)
+
+
+@dataclass(slots=True, kw_only=True)
+class Weather:
+    """How bad the network is: shares of messages in [0, 1], and delays in seconds. late_by: the most for a late one."""
+
+    lost: float = 0.0
+    doubled: float = 0.0
+    late: float = 0.0
+    minimum_delay: float = 0.001
+    maximum_delay: float = 0.02
+    late_by: float = 10.0
+
+
+class Network(Generic[_Host]):
+    """hosts: by name; one that restarts is replaced. coverage: counts what happens to messages."""
+
+    def __init__(self, after: Schedule, random: Random, coverage: Counter[str]) -> None:
+        self.after = after
+        self.random = random
+        self.coverage = coverage
+        self.hosts: dict[str, _Host] = {}
+        self.weather = Weather()
+        self._delays: dict[Link, list[float]] = {}  # one for each fault; inf: a cut
+        self._held: dict[Link, list[Callable[[], object]]] = {}
+
+    # ------------------------------------------------------------ faults
+
+    def delay(self, links: Iterable[Link], by: float, seconds: float) -> None:
+        """Delay the messages that are sent in the next seconds. Where faults overlap, the worst one counts."""
+        for link in links:
+            (delays := self._delays.setdefault(link, [0.0])).append(by)
+            if seconds < inf:
+                self.after(seconds, delays.remove, by)
+
+    def cut(self, links: Iterable[Link], seconds: float = inf) -> None:
+        """Lose the messages that are sent in the next seconds."""
+        self.delay(links, inf, seconds)
+
+    def hold(self, links: Collection[Link], seconds: float, *, spread: float = 0.0) -> None:
+        """Keep messages back for some seconds, and `release` them then."""
+        for link in links:
+            self._held.setdefault(link, [])
+        self.after(seconds, self.release, links, spread)
+
+    def release(self, links: Iterable[Link] | None = None, spread: float = 0.0) -> None:
+        """Deliver what these links, or all, have held back. spread: within so many seconds, in any order."""
+        for link in list(self._held) if links is None else links:
+            for deliver in self._held.pop(link, ()):
+                self.after(self.random.random() * spread, deliver)
+
+    def heal(self) -> None:
+        """End all faults."""
+        self.weather.lost = self.weather.doubled = self.weather.late = 0.0
+        self._delays.clear()
+        self.release()
+
+    # ------------------------------------------------------------ messages
+
+    def connects(self, sender: str, receiver: str) -> bool:
+        """Return whether the link between two hosts is not cut."""
+        return inf not in self._delays.get((sender, receiver, ""), ())
+
+    def latency(self) -> float:
+        """Draw the time that a message takes if nothing happens to it."""
+        weather = self.weather
+        return weather.minimum_delay + self.random.random() * (weather.maximum_delay - weather.minimum_delay)
+
+    def send(self, link: Link, deliver: Callable[..., object], *arguments: Any) -> bool:
+        """Call `deliver` when the message arrives. Return False if it never will."""
+        weather, random = self.weather, self.random.random
+        if link in self._held:
+            self.coverage["message held back"] += 1
+            self._held[link].append(partial(deliver, *arguments))
+            return True
+        delay = max(self._delays[link]) if link in self._delays else 0.0
+        if (luck := random()) < weather.lost or delay == inf:
+            self.coverage["message cut off" if delay == inf else "message lost"] += 1
+            return False
+        delay += self.latency()
+        if luck > 1 - weather.late:
+            self.coverage["message late"] += 1
+            delay += random() * weather.late_by
+        self.after(delay, deliver, *arguments)
+        if weather.doubled and random() < weather.doubled:
+            self.coverage["message doubled"] += 1
+            self.after(delay * random() * 2, deliver, *arguments)
+        return True
+
+    def ask(
+        self, link: Link, serve: Callable[[Call], object], post: Callable[..., object], timeout: float
+    ) -> asyncio.Future[Any]:
+        """Make a `Call`, and return a future for its end. post: calls back in the caller's process."""
+        answer = asyncio.get_running_loop().create_future()
+        Call(self, link, serve, partial(post, settle, answer), timeout)
+        return answer
+
+
+class Call:
+    """Sends a request. serve: gets the call when it arrives, and replies. done: gets the answer or an OrbitError."""
+
+    def __init__(
+        self,
+        network: Network[Any],
+        link: Link,
+        serve: Callable[[Any], object],
+        done: Callable[[Any], object],
+        timeout: float = inf,
+    ) -> None:
+        self.network = network
+        self.link = link
+        self._done: Callable[[Any], object] | None = done  # until the call has ended
+        self._is_answered = False
+        if not network.send(link, serve, self):
+            self.on_lost()
+        if timeout < inf:
+            network.after(timeout, self.expire)
+
+    def reply(self, result: object) -> None:
+        """Send the answer, unless a copy of the request has had one."""
+        if not self._is_answered:
+            self._is_answered = True
+            caller, host, way = self.link
+            if not self.network.send((host, caller, way), self.finish, result):
+                self.network.coverage["response lost"] += 1
+                self.on_lost()
+
+    def finish(self, result: object) -> None:
+        """End the call for its caller, unless it has ended."""
+        done, self._done = self._done, None
+        if done is not None:
+            done(result)
+
+    def expire(self) -> None:
+        """End the call without an answer."""
+        if self._done is not None:
+            self.finish(TimeoutError(f"{self.link[1]} does not answer"))
+
+    def on_lost(self) -> None:
+        """Handle the loss of the request or its answer. By default the caller waits for its time limit."""
