@@ -1,12 +1,17 @@
-"""Take one rule at a time out of Raft, the actors and the directory, and see how soon the simulator notices.
+"""Take one rule at a time out of Raft, the actors and the directory, and see whether the simulator notices.
 
 Each table of mutants.toml is one rule: in `file`, `old` becomes `new`, in a copy of the package. A mutant that no seed
 finds is a hole in the simulator, and the exit status is 1. `find.py NAME …` tries only these. A rule that needs too
 rare a schedule, or that other rules back up, names the `test` that must fail without it.
+
+seeds.json has the seed that found each mutant last, which is tried first; `--record` renews it. A failure counts only
+if the unchanged code passes the same seed or test.
 """
 
 from __future__ import annotations
 
+import argparse
+import compileall
 import json
 import os
 import shutil
@@ -15,13 +20,18 @@ import sys
 import tempfile
 import time
 import tomllib
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
+from importlib.util import cache_from_source
 from pathlib import Path
 
 ROOT = Path(__file__).parents[4]
 TABLE = Path(__file__).with_name("mutants.toml")
-MOST_SEEDS = 10_000  # the rarest mutant needs about 1,700, and the bank gets every second seed
+SEEDS = Path(__file__).with_name("seeds.json")
+MOST_SEEDS = 10_000
 TESTS_FAILED = 1  # pytest's exit status
 
 
@@ -40,6 +50,12 @@ class Mutant:
     leases: bool = False
     test: str = ""
 
+    @property
+    def options(self) -> tuple[str, ...]:
+        """The options of `orbit-lite sim` that choose its simulator."""
+        kinds = tuple(f"--{kind}" for kind in ("actors", "directory", "leases") if getattr(self, kind))
+        return (*kinds, "--nodes", str(self.nodes)) if self.nodes else kinds
+
     def text(self, root: Path) -> str:
         """The file without the rule. Raises LookupError when the rule is not there once."""
         text = (root / self.file).read_text(encoding="utf-8")
@@ -52,39 +68,90 @@ def mutants() -> list[Mutant]:
     return [Mutant(name, **fields) for name, fields in tomllib.loads(TABLE.read_text(encoding="utf-8")).items()]
 
 
-def find(mutant: Mutant) -> tuple[int, str]:
-    """Return the seeds until it was found (0: never), and which rule was seen broken."""
+@contextmanager
+def mutated(mutant: Mutant, unchanged: Path) -> Iterator[Path]:
+    """Yield a copy without the rule. All other files are links, so only one file is compiled again."""
     with tempfile.TemporaryDirectory() as folder:
         copy = Path(folder)
-        shutil.copytree(ROOT / "orbit_lite", copy / "orbit_lite")
-        (copy / mutant.file).write_text(mutant.text(copy), encoding="utf-8")
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join([folder, str(ROOT / "gen")])}
-        run = partial(subprocess.run, cwd=copy, env=environment, stdout=subprocess.PIPE, text=True)
+        shutil.copytree(unchanged / "orbit_lite", copy / "orbit_lite", copy_function=os.link)
+        (copy / mutant.file).unlink()
+        Path(cache_from_source(str(copy / mutant.file))).unlink(missing_ok=True)
+        (copy / mutant.file).write_text(mutant.text(unchanged), encoding="utf-8")
+        yield copy
+
+
+def run_module(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(folder), str(ROOT / "gen")])}
+    command = [sys.executable, "-m", *arguments]
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+
+
+@cache
+def run_test(folder: Path, test: str) -> int:
+    """Return pytest's exit status for the package in this folder."""
+    return run_module(folder, "pytest", "-x", "-p", "no:cacheprovider", str(ROOT / test)).returncode
+
+
+@cache
+def simulate(folder: Path, options: tuple[str, ...], first: int, seeds: int) -> tuple[int, str] | None:
+    """Return the first seed that breaks a rule, and that rule."""
+    batch = ("--jobs", "1", "--first-seed", str(first), "--seeds", str(seeds))
+    done = run_module(folder, "orbit_lite", "sim", "--json", "--brief", *batch, *options)
+    if '"violation"' not in done.stdout:
+        raise RuntimeError(f"the simulator has failed: {done.stdout}{done.stderr}")
+    violation = json.loads(done.stdout)["violation"]
+    return (violation["seed"], violation["rule"]) if violation else None
+
+
+def find(mutant: Mutant, unchanged: Path, last_seed: int | None) -> tuple[bool, int | None, str]:
+    """Return whether the mutant is caught, by which seed, and how it was seen or why it was not."""
+    with mutated(mutant, unchanged) as copy:
         if mutant.test:
-            status = run(
-                [sys.executable, "-m", "pytest", "-x", "-p", "no:cacheprovider", ROOT / mutant.test]
-            ).returncode
-            return (1, "its test") if status == TESTS_FAILED else (0, "")
-        options = ["--nodes", str(mutant.nodes)] if mutant.nodes else []
-        options += [f"--{kind}" for kind in ("actors", "directory", "leases") if getattr(mutant, kind)]
-        command = [sys.executable, "-m", "orbit_lite", "sim", "--json", "--brief", "--seeds", str(MOST_SEEDS)]
-        document = json.loads(run([*command, *options]).stdout)
-    violation = document["violation"]
-    return (document["seeds"], violation["rule"]) if violation else (0, "")
+            if run_test(copy, mutant.test) != TESTS_FAILED:
+                return False, None, "its test does not fail"
+            if run_test(unchanged, mutant.test):
+                return False, None, "the unchanged code fails its test, too"
+            return True, None, "its test"
+        found = None if last_seed is None else simulate(copy, mutant.options, last_seed, 1)
+        found = found or simulate(copy, mutant.options, 0, MOST_SEEDS)
+    if found is None:
+        return False, None, "no seed finds it"
+    seed, rule = found
+    if simulate(unchanged, mutant.options, seed, 1):
+        return False, seed, "the unchanged code fails this seed, too"
+    return True, seed, rule
 
 
-def main(names: list[str]) -> int:
-    print(f"{'rule taken out':<48} {'seeds':>6} {'s':>7}  seen as")
-    missed = 0
-    for mutant in mutants():
-        if names and mutant.name not in names:
-            continue
+def main() -> int:
+    table = {mutant.name: mutant for mutant in mutants()}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*", metavar="NAME")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="mutants at a time")
+    parser.add_argument("--record", action="store_true", help="write the seeds that find mutants into seeds.json")
+    given = parser.parse_args()
+    if unknown := set(given.names) - set(table):
+        parser.error(f"the table lacks {sorted(unknown)}")
+    seeds = json.loads(SEEDS.read_text(encoding="utf-8"))
+
+    def report(unchanged: Path, name: str) -> bool:
         began = time.monotonic()
-        seeds, rule = find(mutant)
-        missed += not seeds
-        print(f"{mutant.name:<48} {seeds or 'none':>6} {time.monotonic() - began:>7.1f}  {rule}", flush=True)
-    return 1 if missed else 0
+        is_caught, seed, how = find(table[name], unchanged, seeds.get(name))
+        if is_caught and seed is not None:
+            seeds[name] = seed
+        line = f"{name:<56} {'' if seed is None else seed:>5} {time.monotonic() - began:>7.1f}"
+        print(f"{line}  {'' if is_caught else 'MISSED: '}{how}", flush=True)
+        return is_caught
+
+    print(f"{'rule taken out':<56} {'seed':>5} {'s':>7}  seen as")
+    with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(given.jobs) as pool:
+        compileall.compile_dir(shutil.copytree(ROOT / "orbit_lite", Path(folder, "orbit_lite")), quiet=1)
+        caught = list(pool.map(partial(report, Path(folder)), given.names or table))
+    if given.record:
+        kept = {name: seeds[name] for name in table if name in seeds and not table[name].test}
+        SEEDS.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
+    print(f"{sum(caught)} of {len(caught)} mutants are caught")
+    return 0 if all(caught) else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main())
