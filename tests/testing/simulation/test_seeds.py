@@ -36,6 +36,19 @@ def test_no_rule_is_broken_although_what_can_go_wrong_does() -> None:
     assert seen["restart"]
 
 
+@pytest.mark.parametrize(
+    ("faults", "effect"),
+    [({"add voter"}, "add voter"), ({"isolation", "slow disk"}, "snapshot replaced while it was sent")],
+)
+def test_a_few_seeds_reach_what_takes_several_steps_in_a_row(faults: set[str], effect: str) -> None:
+    raft = RaftConfig(snapshot_entries=5, snapshot_trailing_entries=0, snapshot_chunk_bytes=64)
+    config = SimulationConfig(faults=frozenset(faults), raft=raft, adversary=0.0)
+    reports = (run_seed(seed, config=config) for seed in range(20))
+    report = next((one for one in reports if effect in one.coverage or not one.ok), None)
+    assert report is not None, "no seed reaches it"
+    assert not report.problem
+
+
 @pytest.mark.parametrize("seed", ONCE, ids=str)
 def test_no_rule_is_broken_again(seed: int) -> None:
     report = run_seed(seed, config=SimulationConfig(adversary=0.0))
