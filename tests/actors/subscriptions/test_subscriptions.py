@@ -22,6 +22,7 @@ from orbit_lite import (
     read_only,
     workflow,
 )
+from orbit_lite.model import AddressableReference
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -186,6 +187,13 @@ async def test_events_come_from_the_oldest_from_a_cursor_or_from_now(node, room)
         assert now.cursor == oldest.cursor
     await node.restart()
     assert await take(node.events(room, after=cursor), 3) == [{"b": [1]}, None, "d"]
+
+
+@virtual_time
+async def test_a_subscriber_alone_ends_an_activation_that_a_late_claim_has_outdated(node, room):
+    await room.say("a")
+    await node.records.claim(AddressableReference.of("Room", "lobby"))
+    assert await asyncio.wait_for(take(node.events(room), 1), 5) == ["a"]
 
 
 @virtual_time

@@ -207,6 +207,27 @@ async def test_children_run_once_and_give_their_results_and_errors(node):
 
 
 @virtual_time
+async def test_a_child_that_has_ended_hides_no_signal_from_a_wait_whose_time_is_up(node):
+    async def child(me):
+        await me.context.sleep(5)
+
+    async def flow(me):
+        ended = me.context.step("child", me.context.actor(node.Job, "2").flow, "child")
+        return (await asyncio.gather(ended, me.context.wait("go", timeout=20)))[1]
+
+    async def signal_and_keep_the_actor(me):
+        me.context.signal("go", "in time")
+        await asyncio.sleep(10)  # the child's end comes first in the mailbox
+        asyncio.get_running_loop().jump(15)
+
+    node.script(child)
+    run = await node.start(flow)
+    await asyncio.sleep(1)
+    await node.call(signal_and_keep_the_actor)
+    assert await run.result() == "in time"
+
+
+@virtual_time
 async def test_cancelling_a_parent_cancels_its_child(node):
     async def child(me):
         try:

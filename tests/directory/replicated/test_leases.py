@@ -317,6 +317,22 @@ async def test_a_stuck_node_holds_the_actors_that_it_reports_and_no_others(leads
 
 
 @virtual_time
+async def test_a_second_leaders_late_verdict_frees_no_actor_that_blocks_its_node() -> None:
+    async with running() as town:
+        await town.kill(victim := town.node(leads=False))
+        stuck, late = town.actors_of(victim)[0], town.directories[town.node(leads=False)]
+        suspected = _leases.suspicion(late.machine.nodes[victim].register)
+        while not _leases.is_expiry(late.machine.nodes[victim].register):
+            for directory in town.directories.values():
+                directory._note_stuck(victim, [stuck])
+            await asyncio.sleep(0.1)
+        held = _leases.held_by(late.machine.nodes[victim].register)
+        assert len(held) == 1
+        await late._heartbeats._expire(suspected, FAILOVER)  # as a former leader does whose witnesses answer only now
+        assert _leases.held_by(late.machine.nodes[victim].register) == held
+
+
+@virtual_time
 async def test_what_was_asked_of_a_frozen_leader_goes_to_the_next_one(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running() as town:
         leader, asker = town.node(leads=True), town.directories[town.node(leads=False)]

@@ -39,7 +39,3 @@ def test_replies_that_do_not_wait_for_the_log_are_noticed(monkeypatch: pytest.Mo
 
     monkeypatch.setattr(ActorCall, "wait_for", let_go)
     assert any(report.rule == "durability" for report in run_seeds(range(5), run=run_bank))
-
-
-def test_a_subscriber_alone_ends_an_activation_that_a_late_claim_has_outdated() -> None:
-    assert not run_bank(1236).problem

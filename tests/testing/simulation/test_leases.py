@@ -22,7 +22,3 @@ def test_no_actor_runs_twice_and_no_read_is_stale_while_nodes_fail_over() -> Non
 
 def test_a_seed_repeats_its_run() -> None:
     assert run_leases(1, traced=True) == run_leases(1, traced=True)
-
-
-def test_a_second_leaders_late_verdict_frees_no_actor_that_blocks_its_node() -> None:
-    assert not run_leases(15397).problem

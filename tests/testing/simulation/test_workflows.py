@@ -41,7 +41,3 @@ def test_a_key_that_changes_is_noticed(monkeypatch):
         Execution, "key_of", lambda self, one: secrets.token_hex() if one.kind == "step" else usual(self, one)
     )
     assert any(run_workflows(seed).rule == "keys" for seed in SEEDS)
-
-
-def test_a_child_that_has_ended_hides_no_signal_from_a_wait_whose_time_is_up():
-    assert not run_workflows(1954).problem
