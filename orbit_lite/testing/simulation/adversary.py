@@ -10,16 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, Protocol
+from typing import Any
 
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AppendEntriesResponse, NodeId
 from orbit_lite.raft import RaftConfig, Response, Role
 from orbit_lite.testing.simulation._kernel.network import between, links
 from orbit_lite.testing.simulation.client import SimulatedClient
-from orbit_lite.testing.simulation.faults import Cluster, Faults
-from orbit_lite.testing.simulation.invariants import Invariants
-from orbit_lite.testing.simulation.machine import Workload
+from orbit_lite.testing.simulation.faults import Cluster
 from orbit_lite.testing.simulation.node import SimulatedNode
 
 __all__ = ["ATTACKS", "Adversary", "worst_config"]
@@ -47,21 +45,10 @@ def worst_config(config: RaftConfig, luck: Callable[[], float]) -> RaftConfig:
     )
 
 
-class Run(Cluster, Protocol):
-    """The part of a Simulation that an adversary uses."""
-
-    faults: Faults
-    invariants: Invariants
-    workload: Workload[Any]
-    clients: list[SimulatedClient]
-
-    def restart(self, node: SimulatedNode, incarnation: int) -> None: ...
-
-
 class Adversary:
     """clients: they read at the oldest leader and write at the newest, and are part of the recorded history."""
 
-    def __init__(self, simulation: Run) -> None:
+    def __init__(self, simulation: Cluster) -> None:
         self.simulation = simulation
         self.world = simulation.world
         random = self._random = simulation.world.stream("adversary")
@@ -90,9 +77,16 @@ class Adversary:
 
     def begin(self) -> None:
         """Start the clients and the attacks."""
-        for client in self.clients:
-            self.world.after(1.0, client.begin)
+        self.world.after(1.0, self._glance)
         self._next()
+
+    def _glance(self) -> None:
+        """Let the clients act while several nodes believe that they lead."""
+        self.world.after(_GLANCE, self._glance)
+        leaders = [node for node in self.simulation.nodes if node.process.runs and node.core.role is Role.LEADER]
+        if len(leaders) > 1:
+            for client in self.clients:
+                client.begin_at(leaders)
 
     def _next(self) -> None:
         self.world.after(self._random.expovariate(1 / _INTERVAL), self._attack)
@@ -207,13 +201,11 @@ class _LeadersClient(SimulatedClient):
         super().__init__(*arguments, **options)
         self._reads = reads
 
-    def begin(self) -> None:
-        leaders = [node for node in self.nodes if node.process.runs and node.core.role is Role.LEADER]
-        if len(leaders) < 2:
-            self.world.after(_GLANCE, self.begin)
-            return
-        self._target = (min if self._reads else max)(leaders, key=lambda node: node.core.term)
-        super().begin()
+    def begin_at(self, leaders: list[SimulatedNode]) -> None:
+        """Start an operation, unless one is under way."""
+        if not self._is_waiting:
+            self._target = (min if self._reads else max)(leaders, key=lambda node: node.core.term)
+            self.begin()
 
     def _draw(self) -> tuple[Any, bytes | None]:
         for _ in range(20):  # a workload need not have both
@@ -227,4 +219,3 @@ class _LeadersClient(SimulatedClient):
 
     def _rest(self) -> None:
         self._is_waiting = False
-        self.world.after(_GLANCE, self.begin)

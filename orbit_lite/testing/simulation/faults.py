@@ -9,14 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import combinations
-from typing import Protocol
+from typing import Any, Protocol
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft import ChangeRefused, Member, NotLeader, RaftConfig, TransferFailed
 from orbit_lite.testing.simulation._kernel.driver import Action, draw_weighted, duration
 from orbit_lite.testing.simulation._kernel.network import Link, Weather, between, links
 from orbit_lite.testing.simulation._kernel.world import World
+from orbit_lite.testing.simulation.client import SimulatedClient
 from orbit_lite.testing.simulation.disk import SimulatedDisk
+from orbit_lite.testing.simulation.invariants import Invariants
+from orbit_lite.testing.simulation.machine import Workload
 from orbit_lite.testing.simulation.network import Network
 from orbit_lite.testing.simulation.node import TRAPS, SimulatedNode
 from orbit_lite.testing.simulation.simulation_config import KINDS, SimulationConfig
@@ -27,7 +30,7 @@ ACTED = 8  # kind of step
 
 
 class Cluster(Protocol):
-    """The part of a Simulation that faults change."""
+    """The part of a Simulation that faults and the adversary use."""
 
     config: SimulationConfig
     raft: RaftConfig
@@ -36,8 +39,13 @@ class Cluster(Protocol):
     nodes: list[SimulatedNode]
     by_id: dict[NodeId, SimulatedNode]
     is_healing: bool
+    faults: Faults
+    invariants: Invariants
+    workload: Workload[Any]
+    clients: list[SimulatedClient]
 
     def leader(self) -> SimulatedNode | None: ...
+    def restart(self, node: SimulatedNode, incarnation: int) -> None: ...
 
 
 def draw_actions(simulation: Cluster) -> Iterator[Action]:
