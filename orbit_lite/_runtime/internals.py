@@ -63,8 +63,8 @@ class CustomLoop(asyncio.AbstractEventLoop):
         self.on_timer_cancelled(handle)
 
 
-class ManualLoop(asyncio.BaseEventLoop):
-    """The base of a loop without I/O that runs its callbacks itself. Tasks and generators work as in asyncio's own."""
+class ManualLoop(asyncio.SelectorEventLoop):
+    """The base of a loop that runs its callbacks itself, and never sleeps."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -88,8 +88,15 @@ class ManualLoop(asyncio.BaseEventLoop):
             sys.set_asyncgen_hooks(*hooks)
             set_running_loop(outer)
 
+    def poll_sockets(self: Any) -> None:
+        """Add the callbacks of the sockets that are ready, if it has any."""
+        if self._selector._fd_to_key:
+            self._process_events(self._selector.select(0))
+
     def _write_to_self(self) -> None:
-        """Do nothing: no selector has to be woken."""
+        """Do nothing: a loop that never sleeps needs no pipe that wakes it."""
+
+    _make_self_pipe = _close_self_pipe = _write_to_self
 
 
 def next_timer(loop: asyncio.BaseEventLoop) -> float | None:

@@ -56,43 +56,18 @@ def on_tick(when: float) -> float:
     return ticks * _TICK if ticks * _TICK >= when else (ticks + 1) * _TICK
 
 
-class VirtualLoop(asyncio.BaseEventLoop):
-    """What a test's loop and a simulated process share: the jobs of executors take virtual time, and no thread."""
-
-    work_time = 0.0
-
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
-        self._free_at: dict[Executor | None, float] = {}
-
-    def run_in_executor(self, executor: Executor | None, func: Callable[[*_Ts], _T], *args: *_Ts) -> asyncio.Future[_T]:
-        """Run the job in this thread once its time has come. Return a future for its result."""
-        done: asyncio.Future[_T] = self.create_future()
-        at = self._free_at[executor] = max(self.time(), self._free_at.get(executor, 0.0)) + self.work_time
-        self.call_at(at, self._work, done, partial(func, *args))
-        return done
-
-    def _work(self, done: asyncio.Future[Any], job: Callable[[], Any]) -> None:
-        try:
-            result = job()  # even if nobody waits any more: a thread's job cannot be cancelled either
-        except (SystemExit, KeyboardInterrupt):
-            raise
-        except BaseException as error:  # noqa: BLE001  (it belongs to the caller that waits)
-            if not done.done():
-                done.set_exception(error)
-        else:
-            if not done.done():
-                done.set_result(result)
-
-
-class VirtualTimeLoop(VirtualLoop, asyncio.SelectorEventLoop):
+class VirtualTimeLoop(asyncio.SelectorEventLoop):
     """work_time: seconds that each job of an executor takes; it may be changed while the loop runs."""
 
     def __init__(self, *, work_time: float = 0.0) -> None:
         self._now = 0.0
         self.work_time = work_time
-        super().__init__(_Jumps(self))
+        self._free_at: dict[Executor | None, float] = {}
+        super().__init__(self._new_selector())
         set_clock_resolution(self, _TICK / 10)
+
+    def _new_selector(self) -> selectors.BaseSelector:
+        return _Jumps(self)
 
     def time(self) -> float:
         """Return the virtual seconds since the loop was created."""
@@ -117,6 +92,25 @@ class VirtualTimeLoop(VirtualLoop, asyncio.SelectorEventLoop):
     def jump(self, seconds: float) -> None:
         """Let time pass without running any timer, as when a machine is suspended."""
         self._now += seconds
+
+    def run_in_executor(self, executor: Executor | None, func: Callable[[*_Ts], _T], *args: *_Ts) -> asyncio.Future[_T]:
+        """Run the job in this thread once its time has come. Return a future for its result."""
+        done: asyncio.Future[_T] = self.create_future()
+        at = self._free_at[executor] = max(self.time(), self._free_at.get(executor, 0.0)) + self.work_time
+        self.call_at(at, self._work, done, partial(func, *args))
+        return done
+
+    def _work(self, done: asyncio.Future[Any], job: Callable[[], Any]) -> None:
+        try:
+            result = job()  # even if nobody waits any more: a thread's job cannot be cancelled either
+        except (SystemExit, KeyboardInterrupt):
+            raise
+        except BaseException as error:  # noqa: BLE001  (it belongs to the caller that waits)
+            if not done.done():
+                done.set_exception(error)
+        else:
+            if not done.done():
+                done.set_result(result)
 
 
 class _Jumps(selectors.DefaultSelector):

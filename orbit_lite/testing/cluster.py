@@ -34,7 +34,7 @@ from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, Or
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, Json, NodeId, Outcome
 from orbit_lite.model._updates import Topic, Update
 from orbit_lite.testing._threads import POLL, NewThreads, OnLoop
-from orbit_lite.testing.clock import Deadlock, VirtualLoop
+from orbit_lite.testing.clock import Deadlock, VirtualTimeLoop
 from orbit_lite.testing.simulation._kernel.network import between
 from orbit_lite.testing.simulation._kernel.process import Process, repeatable
 from orbit_lite.testing.simulation._kernel.world import World
@@ -226,7 +226,7 @@ class _Client:
 
     def _is_outside(self) -> bool:
         """Return whether the running code is in an event loop that the simulation does not run."""
-        return not isinstance(asyncio.get_running_loop(), VirtualLoop)
+        return not isinstance(asyncio.get_running_loop(), VirtualTimeLoop)
 
     async def _inside(self, begin: Callable[[], Awaitable[_Result]]) -> _Result:
         """Await `begin()` in the test's process, from outside."""

@@ -12,6 +12,7 @@ import logging
 import math
 import random
 import secrets
+import selectors
 import time
 import uuid
 from collections.abc import Callable, Coroutine, Iterator
@@ -24,7 +25,7 @@ from unittest.mock import patch
 
 from orbit_lite._runtime.internals import ManualLoop, run_handle
 from orbit_lite.errors import OrbitError
-from orbit_lite.testing.clock import VirtualLoop, on_tick
+from orbit_lite.testing.clock import VirtualTimeLoop, on_tick
 from orbit_lite.testing.simulation._kernel.world import Violation, World
 
 __all__ = ["Process", "quiet", "repeatable"]
@@ -50,7 +51,7 @@ class _Task(asyncio.Task[Any]):
         return self._number
 
 
-class Process(VirtualLoop, ManualLoop):
+class Process(ManualLoop, VirtualTimeLoop):
     """An event loop that gets a turn from the world whenever it has something to do.
 
     name: its address in a network. rate: seconds of its clock in a second of the world. ahead: what its clock adds to
@@ -144,6 +145,12 @@ class Process(VirtualLoop, ManualLoop):
     def time(self) -> float:
         return self.world.now * self.rate + self.ahead
 
+    def jump(self, seconds: float) -> None:
+        self.set_clock(jump=seconds)
+
+    def _new_selector(self) -> selectors.BaseSelector:
+        return selectors.SelectSelector()  # it takes no file descriptor
+
     def call_soon(
         self, callback: Callable[[*_Ts], object], *args: *_Ts, context: Context | None = None
     ) -> asyncio.Handle:
@@ -200,6 +207,7 @@ class Process(VirtualLoop, ManualLoop):
         """Run all that is due at this moment, in asyncio's order. Raises Violation if that has no end."""
         ready, self._is_in_turn = self.ready, True
         for _ in range(_MOST_ROUNDS):
+            self.poll_sockets()
             self._take_due_timers()
             for _ in range(len(ready)):
                 if not (handle := ready.popleft()).cancelled():
