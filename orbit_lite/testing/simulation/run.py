@@ -9,7 +9,7 @@ from random import Random
 from typing import Any
 
 from orbit_lite.model import NodeId
-from orbit_lite.raft import Configuration, Member, RaftConfig, Role, StateMachine, bootstrap_state
+from orbit_lite.raft import Configuration, Member, RaftConfig, Role, StateMachine, Stored, bootstrap_state
 from orbit_lite.testing.simulation._kernel.driver import Action, Driver, Plan, Report, duration
 from orbit_lite.testing.simulation._kernel.world import Violation
 from orbit_lite.testing.simulation.adversary import Adversary, worst_config
@@ -64,13 +64,10 @@ class Simulation(Driver):
         ids = [NodeId(f"n{number}") for number in range(1, nodes + config.spares + 1)]
         founding = bootstrap_state(Configuration(CLUSTER, tuple(Member(node_id) for node_id in ids[:nodes])))
         for number, node_id in enumerate(ids):
-            disk = SimulatedDisk(f"store {number}.0")
-            if number < nodes:
-                disk.hard_state, disk.entries = founding.hard_state, list(founding.entries)
             self.by_id[node_id] = SimulatedNode(
                 node_id,
                 number,
-                disk,
+                SimulatedDisk(f"store {number}.0", founding if number < nodes else Stored()),
                 world=world,
                 network=self.network,
                 nodes=self.by_id,

@@ -52,7 +52,7 @@ def test_new_entries_replace_all_behind_them(disk: SimulatedDisk) -> None:
 
 
 def test_entries_that_do_not_join_are_refused(disk: SimulatedDisk) -> None:
-    with pytest.raises(InternalError, match="entry 3 does not join the stored log, which ends at 0"):
+    with pytest.raises(InternalError, match="entry 3 does not join the log"):
         disk.save(entries=entries(1, first=3))
 
 
@@ -118,7 +118,7 @@ def test_a_damaged_snapshot_is_dropped_and_the_rest_is_written(disk: SimulatedDi
 
 
 def test_a_chunk_that_does_not_continue_is_refused(disk: SimulatedDisk) -> None:
-    with pytest.raises(InternalError, match="does not continue"):
+    with pytest.raises(InternalError, match="a chunk at byte 1 does not join 0 bytes"):
         disk.save(chunk=SnapshotChunk(meta(9, b"abc"), 1, b"bc"))
 
 

@@ -104,13 +104,13 @@ class Process(ManualLoop, VirtualTimeLoop):
             self.world.after(seconds, self._end_pause)
 
     def _end_pause(self) -> None:
-        if self.world.now >= self._paused_until:
+        if self.world.now >= self._paused_until and self.is_alive and not self.runs:
+            self.world.note(self.name, "goes on")
             self.resume()
 
     def resume(self) -> None:
         """Let a paused process go on. All timers that were due meanwhile fire now."""
         if self.is_alive and not self.runs:
-            self.world.note(self.name, "goes on")
             self.runs, self._timers_last, self._paused_until, self._next = True, True, 0.0, math.inf
             self.notice()
 

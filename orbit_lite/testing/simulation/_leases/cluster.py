@@ -16,6 +16,7 @@ from orbit_lite.directory.replicated._leases import held_by, is_expiry, is_suspe
 from orbit_lite.directory.replicated.machine import Change, PlacementChange
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.raft import Configuration, Member, bootstrap_state
+from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.simulation._kernel.network import Network, Weather
 from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation._kernel.world import World
@@ -58,14 +59,14 @@ class Cluster:
 
     def start(self, name: str, *, is_old: bool, replay: float = 0.0) -> None:
         """Start a process on the node's disk, and kill the one before. replay: seconds until it applies its log."""
-        luck, stored = self._random, self._founding
+        luck = self._random
         if before := self.nodes.get(name):
             before.process.kill()
-            stored = before.log.stored
+        disk = before.log.disk if before else MemoryLogStore(name, self._founding)
         rate = 1 - CLOCK_DRIFT * luck.choice((0.0, 1.0, luck.random()))
         process = Process(self.world, name, rate=rate, ahead=luck.uniform(0.0, 1000.0))
         node = self.nodes[name] = Node(
-            Log(NodeId(name), stored, process, self.network, luck.random),
+            Log(NodeId(name), disk, process, self.network, luck.random),
             incarnation=next(self._lives) << 10,
             lease_duration=self.lease_duration,
             is_old=is_old,

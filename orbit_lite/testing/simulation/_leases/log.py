@@ -7,7 +7,6 @@ import builtins
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
@@ -24,8 +23,8 @@ from orbit_lite.raft import (
     Ready,
     Response,
     Role,
-    Stored,
 )
+from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.simulation._kernel.network import Call, Network
 from orbit_lite.testing.simulation._kernel.process import Process
 
@@ -42,18 +41,23 @@ _PAUSE = 0.2
 
 
 class Log:
-    """stored: the disk, which outlives the process. write_time, apply_time: seconds by which these steps are late."""
+    """disk: outlives the process. write_time, apply_time: seconds by which these steps are late."""
 
     failure = None
 
     def __init__(
-        self, node_id: NodeId, stored: Stored, process: Process, network: Network[Any], random: Callable[[], float]
+        self,
+        node_id: NodeId,
+        disk: MemoryLogStore,
+        process: Process,
+        network: Network[Any],
+        random: Callable[[], float],
     ) -> None:
         self.node_id = node_id
         self.name = node_id.key
-        self.stored = stored
+        self.disk = disk
         self.process = process
-        self.core = RaftCore(node_id, _CONFIG, stored, now=process.time(), random=random)
+        self.core = RaftCore(node_id, _CONFIG, disk.load(), now=process.time(), random=random)
         self.core._is_thrifty = True
         self.machine = DirectoryMachine()
         self.write_time = self.apply_time = 0.0
@@ -98,10 +102,7 @@ class Log:
 
     def _save(self, ready: Ready) -> None:
         if ready.must_persist:
-            entries = self.stored.entries
-            if ready.entries:
-                entries = entries[: ready.entries[0].index - 1] + ready.entries
-            self.stored = replace(self.stored, hard_state=ready.hard_state or self.stored.hard_state, entries=entries)
+            self.disk.save(hard_state=ready.hard_state, entries=ready.entries)
         self.core.persisted(ready, self.process.time())
         for sent in ready.requests:
             self._send(sent)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from orbit_lite.background import report_failure
+from orbit_lite.background import Tasks
 from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeStatus
@@ -38,7 +38,7 @@ class Node:
         )
         self._post = post
         self._ending: tuple[dict[AddressableReference, int], float] = {}, 0.0
-        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._tasks = Tasks()
         network.hosts[self.url] = self
         post(self.directory.start)
 
@@ -47,12 +47,7 @@ class Node:
             self._post(callback, *arguments)
 
     def spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        self.post(self._begin, work)
-
-    def _begin(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        self._tasks[task := asyncio.create_task(work())] = None
-        task.add_done_callback(self._tasks.pop)
-        task.add_done_callback(report_failure)
+        self.post(lambda: self._tasks.spawn(work(), f"work of {self.url}"))
 
     async def active(self, addressable_type: str) -> list[AddressableReference]:
         return list(self.actors)
